@@ -397,5 +397,5 @@ sim-signing: dev
 
 # Remove .venv and everything that was generated.
 clean:
-	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache src/*.egg-info src/appswitch/trap/*.so src/appswitch/container/bin
+	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache src/*.egg-info src/appswitch/trap/*.so src/appswitch/features/containers/bin
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

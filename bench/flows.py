@@ -13,12 +13,12 @@ import timeit
 from pathlib import Path
 from statistics import median
 
-from appswitch.linux import clock
+from appswitch.linux.events import clock
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
-from appswitch.table.flows import Recorder
+from appswitch.table.telemetry.flows import Recorder
 
 from . import machine
 from .procs import Procs

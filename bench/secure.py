@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from appswitch.model import tunnel
-from appswitch.trust import certificates
-from appswitch.trust.signing import Signer
+from appswitch.features.secure.trust import certificates
+from appswitch.features.secure.trust.signing import Signer
+from appswitch.model.secure import tunnel
 from support.hosts import Host
 
 from . import page, web

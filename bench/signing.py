@@ -14,11 +14,11 @@ from functools import partial
 
 from appswitch.cluster import wire
 from appswitch.cluster.replica import Replica
-from appswitch.model import tunnel
-from appswitch.trust.certificates import Authority, CertificateRequest
-from appswitch.trust.ledger import HostEndpoint, Ledger, certificate_statement
-from appswitch.trust.row_signatures import RowSignatures
-from appswitch.trust.signing import SIGNATURE_SIZE, Signer
+from appswitch.features.secure.trust.certificates import Authority, CertificateRequest
+from appswitch.features.secure.trust.ledger import HostEndpoint, Ledger, certificate_statement
+from appswitch.features.secure.trust.row_signatures import RowSignatures
+from appswitch.features.secure.trust.signing import SIGNATURE_SIZE, Signer
+from appswitch.model.secure import tunnel
 from unit.gossip.formed import KEYS, LABEL, formed, shortcuts
 from unit.gossip.simulator import Host, World
 from unit.gossip.tables import Tables, tables

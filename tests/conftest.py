@@ -14,7 +14,7 @@ from pathlib import Path
 import hypothesis
 import pytest
 
-from appswitch.linux import control_groups
+from appswitch.linux.isolation import control_groups
 from support import modes, needs, offline
 from support.command import command_for, python_for_everybody
 from support.modes import Mode, Person

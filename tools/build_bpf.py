@@ -9,7 +9,7 @@ import subprocess
 import sysconfig
 from pathlib import Path
 
-from appswitch.kernel import objects
+from appswitch.features.kernel import objects
 
 _ROOT = Path(__file__).parents[1]
 _FLAGS = ("-target", "bpfel", "-std=gnu11", "-O2", "-ffreestanding", "-fno-stack-protector", "-Wall", "-Wextra")
@@ -19,7 +19,7 @@ def build(package_root: Path = _ROOT / "src") -> None:
     clang = shutil.which(os.environ.get("CLANG") or "clang")
     if clang is None:
         return
-    folder = package_root / "appswitch/kernel/bin"
+    folder = package_root / "appswitch/features/kernel/bin"
     folder.mkdir(parents=True, exist_ok=True)
     headers = f"/usr/include/{sysconfig.get_config_var('MULTIARCH')}"  # Debian keeps <asm/...> there
     mark = objects.mark()

@@ -14,7 +14,7 @@ _FLAGS = ("-std=gnu11", "-Os", "-static", "-s", "-fstack-protector-strong", "-Wa
 
 
 def build(package_root: Path = _ROOT / "src") -> None:
-    folder = package_root / "appswitch/container/bin"
+    folder = package_root / "appswitch/features/containers/bin"
     for source in (_ROOT / "native/container").glob("*.c"):
         target = folder / f"appswitch-{source.stem}"
         changed = max(path.stat().st_mtime for path in (source, *source.parent.glob("*.h")))

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from functools import partial
 from operator import sub
 
-from appswitch.linux import procfs
+from appswitch.linux.process import procfs
 
 from .. import machine, page, traps
 from ..cpu import process_times

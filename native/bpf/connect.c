@@ -2,7 +2,8 @@
 #include "shared.h"
 
 enum { STREAM = 1, DNS_PORT = 53, FIRST_EPHEMERAL_PORT = 32768 };
-/* The key for the addresses of 127/8 that no listener is bound to (OTHER_LOOPBACK in kernel/routes.py). */
+/* The key for the addresses of 127/8 that no listener is bound to (OTHER_LOOPBACK in
+ * features/kernel/compiler/routes.py). */
 #define OTHER_LOOPBACK 0x0000007f
 /* fe80::1, the address on a program's device (OWN_LINK in model/address.py). */
 #define OWN_LINK 0x000080fe, 0, 0, LOOPBACK6

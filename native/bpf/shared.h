@@ -1,4 +1,4 @@
-/* The kernel trap generator's maps and helpers. src/appswitch/kernel/layout.py has the same structures.
+/* The kernel trap generator's maps and helpers. src/appswitch/features/kernel/layout.py has the same structures.
  *
  * Addresses are 16 bytes in network order, with IPv4 mapped. Ports are in host order. No hook runs for data packets.
  */
@@ -13,7 +13,7 @@
 #define INLINE static inline __attribute__((always_inline))
 #define swap16 __builtin_bswap16 /* both supported architectures are little-endian */
 
-/* Names the sources of this object file (kernel/objects.py). The build defines MARK. */
+/* Names the sources of this object file (features/kernel/objects.py). The build defines MARK. */
 static const char mark[] __attribute__((section(".sources"), used)) = MARK;
 
 #define MAPPED 0xffff0000

@@ -1,7 +1,7 @@
 /* The confinement steps that a process can apply only to itself. The container's init and the launcher share them.
  *
  * `mark` is the last argument of each call: a container's seccomp profile allows the calls that carry it
- * (container/profile.py). Each function returns -1 and sets errno on failure.
+ * (features/containers/runtime/profile.py). Each function returns -1 and sets errno on failure.
  */
 #pragma once
 #include <linux/filter.h>

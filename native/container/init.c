@@ -2,7 +2,7 @@
  *
  * It joins or creates a network namespace, and applies the seccomp filter and, on request, the Landlock rule. Then it
  * waits for the switch, drops the extra capabilities that it was given, and executes CMD. It opens no file of the
- * image. FD is a socket to the switch (container/init.py). The next two descriptors are also ours.
+ * image. FD is a socket to the switch (features/containers/runtime/init.py). The next two descriptors are also ours.
  */
 #define _GNU_SOURCE
 #include "confine.h"
@@ -24,7 +24,7 @@ static const char HIDDEN[] = "APPSWITCH_HIDDEN_";
 
 static struct {
     uint64_t bounding, effective, permitted, inheritable, ambient; /* the capabilities that runc would give */
-    uint64_t mark;                                                 /* see container/profile.py */
+    uint64_t mark;                                                 /* see features/containers/runtime/profile.py */
     uint32_t landlock, length;
     struct sock_filter filter[BPF_MAXINSNS];
 } config;

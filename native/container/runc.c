@@ -1,8 +1,8 @@
 /* appswitch-runc: the OCI runtime that an engine calls. It wraps runc, and involves the switch where needed.
  *
- * For `create`, `start` and `exec` it sends a request to the switch (switch/container_runtime.py), which reads our
- * command line from /proc. The first reply brings descriptors for runc to pass on, and the second reports the outcome.
- * Before a `kill` it lets the switch drain the container.
+ * For `create`, `start` and `exec` it sends a request to the switch (features/containers/runtime/operations.py), which
+ * reads our command line from /proc. The first reply brings descriptors for runc to pass on, and the second reports the
+ * outcome. Before a `kill` it lets the switch drain the container.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -24,7 +24,7 @@ enum { PASSED_FDS = 3, REPLY_SECONDS = 90, KILL_REPLY_SECONDS = 3, RETRIES_PER_S
 static const char REQUEST[] = "{\"op\":\"container\",\"version\":1}";
 static const char GRANTED[] = "{\"ok\":true}", REFUSED[] = "{\"ok\":false,\"error\":\"";
 
-/* The lines of the file `settings` next to this program (container/install.py). */
+/* The lines of the file `settings` next to this program (features/containers/install.py). */
 static char control[sizeof((struct sockaddr_un *)0)->sun_path], runc[PATH_MAX];
 static int wait_seconds;
 
@@ -123,7 +123,8 @@ static bool peer_is_root(int sock)
     return !getsockopt(sock, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof peer}) && !peer.uid;
 }
 
-/* Append the container's ID to RUN_DIR.missed, so that the next switch restarts it (container/missed_starts.py). */
+/* Append the container's ID to RUN_DIR.missed, so that the next switch restarts it
+ * (features/containers/engines/missed_starts.py). */
 static void record_missed_start(void)
 {
     char path[sizeof control + sizeof ".missed"];

@@ -2,7 +2,8 @@
 #include "loop.h"
 
 enum { MAX_EVENTS = 64, MAX_WAIT = 1000000 /* seconds */ };
-/* One call in this many goes to trap/wake_ups.py. It is a prime, so that no cycle of calls hides a program. */
+/* One call in this many goes to trap/answering/wake_ups.py. It is a prime, so that no cycle of calls hides a program.
+ */
 enum { CALLS_PER_SAMPLE = 127 };
 
 struct handling {
@@ -95,7 +96,7 @@ static void run_callback(void *argument)
         count(PYTHON_EVENTS);
 }
 
-/* Pass a call to trap/failed_calls.py if it follows an interruption. Otherwise only store its id there. */
+/* Pass a call to trap/signals/failed_calls.py if it follows an interruption. Otherwise only store its id there. */
 static void follow_interruptions(const struct call *call)
 {
     enum { LAST_ID, GAP_THREAD };

@@ -1,4 +1,5 @@
-/* Creates the program's device as linux/device.py does: TUN, or else a veth pair with a packet socket at its peer. */
+/* Creates the program's device as linux/network/device.py does: TUN, or else a veth pair with a packet socket at its
+ * peer. */
 #include "launcher.h"
 #include <arpa/inet.h>
 #include <net/if.h>

@@ -8,7 +8,7 @@
 
 enum { LANDLOCK_VERSION = 1, LANDLOCK_WITH_NETWORK = 4 };
 
-/* Deny TCP connects as linux/landlock.py does. A kernel without Landlock's TCP rules is not an error. */
+/* Deny TCP connects as linux/isolation/landlock.py does. A kernel without Landlock's TCP rules is not an error. */
 static bool apply_landlock(void)
 {
     long version = syscall(LANDLOCK_CREATE_RULESET, NULL, 0L, LANDLOCK_VERSION);

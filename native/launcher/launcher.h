@@ -17,7 +17,7 @@
 #define DEVICE_NAME "as0"
 #define COUNT(array) (sizeof(array) / sizeof *(array))
 
-/* The descriptors that `attach` sends to the switch, in this order (switch/supervisor/descriptors.py). */
+/* The descriptors that `attach` sends to the switch, in this order (switch/supervisor/programs/descriptors.py). */
 enum { LISTENER, DEVICE, ACCEPTORS, DIAGS = ACCEPTORS + 3, DNS = DIAGS + 3, ROUTE = DNS + 3, HANDED_OVER };
 /* The maximum size of the arguments, and of /etc/hosts, that the switch accepts. */
 enum { MAX_TEXT = 32 << 10 };

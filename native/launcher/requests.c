@@ -1,4 +1,5 @@
-/* Sends the launcher's requests to the switch (control/wire.py). switch/supervisor/launch_requests.py answers them. */
+/* Sends the launcher's requests to the switch (control/wire.py). switch/supervisor/programs/launch_requests.py answers
+ * them. */
 #include "launcher.h"
 #include <arpa/inet.h>
 #include <poll.h>

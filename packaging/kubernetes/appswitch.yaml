@@ -87,7 +87,7 @@ spec:
             # Open these ports between the nodes, for TCP and UDP.
             - &port-range {name: APPSWITCH_PORT_RANGE, value: 61000-64999}
           startupProbe:
-            exec: &switch-is-up {command: [python3, -m, appswitch.kubernetes.probe, ready, /status/switch]}
+            exec: &switch-is-up {command: [python3, -m, appswitch.features.kubernetes.probe, ready, /status/switch]}
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 300
@@ -118,13 +118,13 @@ spec:
             # "true" creates a secure cluster. Its nodes need wireguard-tools, iproute2 and nftables.
             - {name: APPSWITCH_SECURE, value: "false"}
           startupProbe:
-            exec: &agent-is-synced {command: [python3, -m, appswitch.kubernetes.probe, ready, /status/agent]}
+            exec: &agent-is-synced {command: [python3, -m, appswitch.features.kubernetes.probe, ready, /status/agent]}
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 300
           readinessProbe: {exec: *agent-is-synced, periodSeconds: 10, timeoutSeconds: 10, failureThreshold: 2}
           livenessProbe:
-            exec: {command: [python3, -m, appswitch.kubernetes.probe, alive, /status/agent]}
+            exec: {command: [python3, -m, appswitch.features.kubernetes.probe, alive, /status/agent]}
             periodSeconds: 20
             timeoutSeconds: 10
           resources:

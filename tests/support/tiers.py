@@ -18,7 +18,9 @@ TIERS: dict[str, list[str]] = tomllib.loads((Path(__file__).parents[1] / "tiers.
 # It tries the kernel, not a switch: a bug in the switch must fail tests instead of skipping them.
 _PROBE = """
 import os
-from appswitch.linux import features, namespace, probe
+from appswitch.linux import features
+from appswitch.linux.host import probe
+from appswitch.linux.isolation import namespace
 features.leave_out(os.environ.get(features.ENVIRONMENT, ""))
 for name, reason in probe.missing().items():
     if features.FEATURES[name].needed:

@@ -22,16 +22,16 @@ from appswitch.cluster import replica, token, wire
 from appswitch.cluster.replica import Replica
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
-from appswitch.model import tunnel
-from appswitch.switch import trust_file
-from appswitch.switch.router.secure import enrollment, tls
-from appswitch.switch.router.secure.identity import HostCredentials
-from appswitch.switch.trust_file import TrustState
-from appswitch.trust import certificates, issued_tokens, ledger, signing
-from appswitch.trust.certificates import Authority, CertificateRequest
-from appswitch.trust.ledger import HostEndpoint, Ledger
-from appswitch.trust.row_signatures import RowSignatures
-from appswitch.trust.signing import SIGNATURE_SIZE, STATEMENT, Signer, Untrusted
+from appswitch.features.secure.files import trust_file
+from appswitch.features.secure.files.trust_file import TrustState
+from appswitch.features.secure.router import enrollment, tls
+from appswitch.features.secure.router.identity import HostCredentials
+from appswitch.features.secure.trust import certificates, issued_tokens, ledger, signing
+from appswitch.features.secure.trust.certificates import Authority, CertificateRequest
+from appswitch.features.secure.trust.ledger import HostEndpoint, Ledger
+from appswitch.features.secure.trust.row_signatures import RowSignatures
+from appswitch.features.secure.trust.signing import SIGNATURE_SIZE, STATEMENT, Signer, Untrusted
+from appswitch.model.secure import tunnel
 
 _ADMIN, _ME, _A, _B, _NEW = (Signer(bytes([number]) * 32) for number in range(1, 6))
 _MEMBERS = {"me": _ME, "a": _A, "b": _B}

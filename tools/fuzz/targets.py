@@ -38,10 +38,10 @@ from appswitch.header.window import Windows
 from appswitch.model.address import pack
 from appswitch.model.policy.document import reader, review
 from appswitch.model.service import Service
-from appswitch.relay import fragments, packets
-from appswitch.relay.packets import FourTuple
-from appswitch.relay.readdress import parse_icmp_error, rewrite
-from appswitch.table.counters import DESCRIPTIONS
+from appswitch.relay.packets import fragments, packets
+from appswitch.relay.packets.packets import FourTuple
+from appswitch.relay.packets.readdress import parse_icmp_error, rewrite
+from appswitch.table.telemetry.counters import DESCRIPTIONS
 
 from . import secure
 

@@ -1,7 +1,7 @@
 """Builds the DaemonSet's image and manifest into a directory: python -m packages.image DIRECTORY IMAGE.
 
-The image holds one release (see `appswitch.kubernetes.install`): this Python, AppSwitch, and every library that they
-load, the C library included. So it runs on any node of this architecture. No engine or registry is involved.
+The image holds one release (see `appswitch.features.kubernetes.install`): this Python, AppSwitch, and every library
+that they load, the C library included. So it runs on any node of this architecture. No engine or registry is involved.
 """
 
 import hashlib
@@ -21,7 +21,7 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 from appswitch import __version__
-from appswitch.kubernetes.install import RELEASES, UNIT_TEMPLATE
+from appswitch.features.kubernetes.install import RELEASES, UNIT_TEMPLATE
 
 from . import licences
 from .python import run, write
@@ -54,7 +54,7 @@ def _collect(tree: Path) -> str:
     unused = shutil.ignore_patterns(*_UNUSED_STDLIB, *_UNUSED_MODULES)
     shutil.copytree(sysconfig.get_path("stdlib"), tree / _STDLIB, ignore=unused, ignore_dangling_symlinks=True)
     shutil.copytree(_ROOT / "src/appswitch", site / "appswitch", ignore=shutil.ignore_patterns("__pycache__"))
-    if not (any(site.glob("appswitch/trap/*.so")) and (site / "appswitch/container/bin").exists()):
+    if not (any(site.glob("appswitch/trap/*.so")) and (site / "appswitch/features/containers/bin").exists()):
         sys.exit("The compiled parts of AppSwitch are missing: `make core` shows why they are not built.")
     for distribution in _requirements("appswitch", "kubernetes").values():
         for file in distribution.files or ():

@@ -21,7 +21,11 @@ _PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_tex
 _LIBRARIES = dict(re.findall(r"([\w-]+)>=([\w.]+)", " ".join(_PROJECT["dependencies"]).lower()))
 #: The rpm bundles these libraries, because not every distribution has them.
 _BUNDLED = ("xstatic-dagre",)
-_COMPILED = ("trap/_core.abi3.so", "container/bin/appswitch-runc", "container/bin/appswitch-init")
+_COMPILED = (
+    "trap/_core.abi3.so",
+    "features/containers/bin/appswitch-runc",
+    "features/containers/bin/appswitch-init",
+)
 _LAUNCHER = f"usr/libexec/appswitch/{launcher.NAME}"
 _COMMAND = """#!/{launcher} /usr/bin/python3 -sP
 import sys

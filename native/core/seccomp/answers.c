@@ -1,4 +1,4 @@
-/* Queues answers until the current event's descriptors are closed, as trap/answers.py does. */
+/* Queues answers until the current event's descriptors are closed, as trap/answering/answers.py does. */
 #include "seccomp.h"
 
 /* An event answers at most one batch of handshakes. */
@@ -14,7 +14,7 @@ static struct answer {
 } queue[MAX_ANSWERS];
 static int queued;
 
-/* A record of trap/pending_installs.py. */
+/* A record of trap/recovery/pending_installs.py. */
 struct install {
     uint64_t call, cookie, thread, program;
 };
@@ -46,7 +46,7 @@ static void record_install(const struct call *call, uint64_t cookie)
     records[call->raw.id % count] = (struct install){call->raw.id, cookie, call->raw.pid, program};
 }
 
-/* Answer accept() with a copy of our socket, as trap/new_descriptors.py does. Return an errno, or 0. */
+/* Answer accept() with a copy of our socket, as trap/answering/new_descriptors.py does. Return an errno, or 0. */
 int call_answer_with_socket(const struct call *call, Object listener, int ours, Object cookie, bool cloexec)
 {
     if (now() < as_float(GET(GET(call->program, interruptions), expected_until)))

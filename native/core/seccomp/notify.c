@@ -1,4 +1,4 @@
-/* Receives and answers trapped calls with seccomp_unotify(2). linux/seccomp.py explains the details. */
+/* Receives and answers trapped calls with seccomp_unotify(2). linux/syscalls/seccomp.py explains the details. */
 #include "seccomp.h"
 
 #include <sys/ioctl.h>

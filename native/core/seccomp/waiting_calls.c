@@ -1,5 +1,5 @@
-/* Parks calls that block without a timeout, mainly accept(). The state belongs to trap/accepting.py and
- * trap/waiting_calls.py.
+/* Parks calls that block without a timeout, mainly accept(). The state belongs to trap/listeners/accepting.py and
+ * trap/answering/waiting_calls.py.
  */
 #include "seccomp.h"
 

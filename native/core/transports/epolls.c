@@ -1,5 +1,5 @@
 /* Moves the epoll registration of a socket that was registered before connect(), as nginx does. It must be in one epoll
- * of its own process, under its own number. trap/epolls.py handles all other cases.
+ * of its own process, under its own number. trap/inspection/epolls.py handles all other cases.
  */
 #include "transports.h"
 

@@ -1,7 +1,7 @@
-/* Records an established connection in the flow log, as the Recorder of table/flows.py does. */
+/* Records an established connection in the flow log, as the Recorder of table/telemetry/flows.py does. */
 #include "transports.h"
 
-/* The layout of the ring, as in table/history.py. */
+/* The layout of the ring, as in table/telemetry/history.py. */
 enum { COUNT = 0, FIRST = 3, MAX_VALUE = (1 << 28) - 1 };
 enum { CACHE_BITS = 10 };
 

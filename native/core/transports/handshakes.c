@@ -1,5 +1,5 @@
 /* Tracks connects to other hosts and to outside addresses whose TCP handshake is in progress. The state belongs to
- * trap/handshakes.py, which handles every outcome except plain success.
+ * trap/other_hosts/handshakes.py, which handles every outcome except plain success.
  */
 #include "transports.h"
 

@@ -217,7 +217,8 @@ static bool over_unix(struct attempt *attempt)
     return true;
 }
 
-/* Return whether the listener has set SO_RCVBUF, which complicates a TCP handshake (trap/listener_options.py). */
+/* Return whether the listener has set SO_RCVBUF, which complicates a TCP handshake
+ * (trap/listeners/listener_options.py). */
 static bool has_window(const struct attempt *attempt)
 {
     if (attempt->listener)

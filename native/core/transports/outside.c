@@ -21,7 +21,7 @@ static uint64_t nanoseconds(struct timespec time)
     return (uint64_t)time.tv_sec * 1000000000 + (uint64_t)time.tv_nsec;
 }
 
-/* Return whether the host's /etc/hosts still has this version (table/hosts_file.py). */
+/* Return whether the host's /etc/hosts still has this version (table/outside/hosts_file.py). */
 static bool has_hosts_version(Object version)
 {
     struct stat file;

@@ -1,10 +1,11 @@
-/* Tracks the options that programs set before connect(), as TrappedProgram.touch() and trap/touched_log.py do. */
+/* Tracks the options that programs set before connect(), as TrappedProgram.touch() and trap/recovery/touched_log.py do.
+ */
 #include "transports.h"
 
 /* Python copies the options of a socket that has more than this many, and reads up to this many bytes of each. */
 enum { MAX_COPIED = 16, MAX_VALUE_SIZE = 64 };
 
-/* The record of trap/touched_log.py, behind the length of linux/record_log.py. */
+/* The record of trap/recovery/touched_log.py, behind the length of linux/record_log.py. */
 struct __attribute__((packed)) entry {
     uint32_t length, program;
     uint64_t cookie;

@@ -1,4 +1,5 @@
-/* Registers new connection ends in Ends of table/ends.py, and in its mapped file, which outlives the worker. */
+/* Registers new connection ends in Ends of table/connections/ends.py, and in its mapped file, which outlives the
+ * worker. */
 #include "worker.h"
 
 enum { SERVER = 1, CLOSED = 2, HIDDEN_REUSE = 64 };
@@ -27,7 +28,7 @@ static struct record *record_at(long slot)
     return records + slot;
 }
 
-/* Return the number under which table/option_sets.py stores these options. Python stores a new set. */
+/* Return the number under which table/connections/option_sets.py stores these options. Python stores a new set. */
 static uint32_t number_of(Object options)
 {
     if (!options || !length(options))
@@ -37,7 +38,7 @@ static uint32_t number_of(Object options)
     return (uint32_t)as_unsigned(number ? number : METHOD(sets, number_of, options));
 }
 
-/* Make an end's slot known to the other workers, as EndIndex.add() of table/end_index.py does. */
+/* Make an end's slot known to the other workers, as EndIndex.add() of table/connections/end_index.py does. */
 static void index_add(uint64_t cookie, long slot)
 {
     Object index = FINAL(GET(core.ends, _index));

@@ -13,7 +13,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-/* The kinds of connection end, as in table/ends.py. */
+/* The kinds of connection end, as in table/connections/ends.py. */
 enum kind { UNIX = 1, TCP, EGRESS, REMOTE, INGRESS };
 /* The worker's counters, in the order of core_support.COUNTERS. */
 enum counter {

@@ -16,8 +16,8 @@ from functools import cache
 from types import UnionType
 from typing import Annotated, Any, ClassVar, Union, dataclass_transform, get_args, get_origin, get_type_hints
 
-from appswitch.linux.fd_passing import receive_with_fds, send_with_fds
 from appswitch.linux.libc import closing_fd
+from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
 
 #: A file descriptor in a message. The sender keeps its own; the receiver owns a duplicate.
 Fd = Annotated[int, "descriptor"]

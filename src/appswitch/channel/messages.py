@@ -10,10 +10,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from appswitch.channel.codec import Fd, Message
+from appswitch.model.cluster.node import LocalNode
 from appswitch.model.containers.container import Container
-from appswitch.model.exposure import PublishedSocket
 from appswitch.model.identity import Identity, Tags
-from appswitch.model.node import LocalNode
+from appswitch.model.options.exposure import PublishedSocket
 
 # Supervisor to keeper (stable)
 
@@ -218,7 +218,7 @@ class AttachDevice(Message, op="attach_device"):
     """Gives the relay a program's network device. With `answer`, the relay replies `Attached`."""
 
     number: int
-    kind: str  # the device's type, for `linux.device`
+    kind: str  # the device's type, for `linux.network.device`
     vips: list[str]  # the program's virtual IPs
     device: Fd
     dns: Sequence[Fd] = ()  # UDP sockets on the program's loopback, port 53

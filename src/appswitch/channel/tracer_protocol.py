@@ -6,7 +6,7 @@ and executes the worker's `REQUEST`s in order. Tracers outlive upgrades, so this
 
 import struct
 
-#: The fields of `linux.seccomp.Call`, and the serial number of the last request whose `RESULT` was sent.
+#: The fields of `linux.syscalls.seccomp.Call`, and the serial number of the last request whose `RESULT` was sent.
 CALL = struct.Struct("=QIIiIQ6QQ")
 #: The kind (HELLO to RESEND below), call ID, serial number, value, and close-on-exec flag.
 REQUEST = struct.Struct("=IQQq?")

@@ -10,7 +10,7 @@ from pathlib import Path
 from appswitch.cli.main import print_result, print_status
 from appswitch.cli.options import Command, UsageError, Values
 from appswitch.control.errors import SwitchError
-from appswitch.linux import apparmor
+from appswitch.linux.isolation import apparmor
 
 _PROFILE_DIR = Path("/etc/apparmor.d")
 

@@ -13,7 +13,8 @@ from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, Values
 from appswitch.cli.output import report, short_time
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
-from appswitch.switch import audit_log, membership
+from appswitch.features.secure.files import audit_log
+from appswitch.switch import membership
 
 _MAX_SINCE = 1e12
 

@@ -17,7 +17,7 @@ from contextlib import suppress
 
 from appswitch.cli import which_switch
 from appswitch.control import paths
-from appswitch.linux import control_groups
+from appswitch.linux.isolation import control_groups
 
 _LINGER_DIR = "/var/lib/systemd/linger"
 #: The resource limits that the switch must not inherit.

@@ -16,10 +16,10 @@ from appswitch.cli import which_switch
 from appswitch.cli.ask import ask
 from appswitch.cli.main import COMMANDS, print_result
 from appswitch.cli.options import Command, Option, UsageError, Values, all_options, either
-from appswitch.container.engine_settings import ENGINES
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListMembers, ListPrograms, ListServices
-from appswitch.model import app_tags
+from appswitch.features.containers.engines.settings import ENGINES
+from appswitch.model.apps import app_tags
 
 SHELLS = ("bash", "zsh", "fish")
 #: The longest time that a shell waits for the switch, in seconds.

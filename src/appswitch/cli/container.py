@@ -14,10 +14,11 @@ from pathlib import Path
 
 from appswitch.cli.main import warn
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
-from appswitch.container import containerd, install
-from appswitch.container.engine_settings import ENGINES, edited, installed, runc_of
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
+from appswitch.features.containers import install
+from appswitch.features.containers.engines import containerd
+from appswitch.features.containers.engines.settings import ENGINES, edited, installed, runc_of
 from appswitch.model.identity import Refusal
 
 _DEFAULT_WAIT, _MAX_WAIT = 20, 600

@@ -23,7 +23,8 @@ from appswitch.control import client, last_failure, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import StopSwitch
-from appswitch.linux import journal, storage
+from appswitch.linux import storage
+from appswitch.linux.host import journal
 from appswitch.switch import logfile, membership
 from appswitch.switch.settings.spec import SWITCH_SETTINGS
 

@@ -4,7 +4,7 @@ from functools import partial
 
 from appswitch.cli import draining
 from appswitch.cli.options import Command
-from appswitch.model.draining import DRAIN
+from appswitch.model.serving.draining import DRAIN
 
 COMMAND = Command(
     "drain",

@@ -11,10 +11,10 @@ from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, s
 from appswitch.cli.output import Row, report
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import Drain, ListPrograms, ListServices
-from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
-from appswitch.model.draining import STOP, DrainRequest
+from appswitch.model.apps import app_tags
 from appswitch.model.identity import Refusal, check_name
+from appswitch.model.serving.draining import STOP, DrainRequest
 from appswitch.model.states import DEFAULT_GRACE
 from appswitch.text.number import whole
 

@@ -7,7 +7,7 @@ from appswitch.cli.listing import Cells, Columns
 from appswitch.cli.options import Command, Option, Values, either
 from appswitch.cli.output import short_time
 from appswitch.control.requests import ListEvents
-from appswitch.model.event import KINDS
+from appswitch.model.telemetry.event import KINDS
 
 _ACTION_LABELS = {"came": "added", "went": "removed"}
 _CELLS: Cells = {

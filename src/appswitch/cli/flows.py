@@ -9,9 +9,9 @@ from appswitch.cli.listing import Columns
 from appswitch.cli.options import Command, Option, Values, either
 from appswitch.cli.output import Row, latency, short_time
 from appswitch.control.requests import ListFlows
-from appswitch.model.flow import ALLOWED, FAILED, VERDICTS
 from appswitch.model.identity import DOMAIN
 from appswitch.model.service import program_of
+from appswitch.model.telemetry.flow import ALLOWED, FAILED, VERDICTS
 
 
 def _instance_cell(row: Row) -> str | None:

@@ -11,7 +11,7 @@ from appswitch.cli.options import OUTPUT, RUN_DIR, Command, UsageError, Values
 from appswitch.cli.output import Row, Table, age, age_since, health, local_time, report_all
 from appswitch.control.listings import inspection, user_name
 from appswitch.control.requests import Inspect
-from appswitch.model import app_tags
+from appswitch.model.apps import app_tags
 
 _MAX_ENTRIES = 5
 #: The cells that are not simply a row's value under the column's lowercase name.

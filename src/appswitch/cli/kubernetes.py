@@ -14,9 +14,9 @@ from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.settings.sources import collect
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
-from appswitch.kubernetes import install, monitor, uninstall
-from appswitch.kubernetes.joining import Joiner
-from appswitch.kubernetes.state import AgentState
+from appswitch.features.kubernetes import install, monitor, uninstall
+from appswitch.features.kubernetes.joining import Joiner
+from appswitch.features.kubernetes.state import AgentState
 from appswitch.model.identity import Refusal
 from appswitch.switch.settings.parsers import host_name
 from appswitch.switch.settings.spec import SETTINGS, ClusterSpec
@@ -44,7 +44,7 @@ def _run_agent(values: Values) -> int:
     if cluster.secure and not secret and (values.flag("--secure") or ClusterSpec.secure.variable in os.environ):
         raise UsageError("--secure needs --cluster-secret")
     try:
-        from appswitch.kubernetes import agent, api
+        from appswitch.features.kubernetes import agent, api
     except ModuleNotFoundError as error:
         raise SwitchError(
             f"the agent needs the Kubernetes client library ({error}): pip install 'appswitch[kubernetes]'"

@@ -9,7 +9,8 @@ from appswitch.cli.options import RUN_DIR, Command, Option, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import LeaveCluster
-from appswitch.switch import identity_files, membership, trust_file
+from appswitch.features.secure.files import identity_files, trust_file
+from appswitch.switch import membership
 
 
 def main(values: Values) -> int:

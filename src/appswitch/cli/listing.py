@@ -18,8 +18,8 @@ from appswitch.cli.main import print_result, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
 from appswitch.cli.output import Row
 from appswitch.control.requests import HistoryQuery
-from appswitch.model import app_tags
-from appswitch.model.flow import DEFAULT_LIMIT, MAX_LIMIT, matches
+from appswitch.model.apps import app_tags
+from appswitch.model.telemetry.flow import DEFAULT_LIMIT, MAX_LIMIT, matches
 from appswitch.text.documents import indented
 from appswitch.text.number import whole
 

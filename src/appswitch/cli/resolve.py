@@ -8,7 +8,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import report_all
 from appswitch.control.requests import ResolveTarget
-from appswitch.model import app_tags
+from appswitch.model.apps import app_tags
 
 
 def main(values: Values) -> int:

@@ -23,12 +23,12 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
 from appswitch.launch import confine
 from appswitch.launch.namespace_setup import NamespacePlan, source4
-from appswitch.model import run_arguments
-from appswitch.model.program_spec import ProgramSpec
+from appswitch.model.options import run_arguments
+from appswitch.model.options.program_spec import ProgramSpec
 
 if TYPE_CHECKING:
     from appswitch.launch.check_runner import CheckRunner
-    from appswitch.linux.user import UserAccount
+    from appswitch.linux.process.user import UserAccount
 
 _EXIT_FAILURE, _EXIT_NOT_EXECUTABLE, _EXIT_NOT_FOUND = 125, 126, 127
 #: Seconds that a switch may take to start.
@@ -104,7 +104,7 @@ def _find_user(text: str | None) -> UserAccount | None:
         return None
     if os.geteuid() != 0:
         raise SwitchError("only root can run a program as another user: leave --user out, or run this as root")
-    from appswitch.linux import user
+    from appswitch.linux.process import user
 
     try:
         return user.find(text)
@@ -114,7 +114,7 @@ def _find_user(text: str | None) -> UserAccount | None:
 
 def _become_user(account: UserAccount, environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
     """Switch this process to `account`, and return the program's environment. Raises SwitchError if that fails."""
-    from appswitch.linux import user
+    from appswitch.linux.process import user
 
     try:
         user.become(account)
@@ -191,17 +191,17 @@ def _confine_for_kernel(
     stack: ExitStack, user: UserAccount | None, environment: dict[bytes, bytes], plan: NamespacePlan
 ) -> confine.Handover:
     """Confine this process for the kernel generator, and extend `environment`. `stack` cleans up if the start fails."""
-    from appswitch.launch import kernel_generator, network_files
+    from appswitch.features.kernel.launch import network_files, preparation
 
     environment.update(network_files.ENVIRONMENT | environment)
-    return stack.enter_context(kernel_generator.confined(plan, user.uid if user else 0))
+    return stack.enter_context(preparation.confined(plan, user.uid if user else 0))
 
 
 def _open_trace(path: str | None, uid: int) -> list[int]:
     """Return the descriptor for --trace in a list, if any. "" is standard error. User `uid` will write to it."""
     if path is None:
         return []
-    from appswitch.linux.sink import check as check_sink
+    from appswitch.linux.process.sink import check as check_sink
 
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
     try:

@@ -9,7 +9,7 @@ from appswitch.cli.main import print_result
 from appswitch.cli.options import Command, Values
 from appswitch.cli.output import Row, age
 from appswitch.control.requests import ListServices
-from appswitch.model import app_tags
+from appswitch.model.apps import app_tags
 
 
 def _published(row: Row) -> list[str]:

@@ -14,7 +14,7 @@ from appswitch.cli.output import Row, age, report
 from appswitch.control import capabilities, listings
 from appswitch.control.requests import GetStatus
 from appswitch.switch.unserved_programs import REMEDY
-from appswitch.table import counters
+from appswitch.table.telemetry import counters
 from appswitch.trap import core
 
 #: Without --all, at most this many counters and programs with problems are shown.

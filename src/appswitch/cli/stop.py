@@ -8,8 +8,8 @@ from appswitch.cli import draining
 from appswitch.cli.draining import Selection
 from appswitch.cli.options import Command, Option, Values
 from appswitch.cli.output import Row
-from appswitch.model import app_tags
-from appswitch.model.draining import MAX_DRAIN_TIME, SHOW, STOP, DrainRequest
+from appswitch.model.apps import app_tags
+from appswitch.model.serving.draining import MAX_DRAIN_TIME, SHOW, STOP, DrainRequest
 from appswitch.model.states import DEFAULT_GRACE, STOPPING
 
 _POLL_INTERVAL = 0.1

@@ -12,7 +12,7 @@ from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, 
 from appswitch.cli.output import printable, report
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ChangeTags, FindHosts
-from appswitch.model import app_tags
+from appswitch.model.apps import app_tags
 from appswitch.model.policy.groups import group_typo_warnings
 
 

@@ -7,6 +7,7 @@ import os
 import time
 from dataclasses import replace
 
+from appswitch import assembly
 from appswitch.cli import autostart
 from appswitch.cli.main import disable_features, print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
@@ -16,9 +17,12 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.launch import confine
-from appswitch.linux import features, own_arguments, probe
+from appswitch.linux import features
 from appswitch.linux.features import FEATURES
-from appswitch.switch import address_range, daemon, unserved_programs
+from appswitch.linux.host import probe
+from appswitch.linux.process import own_arguments
+from appswitch.switch import address_range, unserved_programs
+from appswitch.switch import startup as daemon
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SWITCH_SETTINGS, SwitchSpec
@@ -96,7 +100,7 @@ def _serve(settings: Settings, lock: int, config: Config, foreground: bool, mess
     """Start the switch, and print `message` once it is up. Raises SwitchError."""
     run_dir, level = settings.run_dir, getattr(logging, config.log_level.upper())
     if not foreground:
-        daemon.serve_in_background(settings, lock, level)
+        daemon.serve_in_background(settings, assembly.FEATURES, lock, level)
         if settings.rejoining:
             already_up.warn_if_isolated(run_dir)
         if settings.gateway.wanted:
@@ -107,7 +111,7 @@ def _serve(settings: Settings, lock: int, config: Config, foreground: bool, mess
         print_status(message + unserved_programs.startup_note(run_dir, unserved_count))
 
     try:
-        daemon.serve(settings, lock, level, on_ready)
+        daemon.serve(settings, assembly.FEATURES, lock, level, on_ready)
     except SwitchError:
         remove_run_dir(run_dir, lock)
         raise

@@ -20,13 +20,15 @@ from appswitch.cluster.replica import Effects, Replica, first_epoch
 from appswitch.cluster.ring import Ring
 from appswitch.model import capabilities
 from appswitch.model.address import is_link_local, unpack
-from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Claim
-from appswitch.model.reservation import MAX_NAME_LENGTH, Reservation
+from appswitch.model.secure.reservation import MAX_NAME_LENGTH, Reservation
 from appswitch.model.service import Service
-from appswitch.table import codec, gateways, poke, sandboxes
+from appswitch.table import codec
+from appswitch.table.cluster import gateways, poke
+from appswitch.table.cluster.records import STANDBY, RecordName
+from appswitch.table.containers import engine_namespaces
 from appswitch.table.policy import CAPABILITIES, USERS
-from appswitch.table.records import STANDBY, RecordName
 from appswitch.table.store import BATCH_SIZE, Table
 
 log = logging.getLogger("appswitch.router")
@@ -115,7 +117,7 @@ class Mirror:
         return self._change(gone | wanted)
 
     def publish_changes(self, keys: Iterable[bytes]) -> list[bytes]:
-        """Publish the changes under these keys of the table (see `table.poke`)."""
+        """Publish the changes under these keys of the table (see `table.cluster.poke`)."""
         changes: dict[bytes, bytes | None] = {rows.INFO: self._info()}
         for key in keys:
             if len(key) == codec.KEY_SIZE and codec.host_of_key(key) == codec.OWN_HOST_ID:
@@ -348,9 +350,9 @@ class Mirror:
             if value is not None and _is_accepted(host, self._row_check.record(host, name[0], rows.decode(value))):
                 checked = value
         finally:
-            if name[0] == sandboxes.KIND and self.on_names is not None:
-                box = None if checked is None else Sandbox.from_record(host, rows.decode(checked))
-                self.on_names(host, {rows.record_key(name): _aliases(box) if box else set()})
+            if name[0] == engine_namespaces.KIND and self.on_names is not None:
+                namespace = None if checked is None else EngineNamespace.from_record(host, rows.decode(checked))
+                self.on_names(host, {rows.record_key(name): _aliases(namespace) if namespace else set()})
             has_changed = self._table.records.apply(host, {name: checked})
             if has_changed and name[0] == USERS and self._row_check.owners:
                 self._queue(host, ownership.subject_to_owners(self.replica.rows(host)))
@@ -381,10 +383,10 @@ def _is_accepted(host: str, refusal: str | None) -> bool:
     return refusal is None
 
 
-def _aliases(box: Sandbox) -> set[Reservation]:
-    """Return the short names of a sandbox's containers."""
-    aliases = (alias for alias in box.aliases if alias.isascii() and len(alias) <= MAX_NAME_LENGTH)
-    return {Reservation(box.host, alias, box.vip) for alias in aliases}
+def _aliases(namespace: EngineNamespace) -> set[Reservation]:
+    """Return the short names of an engine namespace's containers."""
+    aliases = (alias for alias in namespace.aliases if alias.isascii() and len(alias) <= MAX_NAME_LENGTH)
+    return {Reservation(namespace.host, alias, namespace.vip) for alias in aliases}
 
 
 def _capabilities(known: Mapping[bytes, bytes]) -> list[str]:

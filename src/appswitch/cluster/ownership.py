@@ -2,7 +2,7 @@
 
 These reserve names, addresses and tags for certain users and hosts. mirror.py ignores the rows that fail, so that no
 host can impersonate a service. A row is a service, a *claim* (a program's hold on a name and virtual IP) or a *record*:
-a gateway, a port published on gateways, or a *sandbox* (a container's network namespace, which root claims).
+a gateway, a port published on gateways, or an *engine namespace* (a container's network namespace, which root claims).
 """
 
 from __future__ import annotations
@@ -13,14 +13,15 @@ from typing import Any
 
 from appswitch.cluster import rows
 from appswitch.model.address import pack, unpack
-from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Claim
 from appswitch.model.instance_address import InstanceAddresses
 from appswitch.model.policy.owners import Owners
 from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
-from appswitch.table import gateways, sandboxes
-from appswitch.table.record_index import INSTANCE
+from appswitch.table.cluster import gateways
+from appswitch.table.cluster.record_index import INSTANCE
+from appswitch.table.containers import engine_namespaces
 
 
 @dataclass(eq=False, repr=False)
@@ -45,10 +46,13 @@ class RowCheck:
             match value:
                 case [str() | None as name, bytes(vip), int(uid), *_] if len(vip) == 16:
                     return self._refusal(host, uid, {"name": name, "address": vip})
-        if kind == sandboxes.KIND and (sandbox := Sandbox.from_record(host, value)) is not None:
-            routed = [pack(attachment.address) for attachment in sandbox.attachments if attachment.routed]
-            claimed = {"name": sandbox.name, "address": sandbox.vip, "tags": sandbox.tags}
-            return self._refusal(host, 0, claimed, sandbox.aliases, routed)
+        if (
+            kind == engine_namespaces.KIND
+            and (engine_namespace := EngineNamespace.from_record(host, value)) is not None
+        ):
+            routed = [pack(attachment.address) for attachment in engine_namespace.attachments if attachment.routed]
+            claimed = {"name": engine_namespace.name, "address": engine_namespace.vip, "tags": engine_namespace.tags}
+            return self._refusal(host, 0, claimed, engine_namespace.aliases, routed)
         if kind == INSTANCE and (instance := InstanceAddresses.from_record(host, value)) is not None:
             return self._refusal(host, instance.uid, {}, addresses=instance.addresses)  # its claims cover the rest
         return None
@@ -87,5 +91,5 @@ def _changed_addresses(before: Owners, after: Owners) -> Iterator[bytes]:
 
 def _is_subject_to_owners(key: bytes) -> bool:
     if name := rows.record_name(key):
-        return name[0] in (gateways.GATEWAY, gateways.PUBLICATION, sandboxes.KIND, INSTANCE)
+        return name[0] in (gateways.GATEWAY, gateways.PUBLICATION, engine_namespaces.KIND, INSTANCE)
     return rows.is_service(key) or rows.vip_of_claims(key) is not None

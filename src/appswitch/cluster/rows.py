@@ -5,7 +5,7 @@
     i                                           the host: {"programs": count, "relay": [address, port, incarnation]}
     k                                           the host's copy of the cluster's keys (ring.py)
     w                                           [a key's name, the packets that it has encrypted] (key_usage.py)
-    r + kind, "/", key                          a record: any other small replicated value (table/records.py)
+    r + kind, "/", key                          a record: any other small replicated value (table/cluster/records.py)
 
 An *incarnation* or *epoch* is a random id of one run of the UDP relay, or of a listener's host port. Later versions may
 append to lists, so anything after the known fields is ignored.
@@ -27,7 +27,7 @@ from appswitch.model.identity import MAX_TAGS_SIZE, Claim, Tags
 from appswitch.model.routing.balance import METHODS, ROUND_ROBIN
 from appswitch.model.service import PeerEndpoint, Service
 from appswitch.model.states import SLOW, STALLED, UP
-from appswitch.table import records
+from appswitch.table.cluster import records
 
 _KEY = struct.Struct("!16sBHQ")
 _SERVICE, _CLAIMS, INFO, RING, KEY_USAGE = b"s", b"c", b"i", b"k", b"w"

@@ -20,7 +20,7 @@ import struct
 from dataclasses import dataclass, field
 
 from appswitch.cluster.keys import SIZES
-from appswitch.model import tunnel
+from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
 PREFIX, SECURE_PREFIX = "as1-", "as2-"

@@ -6,8 +6,8 @@ import ipaddress
 import socket
 from collections.abc import Iterable, Sequence
 
-from appswitch.linux.addresses import InterfaceAddress
-from appswitch.model.tunnel import DEVICE_PREFIX
+from appswitch.linux.network.addresses import InterfaceAddress
+from appswitch.model.secure.tunnel import DEVICE_PREFIX
 
 _ANY_PORT = 9  # only for a route lookup; nothing is sent
 

@@ -17,8 +17,9 @@ from appswitch.control.wire import RegisterProgram as RegisterProgram
 from appswitch.model.states import DEFAULT_GRACE
 
 if TYPE_CHECKING:  # only the switch evaluates the annotations, and commands start faster without these modules
-    from appswitch.model import draining, event, flow
     from appswitch.model.routing import cluster_ip
+    from appswitch.model.serving import draining
+    from appswitch.model.telemetry import event, flow
 
 # A pair of numbers is an inclusive range, and a frozenset lists the valid values.
 Seconds = Annotated[float, (0, 10**12)]
@@ -154,7 +155,7 @@ class ManagePolicy(ControlRequest, op="policy"):
 
 
 class Drain(ControlRequest, op="drain"):
-    """Drains, undrains or stops programs: see `model.draining`. `list_skipped` also reports other users' programs."""
+    """Drains, undrains or stops programs. `list_skipped` also reports other users' programs."""
 
     action: Annotated[str, frozenset(draining.ACTIONS)]
     name: str | None = None

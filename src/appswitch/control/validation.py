@@ -14,8 +14,9 @@ from typing import Annotated, Any, Literal, NamedTuple, Union, get_args, get_ori
 from appswitch.control import requests, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
-from appswitch.model import draining, event, flow
 from appswitch.model.routing import cluster_ip
+from appswitch.model.serving import draining
+from appswitch.model.telemetry import event, flow
 
 TYPES: dict[str, type[ControlRequest]] = {kind.op: kind for kind in vars(requests).values() if hasattr(kind, "op")}
 #: The modules that `requests.py` names in annotations, but does not import.

@@ -15,7 +15,7 @@ import struct
 from collections.abc import Sequence
 from typing import Annotated, Any, ClassVar, Self, dataclass_transform
 
-from appswitch.linux.fd_passing import receive_with_fds, send_with_fds
+from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
 
 REQUEST_LIMIT = 1 << 20
 #: Replies can be large: `appswitch services` takes about 200 bytes for each service.

@@ -25,8 +25,8 @@ from typing import Any, Protocol
 
 from appswitch.dns import message as dns
 from appswitch.dns import ports
-from appswitch.model import links
 from appswitch.model.instance_address import LIST_LABEL, listed_name
+from appswitch.model.options import links
 
 _PROTOCOLS = {b"_tcp": 6, b"_udp": 17}
 TTL = 5  # seconds; names move, so neither positive nor negative answers may be cached for long

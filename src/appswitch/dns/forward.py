@@ -22,7 +22,7 @@ from appswitch.dns import message as dns
 from appswitch.dns.inquiries import MAX_PER_OWNER, MAX_WAITING, Abandon, Deliver, Effect, Inquiries, Send
 from appswitch.dns.resolv_conf import ResolvConf, ResolvConfWatcher, parse_server
 from appswitch.dns.upstream import Cache, key_of
-from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.events.event_loop import EventLoop
 
 _MAX_READS = 16  # for one socket in each turn of the loop, so that a flood of wrong answers cannot stall it
 
@@ -42,7 +42,7 @@ class UpstreamAttempt(Protocol):
 
 
 class Stats(Protocol):
-    """Adds to counters of `table.counters`: those of DNS, `datagrams_refused`, `spoofed` and `faults`."""
+    """Adds to counters of `table.telemetry.counters`: those of DNS, `datagrams_refused`, `spoofed` and `faults`."""
 
     def add(self, name: str, n: int = 1) -> None: ...
 

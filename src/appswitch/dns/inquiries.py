@@ -19,7 +19,7 @@ from appswitch.dns import message as dns
 from appswitch.dns import upstream
 from appswitch.dns.resolv_conf import ResolvConf, Server
 from appswitch.dns.upstream import Cache
-from appswitch.linux.timers import Timers
+from appswitch.linux.events.timers import Timers
 
 MAX_WAITING = 1024  # waiting clients in total
 MAX_PER_OWNER = 256  # waiting clients of one owner, so that one program's flood cannot starve the others

@@ -14,19 +14,20 @@ import appswitch.late_import  # noqa: F401 (must come first)
 from appswitch.gateway import limits
 from appswitch.gateway.limits import Direction
 from appswitch.header.refused import HeaderRefused
-from appswitch.linux import credentials, sock_diag
-from appswitch.linux.acceptor import Acceptor
-from appswitch.linux.event_loop import EventLoop
-from appswitch.linux.timers import Callback
-from appswitch.model.gateway import GatewaySettings
+from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.events.timers import Callback
+from appswitch.linux.process import credentials
+from appswitch.linux.sockets import sock_diag
+from appswitch.model.cluster.gateway import GatewaySettings
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.service import Service
 from appswitch.peer.balancer import OpenConnections
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.tcp import socket_of
-from appswitch.table.counters import Counters
-from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
+from appswitch.table.telemetry.counters import Counters
+from appswitch.table.telemetry.outcomes import Outcomes
 
 log = logging.getLogger("appswitch.gateway")
 

@@ -24,7 +24,7 @@ from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import egress, proxy2
 from appswitch.header.connection import EPOCH_SIZE, Header, verify
 from appswitch.header.refused import MalformedHeader, Stale, Truncated
-from appswitch.linux.acceptor import Acceptor
+from appswitch.linux.events.acceptor import Acceptor
 from appswitch.model.address import unpack
 from appswitch.model.service import TCP, PeerEndpoint
 from appswitch.peer import listening

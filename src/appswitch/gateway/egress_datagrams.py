@@ -23,11 +23,11 @@ from appswitch.gateway.context import Context, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.header.datagram import ANSWER, DENIED, NOBODY, Datagram
 from appswitch.model.address import unpack
-from appswitch.model.gateway import RESOLVER
+from appswitch.model.cluster.gateway import RESOLVER
 from appswitch.model.service import UDP
-from appswitch.relay.journal import Journal, first_datagram, header_fields
-from appswitch.relay.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
-from appswitch.relay.peer_relays import PeerRelays, RemotePeer
+from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
+from appswitch.relay.recovery.journal import Journal, first_datagram, header_fields
+from appswitch.relay.recovery.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
 
 #: Seconds after which an idle conversation ends (RFC 4787, 4.3), and the limit on conversations: each uses a port.
 IDLE_TIMEOUT, MAX_CONVERSATIONS = 300.0, 16_384

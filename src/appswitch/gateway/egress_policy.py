@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from appswitch.gateway.context import Context
-from appswitch.linux.routes import is_routed
+from appswitch.linux.network.routes import is_routed
 from appswitch.model.identity import vip_behind
 from appswitch.model.policy.by_name import verdict_for_any_name
 from appswitch.model.policy.party import Party
-from appswitch.model.reservation import refusal_reason
 from appswitch.model.routing.egress import OUTSIDE, Virtual, is_local
+from appswitch.model.secure.reservation import refusal_reason
 
 
 class EgressPolicy:

@@ -24,18 +24,21 @@ from appswitch.gateway.ingress import Ingress
 from appswitch.gateway.ingress_datagrams import IngressDatagrams
 from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.header.datagram import DATA, Datagram
-from appswitch.linux import addresses, priority, signalfd
-from appswitch.linux.timers import Timer
-from appswitch.model import publication
+from appswitch.linux.events import signalfd
+from appswitch.linux.events.timers import Timer
+from appswitch.linux.network import addresses
+from appswitch.linux.process import priority
 from appswitch.model.address import pack
-from appswitch.model.gateway import Gateway
-from appswitch.model.publication import Publication
+from appswitch.model.cluster.gateway import Gateway
+from appswitch.model.options import publication
+from appswitch.model.options.publication import Publication
 from appswitch.peer.tcp import reset
-from appswitch.relay import kept_sockets
-from appswitch.relay.peer_relays import PeerRelays
-from appswitch.table import changes, gateways
-from appswitch.table.gateway_gauges import Gauges
+from appswitch.relay.other_hosts.peer_relays import PeerRelays
+from appswitch.relay.recovery import kept_sockets
+from appswitch.table import changes
+from appswitch.table.cluster import gateways
 from appswitch.table.policy import CUT
+from appswitch.table.telemetry.gateway_gauges import Gauges
 
 #: Seconds between attempts to open a port that failed, and how many such failures are reported to the cluster.
 _RETRY_INTERVAL, _MAX_REPORTED_PROBLEMS = 1.0, 256

@@ -22,16 +22,16 @@ from appswitch.gateway.context import Context, log_rejection
 from appswitch.gateway.target import Target
 from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import balancer
-from appswitch.linux import clock
+from appswitch.linux.events import clock
 from appswitch.model.address import pack, unpack
-from appswitch.model.exposure import server_address
-from appswitch.model.flow import to_instance
+from appswitch.model.options.exposure import server_address
 from appswitch.model.policy.party import outsider
 from appswitch.model.service import Service
+from appswitch.model.telemetry.flow import to_instance
 from appswitch.peer import handoff, tcp
 from appswitch.peer.dialer import LAST_TIMEOUT, Dialer, State
 from appswitch.peer.header_reader import Inbound
-from appswitch.table.ends import INGRESS
+from appswitch.table.connections.ends import INGRESS
 
 _INET, _INET6, _STREAM = int(socket.AF_INET), int(socket.AF_INET6), int(socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
 

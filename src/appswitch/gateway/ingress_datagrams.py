@@ -22,18 +22,18 @@ from appswitch.gateway.context import Context
 from appswitch.gateway.target import Target
 from appswitch.header.datagram import ANSWER, DATA, NOBODY, Datagram
 from appswitch.model.address import pack, unpack
-from appswitch.model.exposure import server_address
-from appswitch.model.flow import to_instance
 from appswitch.model.identity import vip_behind
+from appswitch.model.options.exposure import server_address
 from appswitch.model.policy.party import outsider
 from appswitch.model.routing.balance import must_leave
 from appswitch.model.routing.egress import is_local
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
-from appswitch.relay.conntrack import free_port
-from appswitch.relay.journal import Journal
-from appswitch.relay.peer_relays import PeerRelays, RemotePeer
-from appswitch.relay.pins import Pins, digest
+from appswitch.model.telemetry.flow import to_instance
+from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
+from appswitch.relay.recovery.journal import Journal
+from appswitch.relay.recovery.pins import Pins, digest
+from appswitch.relay.udp.conntrack import free_port
 from appswitch.table.codec import host_id
 
 _READS_PER_EVENT = 64

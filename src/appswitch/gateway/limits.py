@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 from appswitch.dns.inquiries import MAX_WAITING as MAX_QUERIES
 from appswitch.gateway.splice import MAX_PIPES, Splices
-from appswitch.linux.event_loop import EventLoop
-from appswitch.model.gateway import GatewaySettings
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.model.cluster.gateway import GatewaySettings
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader
-from appswitch.table.counters import Counters
+from appswitch.table.telemetry.counters import Counters
 
 log = logging.getLogger("appswitch.gateway")
 

@@ -17,10 +17,10 @@ from socket import SO_ACCEPTCONN, SO_REUSEADDR, SOL_SOCKET
 from appswitch.gateway.context import BACKLOG, Context
 from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.target import Target
-from appswitch.linux.addresses import InterfaceAddress
-from appswitch.linux.timers import Timer
-from appswitch.model.exposure import ANY4, ANY6
-from appswitch.model.publication import GatewayPort, Publication, client_families
+from appswitch.linux.events.timers import Timer
+from appswitch.linux.network.addresses import InterfaceAddress
+from appswitch.model.options.exposure import ANY4, ANY6
+from appswitch.model.options.publication import GatewayPort, Publication, client_families
 from appswitch.model.service import TCP
 
 log = logging.getLogger("appswitch.gateway")

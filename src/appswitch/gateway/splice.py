@@ -20,11 +20,11 @@ from functools import partial
 from select import EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLPRI
 from socket import IPPROTO_TCP, SO_LINGER, SOL_SOCKET
 
-from appswitch.linux import tcp_queues
-from appswitch.linux.event_loop import EventLoop
-from appswitch.linux.timers import Timer, Timers
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.events.timers import Timer, Timers
+from appswitch.linux.sockets import tcp_queues
 from appswitch.peer.tcp import END_AT_CLOSE, RESET_AT_CLOSE, has_failed, unanswered_probes
-from appswitch.table.counters import Counters
+from appswitch.table.telemetry.counters import Counters
 
 #: The maximum number of pipes, and the size of each in bytes.
 MAX_PIPES, PIPE_SIZE = 48, 1 << 20

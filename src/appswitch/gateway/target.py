@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from functools import partial
 
 from appswitch.gateway.context import Context
-from appswitch.model import publication, states
+from appswitch.model import states
 from appswitch.model.address import is_v4, unpack
-from appswitch.model.flow import Flow, refusal_reason
-from appswitch.model.publication import Publication
+from appswitch.model.options import publication
+from appswitch.model.options.publication import Publication
 from appswitch.model.service import Service
+from appswitch.model.telemetry.flow import Flow, refusal_reason
 from appswitch.peer.balancer import Balancer
 
 

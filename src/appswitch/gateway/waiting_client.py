@@ -7,8 +7,8 @@ import select
 from collections.abc import Callable
 
 from appswitch.gateway.splice import LINGER_TIMEOUT
-from appswitch.linux import tcp_queues
-from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.sockets import tcp_queues
 from appswitch.peer import tcp
 
 

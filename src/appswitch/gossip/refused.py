@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class Rejected(Exception):
-    """A peer's input was rejected. It is counted as "gossip_" + `reason` (see table/counters.py)."""
+    """A peer's input was rejected. It is counted as "gossip_" + `reason` (see table/telemetry/counters.py)."""
 
     def __init__(self, reason: str, text: str) -> None:
         super().__init__(text)

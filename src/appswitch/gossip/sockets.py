@@ -17,7 +17,7 @@ from appswitch.gossip.refused import Rejected
 from appswitch.gossip.settings import Address
 from appswitch.gossip.stream_framing import Reader
 from appswitch.gossip.wire import Message
-from appswitch.linux.sockopt import IP_FREEBIND, IPV6_FREEBIND
+from appswitch.linux.sockets.sockopt import IP_FREEBIND, IPV6_FREEBIND
 
 _READ_SIZE = 65536
 _RECEIVE_BUFFER = 1 << 20  # bytes; a burst of broadcasts should fit

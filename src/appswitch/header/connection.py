@@ -20,7 +20,7 @@ from appswitch.header.party import parse_party, party_bytes
 from appswitch.header.refused import MalformedHeader, Misdirected, Replayed, Stale, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.model.address import is_loopback
-from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import MAX_TAGS_SIZE, Tags
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.resolve import may_deliver
@@ -109,11 +109,13 @@ def pattern(
     return encode(Header(client, 0, server, port, tags, instance, epoch, sender, 0, party), ring)[:-MAC_SIZE]
 
 
-def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows, sandbox: Sandbox | None = None) -> Header:
+def verify(
+    data: bytes, ring: KeyRing, row: Service, windows: Windows, engine_namespace: EngineNamespace | None = None
+) -> Header:
     """Verify and return the header at the start of `data`, for the instance `row`. Raises HeaderRefused.
 
-    It is recorded in `windows`, the replay windows of the row's epoch. If the server is a container, `sandbox` has the
-    addresses that its container engine gave it.
+    It is recorded in `windows`, the replay windows of the row's epoch. If the server is a container, `engine_namespace`
+    has the addresses that its container engine gave it.
     """
     client, client_port, server, server_port, fields = proxy2.decode(data)
     proof = tags = party_value = None
@@ -142,8 +144,8 @@ def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows, sandbox: 
     pairs = parse_tags(tags)
     party = None if party_value is None else parse_party(party_value, pairs)
     header = Header(client, client_port, server, server_port, pairs, instance, epoch, sender, counter, party)
-    is_engine_address = sandbox is not None and sandbox.attachment(server) is not None
-    private = sandbox is not None and sandbox.private and is_loopback(server)
+    is_engine_address = engine_namespace is not None and engine_namespace.attachment(server) is not None
+    private = engine_namespace is not None and engine_namespace.private and is_loopback(server)
     is_for_row = instance == row.instance and not private
     if not (is_for_row and may_deliver(row, client, server, server_port, party, is_engine_address)):
         raise Misdirected("a header for another service or instance")

@@ -12,7 +12,7 @@ from functools import partial
 from appswitch.header.connection import tags_text
 from appswitch.header.datagram import FIRST, HEADER_SIZE, MAX_SIZE, REST, Datagram, party_field
 from appswitch.header.party import MAX_PARTY_SIZE
-from appswitch.linux.timers import Timers
+from appswitch.linux.events.timers import Timers
 from appswitch.model.identity import MAX_TAGS_SIZE
 
 #: The maximum number of parts that wait for their other half, for all senders together, and their timeout in seconds.

@@ -49,7 +49,7 @@ SWITCH_MODULES = (
     "sqlite3",
 )
 #: The data files that the switch reads late, relative to PATH: the BPF programs, and in a checkout their sources.
-SWITCH_DATA = ("appswitch/kernel/bin/*.bpf", "../native/bpf/*.[ch]")
+SWITCH_DATA = ("appswitch/features/kernel/bin/*.bpf", "../native/bpf/*.[ch]")
 
 #: In the order in which Python prefers them.
 _MODULE_SUFFIXES = (*EXTENSION_SUFFIXES, ".py")

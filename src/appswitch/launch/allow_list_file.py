@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 
-from appswitch.model import allow_list
+from appswitch.model.options import allow_list
 from appswitch.text import saved_text
 
 MAX_FILE_SIZE = 8 << 20

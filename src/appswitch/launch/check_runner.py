@@ -17,7 +17,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from appswitch.launch.confine import LaunchError
-from appswitch.linux import libc, procfs, program_cgroup
+from appswitch.linux import libc
+from appswitch.linux.isolation import program_cgroup
+from appswitch.linux.process import procfs
 
 #: A request holds the run's sequence number and its timeout in seconds.
 REQUEST = struct.Struct("=Qd")

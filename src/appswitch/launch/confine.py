@@ -19,7 +19,10 @@ from typing import Any, NamedTuple, NoReturn
 
 from appswitch.launch import filter, namespace_setup, outer_listener, sysfs
 from appswitch.launch.namespace_setup import NamespacePlan
-from appswitch.linux import arch, landlock, program_cgroup, seccomp, sock_diag
+from appswitch.linux import arch
+from appswitch.linux.isolation import landlock, program_cgroup
+from appswitch.linux.sockets import sock_diag
+from appswitch.linux.syscalls import seccomp
 
 _SHELL = "/bin/sh"
 # CPython ignores these signals at startup (Python/pylifecycle.c), whatever their inherited disposition was.
@@ -130,7 +133,7 @@ def _explain(error: namespace_setup.SetupError) -> str:
     """Return the error's message. For a permission error, list every missing privilege, not only this step's."""
     if error.errno not in (errno.EPERM, errno.EACCES):
         return str(error)
-    from appswitch.linux import privileges  # imported late, so that a successful start does not wait for it
+    from appswitch.linux.host import privileges  # imported late, so that a successful start does not wait for it
 
     return privileges.with_remedy(str(error), privileges.current())
 

@@ -11,9 +11,9 @@ import socket
 from collections.abc import Mapping
 
 from appswitch.launch import filter_32_bits
-from appswitch.linux import sockopt
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
+from appswitch.linux.sockets import sockopt
 
 #: The system calls that are always trapped.
 TRAPPED = (

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 
-from appswitch.linux import namespace
+from appswitch.linux.isolation import namespace
 
 RESOLV_CONF, HOSTS = "/etc/resolv.conf", "/etc/hosts"
 _OWN_HOSTS = "/hosts"

@@ -11,7 +11,8 @@ import zlib
 from pathlib import Path
 
 from appswitch import __version__
-from appswitch.linux import apparmor, features
+from appswitch.linux import features
+from appswitch.linux.isolation import apparmor
 
 NAME = "appswitch-launcher"
 #: The launcher's sources, which exist only in a checkout.

@@ -15,11 +15,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from appswitch.launch import engine_devices, host_files, root_files
-from appswitch.launch.engine_devices import AddressWithPrefix
-from appswitch.linux import device, libc, namespace, netlink, rules
-from appswitch.linux.ethernet import Interface
-from appswitch.linux.sockopt import LOOPBACK_INDEX
+from appswitch.features.containers.runtime import engine_devices
+from appswitch.features.containers.runtime.engine_devices import AddressWithPrefix
+from appswitch.launch import host_files, root_files
+from appswitch.linux import libc
+from appswitch.linux.isolation import namespace
+from appswitch.linux.network import device, netlink, rules
+from appswitch.linux.network.ethernet import Interface
+from appswitch.linux.sockets.sockopt import LOOPBACK_INDEX
 
 #: The point-to-point device in the program's namespace.
 DEVICE = "as0"
@@ -77,7 +80,7 @@ class ProgramNamespace(NamedTuple):
     acceptor_v6: int  # the same on ::1, or -1 if this host has no IPv6
     acceptor_mapped: int  # the same on MAPPED_LOOPBACK, or -1 if the kernel has no IPv6
     dns: list[int]  # UDP sockets on the program's loopback addresses, port 53
-    route: list[int]  # an rtnetlink socket for `linux.rules`; empty if the routes for those rules are missing
+    route: list[int]  # an rtnetlink socket for `linux.network.rules`; empty if the routes for those rules are missing
 
 
 class SetupError(OSError):
@@ -265,7 +268,7 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
 def _add_hairpin_routes(route: netlink.RouteSocket, index: int, addresses: list[str]) -> list[int]:
     """Add routes that let datagrams to the program's own addresses leave through the device, and arrive through it.
 
-    Return a list with a netlink socket for `linux.rules`, or an empty list if the routes cannot be added.
+    Return a list with a netlink socket for `linux.network.rules`, or an empty list if the routes cannot be added.
     """
     try:
         route.ask(*_hairpin_messages(index, addresses))

@@ -14,9 +14,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from appswitch.launch import filter
-from appswitch.linux import libc, seccomp
+from appswitch.linux import libc
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.bpf import classic
+from appswitch.linux.syscalls import seccomp
 
 _PR_GET_SECCOMP = 21
 #: Seconds that the listener has to answer each call.

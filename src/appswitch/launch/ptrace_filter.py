@@ -10,9 +10,9 @@ import errno
 from collections.abc import Collection
 
 from appswitch.launch import filter
-from appswitch.linux import seccomp
 from appswitch.linux.arch import AUDIT_ARCH, NUMBERS
 from appswitch.linux.bpf import classic
+from appswitch.linux.syscalls import seccomp
 
 #: This value lets the tracer distinguish our SIGSYS from one caused by the program's own filters.
 SIGNAL_DATA = 0x4153

@@ -13,7 +13,8 @@ import stat
 from contextlib import suppress
 
 from appswitch.launch import ssh_config
-from appswitch.linux import libc, namespace
+from appswitch.linux import libc
+from appswitch.linux.isolation import namespace
 
 #: ssh checks ~/.ssh/config and every included file, but not these. openSUSE has the second.
 _SSH_SYSTEM_FILES = ("/etc/ssh/ssh_config", "/usr/etc/ssh/ssh_config")

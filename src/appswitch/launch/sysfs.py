@@ -6,7 +6,7 @@ A sysfs lists the devices of the network namespace that mounted it, so the inher
 import os
 from contextlib import suppress
 
-from appswitch.linux import namespace
+from appswitch.linux.isolation import namespace
 
 _DIRECTORIES = ("class/net", "devices/virtual/net")
 

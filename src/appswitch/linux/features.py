@@ -35,7 +35,7 @@ class Feature(NamedTuple):
 
 
 def refusal(calls: Sequence[str]) -> str:
-    """Return the error message for calls that `linux.access` has found to be forbidden."""
+    """Return the error message for calls that `linux.process.access` has found to be forbidden."""
     named = f"{', '.join(calls[:-1])} and {calls[-1]}" if calls[1:] else calls[0]
     return (
         f"the switch cannot see what programs ask for, since this system refuses {named}: give the container around "

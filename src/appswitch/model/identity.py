@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from appswitch.model import app_tags
 from appswitch.model.address import MAPPED, is_any, is_link_local6, is_loopback, is_multicast, is_v4, pack, unpack
+from appswitch.model.apps import app_tags
 
 DOMAIN = "appswitch"
 #: The unique local prefix (RFC 4193) under which a program with an IPv4 virtual IP appears to IPv6 peers.

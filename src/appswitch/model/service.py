@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from appswitch.model import app_tags
 from appswitch.model.address import is_any, is_loopback, is_v4
+from appswitch.model.apps import app_tags
 from appswitch.model.identity import Tags
 from appswitch.model.states import UP
 

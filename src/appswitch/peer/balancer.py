@@ -17,12 +17,12 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from appswitch.linux import sock_diag
+from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import pack
 from appswitch.model.routing import balance
 from appswitch.model.service import TCP, Service
 from appswitch.peer.hosts import Hosts
-from appswitch.table.ends import REMOTE, read_ends_among
+from appswitch.table.connections.ends import REMOTE, read_ends_among
 
 #: The minimum seconds between samples, and the maximum fraction of its time that a worker spends on sampling.
 _MIN_INTERVAL, _MAX_TIME_FRACTION = 0.005, 0.1

@@ -22,7 +22,8 @@ from appswitch.model import states
 from appswitch.model.address import ANY, is_v4
 from appswitch.model.routing import balance
 from appswitch.model.service import TCP, UDP, Service
-from appswitch.table import changes, gateways
+from appswitch.table import changes
+from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 
 #: The `host` of this host's own gateway, which is reached like any other.

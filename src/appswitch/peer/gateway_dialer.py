@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable
 
 from appswitch.header import egress
-from appswitch.model.gateway import NO_EGRESS_GATEWAY
+from appswitch.model.cluster.gateway import NO_EGRESS_GATEWAY
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, LAST_TIMEOUT, Dialer
 from appswitch.peer.egress_gateways import THIS_HOST

@@ -21,12 +21,12 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from appswitch.linux import features
-from appswitch.linux.sockopt import SO_PASSRIGHTS, SO_SNDBUFFORCE
-from appswitch.linux.view import view
+from appswitch.linux.sockets.sockopt import SO_PASSRIGHTS, SO_SNDBUFFORCE
+from appswitch.linux.sockets.view import view
 from appswitch.peer import unix_reset
 from appswitch.peer.tcp import RESET_AT_CLOSE
-from appswitch.table.counters import Counters
-from appswitch.table.ends import TCP, UNIX
+from appswitch.table.connections.ends import TCP, UNIX
+from appswitch.table.telemetry.counters import Counters
 
 log = logging.getLogger("appswitch.worker")
 

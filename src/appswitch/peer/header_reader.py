@@ -15,7 +15,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from appswitch.header import proxy2
 from appswitch.header.refused import HeaderRefused, Missing, Timeout, Truncated
 from appswitch.peer.tcp import reset
-from appswitch.table.counters import Counters
+from appswitch.table.telemetry.counters import Counters
 
 T = TypeVar("T")
 Callback = Callable[[], None]

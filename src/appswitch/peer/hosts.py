@@ -15,8 +15,8 @@ from typing import Final
 
 from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
+from appswitch.model.cluster.node import LocalNode
 from appswitch.model.identity import Tags
-from appswitch.model.node import LocalNode
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.balance import endpoint
 from appswitch.model.service import Service

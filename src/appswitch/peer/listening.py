@@ -12,9 +12,9 @@ from functools import partial
 
 from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import MEMORY_SIZE, Windows
-from appswitch.linux.ports import bind_in
-from appswitch.model import tunnel
-from appswitch.model.node import LocalNode
+from appswitch.linux.sockets.ports import bind_in
+from appswitch.model.cluster.node import LocalNode
+from appswitch.model.secure import tunnel
 
 log = logging.getLogger("appswitch.worker")
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from appswitch.header.refused import Unauthenticated
-from appswitch.model import tunnel
 from appswitch.model.policy.party import Party
+from appswitch.model.secure import tunnel
 from appswitch.table.store import Table
 
 

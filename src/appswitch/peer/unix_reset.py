@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from socket import AF_UNIX, MSG_DONTWAIT, MSG_NOSIGNAL, MSG_OOB, MSG_PEEK, SOCK_STREAM
 
-from appswitch.linux.view import view
+from appswitch.linux.sockets.view import view
 
 #: The trigger and the request. No protocol uses this value as urgent data. native/core/worker/handoff.c has it too.
 BYTE = b"\xa5"

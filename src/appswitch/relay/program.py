@@ -1,8 +1,8 @@
 """The relay's record of one program: its network device, addresses, identity and helper sockets.
 
 Each program has a network namespace with one device, whose other end the relay reads and writes. A container also
-has the namespace that its engine (Docker, Podman) made, called its sandbox. The addresses that the engine assigned
-there are its "engine addresses".
+has the namespace that its engine (Docker, Podman) made, called its engine namespace. The addresses that the engine
+assigned there are its "engine addresses".
 
 An address is either packed, as in a packet (4 or 16 bytes), or in table form (16 bytes, with IPv4 mapped into IPv6).
 """
@@ -17,12 +17,15 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import NamedTuple, TypeVar
 
 from appswitch.channel import messages
+from appswitch.features.containers.relay.container_users import ContainerUsers
 from appswitch.launch.namespace_setup import DEVICE
-from appswitch.linux import credentials, device, ethernet, other_namespace
-from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
-from appswitch.linux.udp_diag import UdpDiag
-from appswitch.linux.udp_diversion import UdpDiversion
-from appswitch.linux.vnet import FINISHED, Unfinished
+from appswitch.linux.firewall.udp_diversion import UdpDiversion
+from appswitch.linux.isolation import other_namespace
+from appswitch.linux.network import device, ethernet
+from appswitch.linux.network.vnet import FINISHED, Unfinished
+from appswitch.linux.process import credentials
+from appswitch.linux.sockets.sockopt import SO_COOKIE, SO_NETNS_COOKIE
+from appswitch.linux.sockets.udp_diag import UdpDiag
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, OWN_LINK, is_loopback, is_v4
 from appswitch.model.containers.container import Attachment, grantee
 from appswitch.model.containers.engine_tags import has_rules, isolation_reason
@@ -30,9 +33,8 @@ from appswitch.model.identity import vip_behind
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import UDP, Service, instance_number
-from appswitch.relay import batches, fragments, packets
-from appswitch.relay.container_users import ContainerUsers
-from appswitch.relay.packets import FourTuple, Packet, Reason, packed, table_form
+from appswitch.relay.packets import batches, fragments, packets
+from appswitch.relay.packets.packets import FourTuple, Packet, Reason, packed, table_form
 
 _T = TypeVar("_T")
 _UDP_HEADER_SIZE = 8
@@ -59,8 +61,8 @@ class RelayProgram:
         self.engine_first = self.container is not None and self.container.engine_first
         self.has_engine_names = self.container is not None and self.container.has_engine_names
         self.has_multicast = self.container is not None and self.container.has_multicast
-        #: The kernel's id (cookie) of its sandbox, or 0 if it is not a container.
-        self.sandbox_id = 0 if self.container is None else self.container.sandbox
+        #: The kernel's id (cookie) of its engine namespace, or 0 if it is not a container.
+        self.namespace_id = 0 if self.container is None else self.container.engine_namespace
         #: For DNS: the future address of each name that it waits for, and the real name of each of its aliases.
         self.expected_names, self.aliases = dict(message.expected), dict(message.links)
         #: How it reaches the outside (`--egress`).
@@ -99,7 +101,7 @@ class RelayProgram:
         self.dns_cookies = {
             int.from_bytes(sock.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8), sys.byteorder) for sock in self.dns_sockets
         }
-        #: For a container, a socket in its sandbox, by which the relay enters that namespace.
+        #: For a container, a socket in its engine namespace, by which the relay enters that namespace.
         self.engine_socket = sockets.get(message.engine)
         #: Netlink sockets in its own namespace, if available: to set routing rules, and to list its UDP sockets.
         self.rule_socket = sockets.get(message.route)
@@ -109,7 +111,7 @@ class RelayProgram:
         self.namespace: bytes | int = self.id
         if self.container is not None and message.diag is not None:
             self.namespace = sockets[message.diag].getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
-        #: Set while firewall rules in its sandbox may match the creator of a socket.
+        #: Set while firewall rules in its engine namespace may match the creator of a socket.
         self.users: ContainerUsers | None = None
         #: For a container, the MAC address of its device, and those of its further devices by their packed addresses.
         self.mac, self.further_macs = b"", dict[bytes, bytes]()
@@ -136,10 +138,10 @@ class RelayProgram:
         self.broadcast_addresses = {each.broadcast_address.packed for each in subnets if each.num_addresses > 2}
         if self.engine_first and self.diag is not None and device.LINK_HEADER_SIZE[self.kind]:
             with suppress(OSError), self.own_network():  # it may have ended
-                carrier, interfaces = socket.if_nametoindex(DEVICE), ethernet.interfaces()
-                own = ((each.mac, each.mtu) for each in interfaces if each.ifindex == carrier)
+                relay_device, interfaces = socket.if_nametoindex(DEVICE), ethernet.interfaces()
+                own = ((each.mac, each.mtu) for each in interfaces if each.ifindex == relay_device)
                 self.mac, self.mtu = next(own, (b"", device.MTU))
-                further = (each for each in interfaces if each.ifindex != carrier and each.mac)
+                further = (each for each in interfaces if each.ifindex != relay_device and each.mac)
                 self.further_macs = {_parse_address(text): each.mac for each in further for text, _ in each.addresses}
 
     def mac_for(self, packet: bytes, start: int = 0) -> bytes:
@@ -278,22 +280,25 @@ class RelayProgram:
     def shares_address(self, other: RelayProgram, address: bytes, *, is_named: bool = False) -> bool:
         """Return whether what it sends to one of its own addresses (in table form) may reach `other`.
 
-        Both programs have the same virtual IP. `SandboxTable.visible` decides the same for TCP. `is_named` means that
-        the program has sent to an instance's own address, which stands for the virtual IP.
+        Both programs have the same virtual IP. `EngineNamespaceTable.visible` decides the same for TCP. `is_named`
+        means that the program has sent to an instance's own address, which stands for the virtual IP.
         """
         assert self.identity is not None
         assert other.identity is not None
         ours, theirs = self.container, other.container
-        if self.sandbox_id == other.sandbox_id:
+        if self.namespace_id == other.namespace_id:
             return True
         if has_rules(self.identity.tags, other.identity.tags):
             return False
-        if vip_behind(address) != self.identity.vip:  # engine addresses and a `private` loopback stay in one sandbox
+        if (
+            vip_behind(address) != self.identity.vip
+        ):  # engine addresses and a `private` loopback stay in one engine namespace
             private = (ours is not None and ours.private) or (theirs is not None and theirs.private)
             return not private and packed(address) not in self.engine_addresses
         if ours is None or not ours.private:
             return True
-        # An `exclusive` container's virtual IP means only its own sandbox. Otherwise the engine's networks decide.
+        # An `exclusive` container's virtual IP means only its own engine namespace. Otherwise the engine's networks
+        # decide.
         return (is_named or not ours.exclusive) and isolation_reason(self.identity.tags, other.identity.tags) is None
 
     def has_socket_for(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:

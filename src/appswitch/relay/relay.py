@@ -23,24 +23,25 @@ from appswitch.dns import message as dns
 from appswitch.dns import resolv_conf
 from appswitch.dns.answers import NameDirectory, decide
 from appswitch.dns.forward import Forwarder, PortClosed, Stats
-from appswitch.linux import device, vnet
-from appswitch.linux.event_loop import EventLoop
-from appswitch.linux.vnet import FINISHED
+from appswitch.features.containers.relay.pings import Pings
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.network import device, vnet
+from appswitch.linux.network.vnet import FINISHED
 from appswitch.model.address import is_link_local6, pack, show, unpack
-from appswitch.relay import dns_streams, packets
-from appswitch.relay.datagrams import UdpRouter
-from appswitch.relay.dns_filter import DnsFilter
-from appswitch.relay.dns_queries import Deliver, DnsQueries
-from appswitch.relay.dns_replies import MESSAGE_OFFSET, DnsReplyCache
-from appswitch.relay.fast_path import NEW_CONVERSATION_COST
-from appswitch.relay.kept_sockets import KeptSockets
+from appswitch.relay.dns import streams
+from appswitch.relay.dns.filtering import DnsFilter
+from appswitch.relay.dns.queries import Deliver, DnsQueries
+from appswitch.relay.dns.replies import MESSAGE_OFFSET, DnsReplyCache
+from appswitch.relay.dns.resolver_file import ResolverFile
+from appswitch.relay.dns.resolvers import Resolvers
 from appswitch.relay.log_limiter import LogLimiter
-from appswitch.relay.open_queries import OpenQueries
-from appswitch.relay.pings import Pings
+from appswitch.relay.packets import packets
 from appswitch.relay.program import RelayProgram
-from appswitch.relay.resolver_file import ResolverFile
-from appswitch.relay.resolvers import Resolvers
+from appswitch.relay.recovery.kept_sockets import KeptSockets
+from appswitch.relay.recovery.open_queries import OpenQueries
 from appswitch.relay.shared_devices import SharedDevices
+from appswitch.relay.udp.datagrams import UdpRouter
+from appswitch.relay.udp.fast_path import NEW_CONVERSATION_COST
 from appswitch.table.store import Table
 
 DNS_PORT = 53
@@ -79,8 +80,8 @@ class Relay:
         self._loop = loop = EventLoop()
         self._resolver_file = ResolverFile(run_dir, domain, virtual_range, host_file)
         host_forwarder = Forwarder(loop, stats, upstreams, host=self._resolver_file.refresh)
-        path = os.path.join(run_dir, dns_streams.SOCKET_NAME)
-        self._streams = dns_streams.DnsStreams(loop, path, self._resolve_stream)
+        path = os.path.join(run_dir, streams.SOCKET_NAME)
+        self._streams = streams.DnsStreams(loop, path, self._resolve_stream)
         self._programs = SharedDevices()
         self._log_limiter = LogLimiter()
         self._kept = KeptSockets(loop, control)

@@ -26,7 +26,7 @@ class SharedDevices:
         return namespace in self._members
 
     def owners_last(self) -> list[RelayProgram]:
-        """Return all programs, in an order in which removing them causes no succession."""
+        """Return all programs, in an order in which no removal passes a device to another program."""
         return [program for members in self._members.values() for program in reversed(members)]
 
     def add(self, program: RelayProgram) -> bool:

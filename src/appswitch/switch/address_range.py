@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 from appswitch.cluster.token import range_of
 from appswitch.control.errors import SwitchError
-from appswitch.linux import routes
-from appswitch.linux.routes import RoutedNetwork
-from appswitch.model import tunnel
+from appswitch.linux.network import routes
+from appswitch.linux.network.routes import RoutedNetwork
+from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
 #: By preference: shared address space (RFC 6598; Tailscale uses it too), benchmarking (RFC 2544), private ranges.

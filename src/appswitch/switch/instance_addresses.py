@@ -7,7 +7,7 @@ from appswitch.model.address import unpack
 from appswitch.model.instance_address import InstanceAddresses
 from appswitch.switch.registry import ProgramEntry, Registry
 from appswitch.table import instances
-from appswitch.table.record_index import INSTANCE
+from appswitch.table.cluster.record_index import INSTANCE
 from appswitch.table.store import Table
 
 
@@ -56,9 +56,11 @@ def is_assigned(table: Table, registry: Registry, address: bytes) -> bool:
 
 def _of_container(entry: ProgramEntry, siblings: list[ProgramEntry]) -> bytes:
     """Return the address that the program's container or pod already has, or b""."""
-    if (container := entry.container) is None or not container.sandbox:
+    if (container := entry.container) is None or not container.engine_namespace:
         return b""
-    beside = (each for each in siblings if each.container and each.container.sandbox == container.sandbox)
+    beside = (
+        each for each in siblings if each.container and each.container.engine_namespace == container.engine_namespace
+    )
     return next((each.instance_address for each in beside), b"")
 
 

@@ -25,7 +25,8 @@ from appswitch.control import last_failure
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.installation import contents, pinning
-from appswitch.linux import allocator, control_groups
+from appswitch.linux.host import allocator
+from appswitch.linux.isolation import control_groups
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
 from appswitch.switch.fd_store import STOPPING_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem, descriptors, drop
 from appswitch.switch.processes import Exit, fork, kill, reap, set_process_name

@@ -14,7 +14,7 @@ from collections.abc import Hashable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from appswitch.linux import journal
+from appswitch.linux.host import journal
 
 #: The size in bytes at which the log is rotated to `switch.log.old`.
 MAX_SIZE = 1 << 20

@@ -6,7 +6,7 @@ import logging
 import os
 from collections.abc import Callable, Iterable
 
-from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.events.event_loop import EventLoop
 
 log = logging.getLogger("appswitch.supervisor")
 

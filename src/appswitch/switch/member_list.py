@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 from appswitch.gossip import tags
 from appswitch.gossip.member import Member, MemberState
-from appswitch.linux import clock
-from appswitch.model import event
-from appswitch.table import events
+from appswitch.linux.events import clock
+from appswitch.model.telemetry import event
 from appswitch.table.store import Table
+from appswitch.table.telemetry import events
 
 if TYPE_CHECKING:
     from appswitch.cluster.mirror import Mirror
@@ -47,7 +47,7 @@ class MemberList:
         self._table, self._own = table, own
         #: Returns a description of the tunnel to a member.
         self.tunnel_of: Callable[[str], dict[str, Any] | None] = lambda name: None
-        #: The time at which each member entered its state, by the wall clock and by `linux.clock`.
+        #: The time at which each member entered its state, by the wall clock and by `linux.events.clock`.
         self._since: dict[tuple[str, str], tuple[float, int]] = {}
         self._listed: dict[str, dict[str, Any]] = table.members()
         #: The entries from before a restart of the router (gossip) process. Each stays until gossip reports it.

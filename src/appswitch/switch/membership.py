@@ -27,8 +27,9 @@ from appswitch.cluster.token import MAX_ADDRESSES, Token, encode, new_label
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.linux import addresses, storage
-from appswitch.model import tunnel
+from appswitch.linux import storage
+from appswitch.linux.network import addresses
+from appswitch.model.secure import tunnel
 from appswitch.switch import address_range
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, DEFAULT_TIMINGS, GOSSIP_PORT, ClusterSpec
 

@@ -19,8 +19,8 @@ from appswitch.control.requests import (
     ListPrograms,
     ListServices,
 )
-from appswitch.model import app_tags
 from appswitch.model.address import unpack
+from appswitch.model.apps import app_tags
 from appswitch.switch import member_list
 from appswitch.table.store import Table
 

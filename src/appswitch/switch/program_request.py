@@ -7,10 +7,11 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
-from appswitch.model import allow_list, exposure, health, host_ports, links, opening, publication
+from appswitch.model.apps import opening
 from appswitch.model.identity import MAX_TAG_COUNT, Refusal, Tags, check_address, check_name, check_tags
-from appswitch.model.program_spec import ProgramSpec
-from appswitch.model.publication import GatewayPort
+from appswitch.model.options import allow_list, exposure, health, host_ports, links, publication
+from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.model.options.publication import GatewayPort
 from appswitch.text.number import whole
 from appswitch.trap.options import DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, WaitFor
 

@@ -18,16 +18,16 @@ import select
 import socket
 from collections.abc import Container, Iterable, Mapping
 
-from appswitch.linux import ports
-from appswitch.model import publication
-from appswitch.model.exposure import LISTEN_WARNING_DELAY, Exposure, PublishedSocket, unserved_port_warning
-from appswitch.model.focus import FocusState
+from appswitch.linux.sockets import ports
+from appswitch.model.apps.focus import FocusState
+from appswitch.model.apps.link_names import assigned_host
+from appswitch.model.apps.opening import Opening, Url
 from appswitch.model.identity import Refusal
-from appswitch.model.link_names import assigned_host
-from appswitch.model.opening import Opening, Url
+from appswitch.model.options import publication
+from appswitch.model.options.exposure import LISTEN_WARNING_DELAY, Exposure, PublishedSocket, unserved_port_warning
 from appswitch.model.service import TCP, Service
 from appswitch.switch.registry import ProgramEntry
-from appswitch.table import gateways
+from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 
 _BACKLOG = 1024

@@ -12,18 +12,20 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from appswitch.linux import namespace, program_processes
-from appswitch.model import app_tags, focus, publication
+from appswitch.linux.isolation import namespace
+from appswitch.linux.process import program_processes
 from appswitch.model.address import unpack
+from appswitch.model.apps import app_tags, focus
+from appswitch.model.apps.opening import Opening
 from appswitch.model.containers.container import Container
-from appswitch.model.exposure import Exposure, PublishedSocket
 from appswitch.model.identity import Claim, Identity, Refusal
-from appswitch.model.opening import Opening
-from appswitch.model.publication import GatewayPort, Publication
+from appswitch.model.options import publication
+from appswitch.model.options.exposure import Exposure, PublishedSocket
+from appswitch.model.options.publication import GatewayPort, Publication
 from appswitch.model.virtual_ip import assign, derived_vip, is_shared, resolver_address
 from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
 from appswitch.switch.program_request import ProgramRequest
-from appswitch.table import gateways
+from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 from appswitch.trap import options as trap_options
 from appswitch.trap.options import ProgramOptions
@@ -189,7 +191,11 @@ class ProgramEntry:
             "since": self.since,
             "worker": self.worker,
             "options": self.options.message(),
-            **({"sandbox": container.sandbox, "container": container.id, "pod": container.in_pod} if container else {}),
+            **(
+                {"sandbox": container.engine_namespace, "container": container.id, "pod": container.in_pod}
+                if container
+                else {}
+            ),
             **({"grantee": container.first_program} if container and container.first_program else {}),
         }
 
@@ -382,7 +388,11 @@ class Registry:
         if (container := entry.container) is None:
             return []
         others = (other for other in self.attached() if other is not entry and other.container is not None)
-        nearby = (other for other in others if other.container and other.container.sandbox == container.sandbox)
+        nearby = (
+            other
+            for other in others
+            if other.container and other.container.engine_namespace == container.engine_namespace
+        )
         return [other for other in nearby if other.namespace == entry.namespace]
 
     def programs_of(self, worker: int) -> list[ProgramEntry]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from appswitch.linux.systemd_units import Settings
+from appswitch.linux.host.systemd_units import Settings
 from appswitch.trap.options import DENY, KERNEL, ProgramOptions
 
 _BOTH_WAYS = ("IPAddressDeny", "RestrictNetworkInterfaces", "PrivateNetwork", "NetworkNamespacePath")

@@ -19,7 +19,9 @@ from contextlib import suppress
 from typing import Any
 
 from appswitch.control.paths import RunDir
-from appswitch.linux import procfs, program_cgroup, storage
+from appswitch.linux import storage
+from appswitch.linux.isolation import program_cgroup
+from appswitch.linux.process import procfs
 
 #: One program: the `_SAVED_FIELDS`, its network namespace (`net`), and the clock tick when it was recorded (`until`).
 #: A container's row also has the `_CONTAINER_FIELDS`, and `killed` once a switch has decided to kill it. If that must

@@ -9,12 +9,13 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from appswitch.model.event import Event, of_service
 from appswitch.model.service import Service
 from appswitch.model.states import CHECK, DRAIN, HOST, Mark, most_severe
-from appswitch.table import changes, events
+from appswitch.model.telemetry.event import Event, of_service
+from appswitch.table import changes
 from appswitch.table.codec import encode_service, pack, read_service, unpack
 from appswitch.table.storage import TableStorage, put_or_delete
+from appswitch.table.telemetry import events
 
 
 class Marks:

@@ -1,9 +1,9 @@
 """Resolves a name to a virtual IP for a particular client, for DNS answers and for queries.
 
 The client matters because a container's name may be scoped by its Compose project or namespace (`db.shop` for `db`),
-and because containers that their engine (Docker, Kubernetes) keeps apart must not see each other's names. A *sandbox*
-is a container's or pod's network namespace. A `plain` container has no `appswitch.*` label, and its `owner` is its
-project or namespace. A *claim* is a program's hold on a name and virtual IP.
+and because containers that their engine (Docker, Kubernetes) keeps apart must not see each other's names. An *engine
+namespace* is a container's or pod's network namespace. A `plain` container has no `appswitch.*` label, and its `owner`
+is its project or namespace. A *claim* is a program's hold on a name and virtual IP.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import NamedTuple
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers import detours, engine_tags
 from appswitch.model.containers.container import DEFAULT_BRIDGES, Container
-from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Identity, Tags, vip_behind
 from appswitch.model.instance_address import in_family_of
 from appswitch.model.policy.groups import check
-from appswitch.model.reservation import NOWHERE, Reservation
+from appswitch.model.secure.reservation import NOWHERE, Reservation
 from appswitch.model.service import TCP
 from appswitch.model.states import OPEN
 from appswitch.table import instances
@@ -74,13 +74,13 @@ def matches(table: Table, name: str, client: Identity, container: Container | No
     if (match := _exact_match(table, name, client, container)) is not None:
         return [match]
     by_vip = {
-        sandbox.vip: Match(sandbox.name, sandbox.vip)
-        for sandbox in table.sandboxes.with_alias(name)
+        engine_namespace.vip: Match(engine_namespace.name, engine_namespace.vip)
+        for engine_namespace in table.engine_namespaces.with_alias(name)
         # In Kubernetes a container's name is not an address, so it must not stand in for a missing Service.
-        if not (sandbox.pod and container is not None and container.in_pod and container.plain)
-        and not _is_other_project(container, sandbox)
-        and _may_reach(table, client, container, sandbox)
-        and _may_answer_to(table, name, [(sandbox.host, 0)])  # root runs the containers
+        if not (engine_namespace.pod and container is not None and container.in_pod and container.plain)
+        and not _is_other_project(container, engine_namespace)
+        and _may_reach(table, client, container, engine_namespace)
+        and _may_answer_to(table, name, [(engine_namespace.host, 0)])  # root runs the containers
     }
     return sorted(by_vip.values())
 
@@ -92,8 +92,10 @@ def reserved(table: Table, name: str, client: Identity, container: Container | N
     """
     for full_name in _full_names(name, client, container):
         for reservation in table.reservations.named(full_name):
-            claims, boxes = table.claims(reservation.address), table.sandboxes.with_alias(full_name)
-            if any(claim.name == full_name for claim in claims) or any(box.host == reservation.host for box in boxes):
+            claims, namespaces = table.claims(reservation.address), table.engine_namespaces.with_alias(full_name)
+            if any(claim.name == full_name for claim in claims) or any(
+                namespace.host == reservation.host for namespace in namespaces
+            ):
                 if (vip := vip_for(table, name, client, container)) is not None:  # its host has only just returned
                     return reservation._replace(address=vip)
             elif (address := _unused_hostname_address(table, reservation)) is not None:
@@ -120,25 +122,30 @@ def _full_names(name: str, client: Identity, container: Container | None) -> lis
 def overrides_engine(table: Table, name: str, client: Identity, container: Container) -> bool:
     """Return whether to override the engine's DNS with the virtual IP, for balancing, health or remote instances."""
     match = None if container.in_pod else _exact_match(table, name, client, container)
-    client_sandbox = table.sandboxes.of(container)
-    if match is None or client_sandbox is None:
+    client_namespace = table.engine_namespaces.of(container)
+    if match is None or client_namespace is None:
         return False
     # On a default bridge the engine resolves no container's name, so any answer of its servers is an outside name.
-    networks = _networks(client_sandbox) - (DEFAULT_BRIDGES if container.plain else frozenset())
+    networks = _networks(client_namespace) - (DEFAULT_BRIDGES if container.plain else frozenset())
     neighbours = [
-        sandbox
-        for sandbox in table.sandboxes.under(match.vip)
-        if not (sandbox.host or sandbox.pod)
-        and networks & _networks(sandbox)
-        and engine_tags.isolation_reason(client.tags, sandbox.tags) is None
+        engine_namespace
+        for engine_namespace in table.engine_namespaces.under(match.vip)
+        if not (engine_namespace.host or engine_namespace.pod)
+        and networks & _networks(engine_namespace)
+        and engine_tags.isolation_reason(client.tags, engine_namespace.tags) is None
     ]
     return bool(neighbours) and (
-        not all(sandbox.plain for sandbox in neighbours) or any(claim.host for claim in table.claims(match.vip))
+        not all(engine_namespace.plain for engine_namespace in neighbours)
+        or any(claim.host for claim in table.claims(match.vip))
     )
 
 
-def _networks(sandbox: Sandbox) -> set[str]:
-    return {attachment.network for attachment in sandbox.attachments if attachment.network and not attachment.isolated}
+def _networks(engine_namespace: EngineNamespace) -> set[str]:
+    return {
+        attachment.network
+        for attachment in engine_namespace.attachments
+        if attachment.network and not attachment.isolated
+    }
 
 
 def _exact_match(table: Table, name: str, client: Identity, container: Container | None) -> Match | None:
@@ -166,15 +173,17 @@ def _claimants(table: Table, vip: bytes) -> Iterator[tuple[str, int]]:
 
 def _is_hidden(table: Table, client: Identity, container: Container, vip: bytes) -> bool:
     """Return whether a container must not see the names of this virtual IP."""
-    holders = table.sandboxes.under(vip)
+    holders = table.engine_namespaces.under(vip)
     is_scoped = bool(container.access)
-    if is_scoped and holders and all(_is_other_project(container, sandbox) for sandbox in holders):
+    if is_scoped and holders and all(_is_other_project(container, engine_namespace) for engine_namespace in holders):
         return True
-    own = table.sandboxes.of(container)
-    return _is_separated(table, client, vip) and not any(detours.connects(own, sandbox) for sandbox in holders)
+    own = table.engine_namespaces.of(container)
+    return _is_separated(table, client, vip) and not any(
+        detours.connects(own, engine_namespace) for engine_namespace in holders
+    )
 
 
-def _is_other_project(container: Container | None, target: Sandbox) -> bool:
+def _is_other_project(container: Container | None, target: EngineNamespace) -> bool:
     """Return whether `target` is in another project and only one side is scoped, so that no tags separate them."""
     if container is None or not (container.plain and target.plain and container.owner and target.owner):
         return False
@@ -190,16 +199,16 @@ def _is_separated(table: Table, client: Identity, vip: bytes) -> bool:
 
     return (
         vip != client.vip
-        and all_apart([sandbox.tags for sandbox in table.sandboxes.under(vip)] or [()])
+        and all_apart([engine_namespace.tags for engine_namespace in table.engine_namespaces.under(vip)] or [()])
         and all_apart([row.tags for row in table.under(vip)])
     )
 
 
-def _may_reach(table: Table, client: Identity, container: Container | None, target: Sandbox) -> bool:
+def _may_reach(table: Table, client: Identity, container: Container | None, target: EngineNamespace) -> bool:
     """Return whether the networks allow the connection, and either the groups or the policy for some port do."""
     if target.vip == client.vip:
         return True
-    routed = detours.connects(table.sandboxes.of(container), target)
+    routed = detours.connects(table.engine_namespaces.of(container), target)
     if not routed and engine_tags.isolation_reason(client.tags, target.tags) is not None:
         return False
     if check(client.tags, target.tags).allowed:

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, NamedTuple
 
-from appswitch.model import app_tags
 from appswitch.model.address import unpack as address_text
+from appswitch.model.apps import app_tags
 from appswitch.model.identity import Identity
 from appswitch.model.service import Service
 from appswitch.table.codec import pack, unpack

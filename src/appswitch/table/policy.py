@@ -21,8 +21,8 @@ from appswitch.model.policy.party import Party
 from appswitch.model.policy.rule_index import RuleIndex
 from appswitch.model.policy.verdict import Access, Policy
 from appswitch.table.claims import Claims
+from appswitch.table.cluster.records import Records
 from appswitch.table.codec import pack, unpack
-from appswitch.table.records import Records
 from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 
 #: The kind of record that maps a host's user IDs to names.

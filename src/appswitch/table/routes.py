@@ -2,7 +2,7 @@
 
 A destination address is one of these:
 - a program's virtual IP, or loopback, which stands for the caller's own virtual IP;
-- the address that a container engine gave to a *sandbox*, which is a container's or pod's network namespace;
+- the address that a container engine gave to an *engine namespace*, which is a container's or pod's network namespace;
 - a Kubernetes ClusterIP;
 - the address of one instance of a name, or of another host of the caller's application (`redirects.py`);
 - in a secure cluster, an address that stays reserved for a host that is away;
@@ -17,11 +17,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from appswitch.linux.routes import is_routed
+from appswitch.linux.network.routes import is_routed
 from appswitch.model.address import is_loopback
 from appswitch.model.containers import detours
 from appswitch.model.containers.container import grantee
-from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import vip_behind
 from appswitch.model.policy.by_name import has_domains
 from appswitch.model.policy.groups import groups
@@ -36,7 +36,7 @@ from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
 from appswitch.table import redirects
-from appswitch.table.outside_names import NameDependency, OutsideNames
+from appswitch.table.outside.outside_names import NameDependency, OutsideNames
 from appswitch.table.store import Table
 
 
@@ -85,18 +85,22 @@ class Routes:
         listeners, is_in_use = table.lookup(vip, port, client=client)
         listeners = list(filter(is_live, listeners))
         if vip == client.vip:  # containers can share a virtual IP, but not see each other's loopback
-            listeners = table.sandboxes.visible(client, caller.container, listeners, visible_address)
+            listeners = table.engine_namespaces.visible(client, caller.container, listeners, visible_address)
             listeners = redirects.select_for_loopback(table, caller.program, visible_address, listeners)
         destination = self.lookup(caller, address, port, TCP, listeners, known=is_in_use)
         if destination.is_vip or destination.reserved_for:
             return self._to_virtual_ip(caller, destination, access), Dependencies(depends_on)
 
         if caller.container is not None:
-            depends_on.append(client.vip)  # a change of the caller's sandbox is recorded under its virtual IP
-        if (sandbox := destination.target) is not None:
-            depends_on.append(sandbox.vip)
-            listeners, _ = table.lookup(sandbox.vip, port, client=client)
-            listeners = [listener for listener in filter(is_live, listeners) if table.sandboxes.owns(sandbox, listener)]
+            depends_on.append(client.vip)  # a change of the caller's engine namespace is recorded under its virtual IP
+        if (engine_namespace := destination.target) is not None:
+            depends_on.append(engine_namespace.vip)
+            listeners, _ = table.lookup(engine_namespace.vip, port, client=client)
+            listeners = [
+                listener
+                for listener in filter(is_live, listeners)
+                if table.engine_namespaces.owns(engine_namespace, listener)
+            ]
             destination = destination._replace(rows=listeners)
         decision, by_names = self._decide(caller, destination._replace(names=(name,) if name else ()), access)
         decision = self._with_fallback(caller, decision)
@@ -106,8 +110,8 @@ class Routes:
             )
         # Changes of gateways are not recorded under any address.
         dependencies = Dependencies(None if caller.egress == "gateway" else depends_on, destination.virtual, by_names)
-        own = destination.caller_sandbox
-        if sandbox is None and own is not None and own.pod and (entry := table.cluster_ips.get(address, port)):
+        own = destination.caller_namespace
+        if engine_namespace is None and own is not None and own.pod and (entry := table.cluster_ips.get(address, port)):
             is_judged = (access or table.policy.access()).has_policy or bool(groups(client.tags))
             return Translate(
                 entry, decision, cluster_ip.is_left_to_proxy(own, entry, is_judged=is_judged)
@@ -137,38 +141,42 @@ class Routes:
             return None
         if redirect.vip == client.vip:  # the address names another replica, even if the virtual IP means this one
             container = caller.container and caller.container._replace(exclusive=False)
-            listeners = self._table.sandboxes.visible(client, container, listeners, redirect.destination)
+            listeners = self._table.engine_namespaces.visible(client, container, listeners, redirect.destination)
         decision = self._to_virtual_ip(caller, Lookup(redirect.destination, port, TCP, listeners, is_vip=True), access)
         return replace(decision, is_redirected=True) if isinstance(decision, Reach) else decision
 
-    def detour(self, caller: Caller, to: Lookup) -> list[tuple[Sandbox, bytes]]:
-        """Return the sandboxes and their addresses that stand in for a virtual IP, if it is reached by a detour."""
+    def detour(self, caller: Caller, to: Lookup) -> list[tuple[EngineNamespace, bytes]]:
+        """Return the namespaces and their addresses that stand in for a virtual IP, if it is reached by a detour."""
         vip, _ = vip_and_destination(caller.identity, to.address)
-        if not to.is_vip or vip == caller.identity.vip or not (boxes := self._table.sandboxes.under(vip)):
+        if not to.is_vip or vip == caller.identity.vip or not (namespaces := self._table.engine_namespaces.under(vip)):
             return []
-        own, owns = self._table.sandboxes.of(caller.container), self._table.sandboxes.owns
-        if not any(detours.applies(own, box) for box in boxes):
+        own, owns = self._table.engine_namespaces.of(caller.container), self._table.engine_namespaces.owns
+        if not any(detours.applies(own, namespace) for namespace in namespaces):
             return []
         rows = balance.usable([row for row in to.rows if row.state in OPEN and not row.own_only])
-        found = detours.targets(own, [box for box in boxes if any(owns(box, row) for row in rows)], to.address)
-        has_others = not all(any(owns(box, row) for box, _ in found) for row in rows)
+        found = detours.targets(
+            own, [namespace for namespace in namespaces if any(owns(namespace, row) for row in rows)], to.address
+        )
+        has_others = not all(any(owns(namespace, row) for namespace, _ in found) for row in rows)
         # Instances that only a direct connection reaches would lose a client that may connect directly.
         return [] if has_others and not (own and own.detour) else found
 
     def _with_fallback(self, caller: Caller, decision: Decision) -> Decision:
         """Add the pod network as a fallback to a pod's connection to another node, except in a secure cluster."""
-        sandboxes = self._table.sandboxes
+        engine_namespaces = self._table.engine_namespaces
         if not (isinstance(decision, Reach) and caller.container is not None and caller.container.in_pod):
             return decision
         if not any(row.remote for row in decision.instances) or self._table.trust.authority():
             return decision
-        own, addresses = sandboxes.of(caller.container), []
+        own, addresses = engine_namespaces.of(caller.container), []
         if own is None or decision.source == decision.destination or is_loopback(decision.destination):
             return decision
-        boxes = [box for vip in {row.vip for row in decision.instances} for box in sandboxes.under(vip)]
+        namespaces = [
+            namespace for vip in {row.vip for row in decision.instances} for namespace in engine_namespaces.under(vip)
+        ]
         for row in decision.instances:
-            box = next((box for box in boxes if sandboxes.owns(box, row)), None)
-            if box is None or (address := detours.engine_address(own, box, decision.destination)) is None:
+            namespace = next((namespace for namespace in namespaces if engine_namespaces.owns(namespace, row)), None)
+            if namespace is None or (address := detours.engine_address(own, namespace, decision.destination)) is None:
                 return decision
             addresses.append(address)
         fields = decision.instances, decision.destination, decision.source, decision.client, decision.verdicts
@@ -179,17 +187,20 @@ class Routes:
     ) -> Lookup:
         """Describe a destination. `known` says that it is a virtual IP in use, and `rows` are then its listeners.
 
-        If it is a sandbox's address, that sandbox is the result's `target`, and the caller must add its listeners.
+        If it is an engine namespace's address, that engine namespace is the result's `target`, and the caller must add
+        its listeners.
         """
         if known or vip_and_destination(caller.identity, address)[0] == caller.identity.vip:  # or the caller itself
             return Lookup(address, port, protocol, rows, is_vip=True)
         if (reservation := self._table.reservations.at(vip_behind(address))) is not None:
             return Lookup(address, port, protocol, reserved_for=reservation.host)
-        own = self._table.sandboxes.of(caller.container)
-        target = self._table.sandboxes.at(address, own)
+        own = self._table.engine_namespaces.of(caller.container)
+        target = self._table.engine_namespaces.at(address, own)
         gateways = self._gateways() if caller.egress == "gateway" else ()
         is_virtual = address in self.virtual
-        return Lookup(address, port, protocol, caller_sandbox=own, target=target, virtual=is_virtual, gateways=gateways)
+        return Lookup(
+            address, port, protocol, caller_namespace=own, target=target, virtual=is_virtual, gateways=gateways
+        )
 
     def decide(self, caller: Caller, destination: Lookup, access: Access | None = None) -> Decision:
         return self._decide(caller, destination, access)[0]

@@ -20,30 +20,33 @@ from typing import Any, Final
 import lmdb
 
 from appswitch.linux.storage import reserve
-from appswitch.model import app_tags, event
-from appswitch.model.host_addresses import RealAddresses
+from appswitch.model.apps import app_tags
+from appswitch.model.cluster.host_addresses import RealAddresses
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.instance_address import InstanceAddresses
 from appswitch.model.service import TCP, PeerEndpoint, Service
 from appswitch.model.states import DRAIN, HOST
+from appswitch.model.telemetry import event
 from appswitch.table import changes as watchers
-from appswitch.table import codec, events, gateways
+from appswitch.table import codec
 from appswitch.table.claims import Claims, one_of_each_host, visible_rows
-from appswitch.table.cluster_ips import ClusterIps
+from appswitch.table.cluster import gateways
+from appswitch.table.cluster.poke import RECORDS, SOCKET_NAME, RouterNotifier
+from appswitch.table.cluster.record_index import HOST_ADDRESSES, INSTANCE, RecordIndex
+from appswitch.table.cluster.records import DRAINED, Records
+from appswitch.table.cluster.reservations import KIND as NOTICES
+from appswitch.table.cluster.reservations import ReservationTable
+from appswitch.table.cluster.trust import RECORD_KINDS, TrustTable
 from appswitch.table.codec import decode_service, host_id, pack, read_service, service_key, unpack, vip_of_key
-from appswitch.table.denials import Denials
-from appswitch.table.grants import Grants
+from appswitch.table.containers.cluster_ips import ClusterIps
+from appswitch.table.containers.engine_namespaces import EngineNamespaceTable
 from appswitch.table.instance_states import Marks
+from appswitch.table.outside.grants import Grants
 from appswitch.table.own_ports import OwnPorts
-from appswitch.table.poke import RECORDS, SOCKET_NAME, RouterNotifier
 from appswitch.table.policy import PolicyTable
-from appswitch.table.record_index import HOST_ADDRESSES, INSTANCE, RecordIndex
-from appswitch.table.records import DRAINED, Records
-from appswitch.table.reservations import KIND as NOTICES
-from appswitch.table.reservations import ReservationTable
-from appswitch.table.sandboxes import SandboxTable
 from appswitch.table.storage import TableStorage, put_or_delete, translate_error, with_prefix
-from appswitch.table.trust import RECORD_KINDS, TrustTable
+from appswitch.table.telemetry import events
+from appswitch.table.telemetry.denials import Denials
 
 MAP_SIZE = 1 << 30  # address space, not memory: LMDB touches only what is used
 #: Rows per transaction in a large write. Other writers wait meanwhile, for about a millisecond.
@@ -116,7 +119,7 @@ class Table:
         self.marks = Marks(storage, self._services, self._own_keys, self._notify_router)
         self.records = Records(storage, partial(self._notify_router, [RECORDS]))
         self.policy = PolicyTable(storage, self.records, self._claims)
-        self.sandboxes = SandboxTable(storage, self.records, self.program)
+        self.engine_namespaces = EngineNamespaceTable(storage, self.records, self.program)
         self.cluster_ips = ClusterIps(storage)
         self.trust = TrustTable(storage)
         self.reservations = ReservationTable(storage)
@@ -165,7 +168,7 @@ class Table:
     def address_generations(self, more: Iterable[bytes] = ()) -> dict[bytes, int]:
         """Return the generation of each address that is claimed, reserved, a container's, or in `more`."""
         with self._env.begin() as txn:
-            addresses = (*self._claims.all_vips(txn), *self.sandboxes.addresses(txn), *more)
+            addresses = (*self._claims.all_vips(txn), *self.engine_namespaces.addresses(txn), *more)
             reserved = self.reservations.addresses(txn)
             return {address: self._generations.of(address, txn) for address in {*addresses, *reserved}}
 
@@ -204,7 +207,9 @@ class Table:
             return
         with self._env.begin() as txn:
             databases = [self._services, self._own, self._programs, self._denials, self._members, self._relays]
-            databases += [part.database for part in (self._generations, self.records, self.sandboxes, self.cluster_ips)]
+            databases += [
+                part.database for part in (self._generations, self.records, self.engine_namespaces, self.cluster_ips)
+            ]
             stats = [txn.stat(database) for database in (*databases, *self._claims.databases)]
         if sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats) >= self._max_pages:
             raise OSError(errno.ENOSPC, "it is full")
@@ -474,7 +479,7 @@ class Table:
             txn.put(b"epoch", pack(epoch), db=self._meta)
 
     def focus(self) -> dict[str, Any] | None:
-        """Return the document of this host's `model.focus.FocusState`, or None if there is none."""
+        """Return the document of this host's `model.apps.focus.FocusState`, or None if there is none."""
         with self._env.begin() as txn:
             value = txn.get(b"focus", db=self._meta)
         return None if value is None else dict(unpack(value))

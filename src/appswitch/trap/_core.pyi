@@ -2,7 +2,7 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import NoReturn
 
-from appswitch.linux.seccomp import Call
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.sockets import Listener

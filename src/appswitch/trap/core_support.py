@@ -23,12 +23,15 @@ from types import FunctionType, ModuleType
 
 import lmdb
 
+from appswitch.features.containers.worker.engine_network import EngineNetwork
 from appswitch.header import connection
 from appswitch.header.keys import HeaderKey, KeyRing
 from appswitch.header.window import Windows
-from appswitch.linux import epoll, seccomp, sockaddr
+from appswitch.linux.process import epoll
 from appswitch.linux.record_log import RecordLog
-from appswitch.linux.view import view
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.view import view
+from appswitch.linux.syscalls import seccomp
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.party import Party
@@ -37,49 +40,43 @@ from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.hosts import Hosts, Peer
 from appswitch.peer.tcp import socket_of
-from appswitch.table import counters, ends, hosts_file
-from appswitch.table.end_index import EndIndex
-from appswitch.table.ends import Options
-from appswitch.table.flows import Entry, Recorder
-from appswitch.table.grants import Grants, Stamp
-from appswitch.table.history import Writer
-from appswitch.table.option_sets import OptionSets
-from appswitch.table.outside_names import NameDependency
+from appswitch.table.connections import ends
+from appswitch.table.connections.end_index import EndIndex
+from appswitch.table.connections.ends import Options
+from appswitch.table.connections.option_sets import OptionSets
+from appswitch.table.outside import hosts_file
+from appswitch.table.outside.grants import Grants, Stamp
+from appswitch.table.outside.outside_names import NameDependency
 from appswitch.table.store import Table
-from appswitch.trap import (
-    answers,
-    epolls,
-    handshakes,
-    link_local,
-    new_descriptors,
-    options,
-    remote_connect,
-    sigpipe,
-    sockets,
-    waiting_calls,
-)
+from appswitch.table.telemetry import counters
+from appswitch.table.telemetry.flows import Entry, Recorder
+from appswitch.table.telemetry.history import Writer
 from appswitch.trap import memory as worker_memory
+from appswitch.trap import options, sockets
 from appswitch.trap import program as trapped_program
-from appswitch.trap.accepted_sockets import AcceptedSockets
-from appswitch.trap.accepting import BlockedAccepts
-from appswitch.trap.backlog_waiters import BacklogWaiters
+from appswitch.trap.addresses import link_local
+from appswitch.trap.addresses.port_range import SourcePorts
+from appswitch.trap.answering import answers, new_descriptors, waiting_calls
+from appswitch.trap.answering.backlog_waiters import BacklogWaiters
+from appswitch.trap.answering.table_waiters import TableWaiters
+from appswitch.trap.answering.wake_ups import WakeUps
 from appswitch.trap.calls import accept, connect, listen, waiting
 from appswitch.trap.decisions import Decisions, EgressPlan, ProgramBalancer, Rotation
-from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.events import Events
-from appswitch.trap.failed_calls import FailedCalls
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inbound.arrivals import Arrivals
-from appswitch.trap.interruptions import Interruptions
-from appswitch.trap.listeners import Listeners
+from appswitch.trap.inspection import epolls, sigpipe
+from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
+from appswitch.trap.listeners.accepting import BlockedAccepts
+from appswitch.trap.listeners.listeners import Listeners
 from appswitch.trap.option_oracle import OptionOracle
-from appswitch.trap.pending_installs import PendingInstalls
-from appswitch.trap.port_range import SourcePorts
+from appswitch.trap.other_hosts import handshakes, remote_connect
 from appswitch.trap.program import TrappedProgram, as_int, read_options
-from appswitch.trap.table_waiters import TableWaiters
+from appswitch.trap.recovery.pending_installs import PendingInstalls
+from appswitch.trap.signals.failed_calls import FailedCalls
+from appswitch.trap.signals.interruptions import Interruptions
 from appswitch.trap.transports import acceptors, dups, egress_plans, full_queue, remote, unix
 from appswitch.trap.transports.attempt import Attempt
-from appswitch.trap.wake_ups import WakeUps
 from appswitch.trap.worker import Worker
 
 ByEngine = results.ByEngine

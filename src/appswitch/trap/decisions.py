@@ -11,16 +11,16 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from appswitch.model.address import is_loopback
-from appswitch.model.flow import Flow
-from appswitch.model.health import COMMAND
+from appswitch.model.options.health import COMMAND
 from appswitch.model.routing import balance
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.results import Decision, DirectFirst, Reach
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import Service
+from appswitch.model.telemetry.flow import Flow
 from appswitch.peer.balancer import Balancer, OpenConnections
 from appswitch.peer.hosts import Hosts
-from appswitch.table.outside_names import NameDependency
+from appswitch.table.outside.outside_names import NameDependency
 from appswitch.table.routes import Dependencies, Routes
 from appswitch.table.store import Table
 from appswitch.trap.program import TrappedProgram

@@ -13,10 +13,11 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from appswitch.linux import epoll, timerfd
-from appswitch.linux.timers import Callback, Timers
-from appswitch.table.counters import Counters
-from appswitch.trap import answers
+from appswitch.linux.events import timerfd
+from appswitch.linux.events.timers import Callback, Timers
+from appswitch.linux.process import epoll
+from appswitch.table.telemetry.counters import Counters
+from appswitch.trap.answering import answers
 
 log = logging.getLogger("appswitch.worker")
 

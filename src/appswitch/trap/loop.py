@@ -23,38 +23,43 @@ from itertools import chain
 from typing import NoReturn
 
 from appswitch.channel import codec, messages
-from appswitch.linux import priority, procfs, ptrace, signalfd
+from appswitch.features.apps.worker.opened_arrivals import OpenedPorts
+from appswitch.features.containers.worker.engine_network import EngineNetwork
+from appswitch.features.kernel.worker import bound_sockets, inbound
+from appswitch.features.kernel.worker.programs import KernelCalls, KernelGenerator
 from appswitch.linux.arch import NUMBERS
-from appswitch.linux.seccomp import Call
-from appswitch.linux.sink import Sink
+from appswitch.linux.events import signalfd
+from appswitch.linux.process import priority, procfs
+from appswitch.linux.process.sink import Sink
 from appswitch.linux.storage import reserve
+from appswitch.linux.syscalls import ptrace
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.cluster.node import LocalNode
 from appswitch.model.containers.container import NOBODY
-from appswitch.model.exposure import PublishedSocket
-from appswitch.model.node import LocalNode
-from appswitch.model.wait_budget import WaitBudget
-from appswitch.table import end_index
-from appswitch.table.counters import Counters
-from appswitch.table.ends import INITIAL_SIZE, TCP
-from appswitch.trap import accepted_sockets, core, core_support, handover, inheritance, new_descriptors, waiting_calls
-from appswitch.trap.call_state import CallState
+from appswitch.model.options.exposure import PublishedSocket
+from appswitch.model.serving.wait_budget import WaitBudget
+from appswitch.table.connections import end_index
+from appswitch.table.connections.ends import INITIAL_SIZE, TCP
+from appswitch.table.telemetry.counters import Counters
+from appswitch.trap import core, core_support
+from appswitch.trap.answering import new_descriptors, waiting_calls
 from appswitch.trap.calls import HANDLERS, accept, detached_route, socket_32_bits
-from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.generators import Generator
 from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import HealthMonitor
 from appswitch.trap.idle import IdleReport
 from appswitch.trap.inbound.arrivals import Arrivals
-from appswitch.trap.inbound.opened_arrivals import OpenedPorts
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
-from appswitch.trap.kernel import bound_sockets, inbound
-from appswitch.trap.kernel.programs import KernelCalls, KernelGenerator
+from appswitch.trap.inspection import accepted_sockets
+from appswitch.trap.listeners.queue_export import QueueExport
 from appswitch.trap.options import KERNEL, PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.queue_export import QueueExport
-from appswitch.trap.signal_tracer_link import SignalTracerLink
+from appswitch.trap.recovery import handover, inheritance
+from appswitch.trap.recovery.call_state import CallState
+from appswitch.trap.recovery.touched_log import TouchedLog
+from appswitch.trap.signals.signal_tracer_link import SignalTracerLink
 from appswitch.trap.supervisor_link import SupervisorLink
-from appswitch.trap.touched_log import TouchedLog
 from appswitch.trap.tracing.generator import TracingGenerator
 from appswitch.trap.transports import remote
 from appswitch.trap.worker import Worker

@@ -11,9 +11,9 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from appswitch.channel import messages
-from appswitch.linux import memory
-from appswitch.linux.memory import Headroom
-from appswitch.table.ends import Ends
+from appswitch.linux.host import memory
+from appswitch.linux.host.memory import Headroom
+from appswitch.table.connections.ends import Ends
 from appswitch.trap.events import Events
 from appswitch.trap.supervisor_link import SupervisorLink
 

@@ -7,9 +7,11 @@ import os
 from contextlib import closing, suppress
 
 from appswitch.channel import notices
-from appswitch.linux import credentials, libc, namespace, pidfd, procfs
-from appswitch.linux.sink import Sink
-from appswitch.model import app_tags
+from appswitch.linux import libc
+from appswitch.linux.isolation import namespace
+from appswitch.linux.process import credentials, pidfd, procfs
+from appswitch.linux.process.sink import Sink
+from appswitch.model.apps import app_tags
 from appswitch.table.store import Table
 from appswitch.trap.program import TrappedProgram
 

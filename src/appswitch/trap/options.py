@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field, fields
 from typing import Any, NamedTuple
 
-from appswitch.model.exposure import Exposure
-from appswitch.model.health import Check
-from appswitch.model.host_ports import HostPorts
-from appswitch.model.opening import Opening
-from appswitch.model.program_spec import ProgramSpec
-from appswitch.model.publication import GatewayPort
+from appswitch.model.apps.opening import Opening
+from appswitch.model.options.exposure import Exposure
+from appswitch.model.options.health import Check
+from appswitch.model.options.host_ports import HostPorts
+from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.model.options.publication import GatewayPort
 from appswitch.model.service import KERNEL_LISTENER
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 

@@ -15,21 +15,22 @@ from functools import partial
 from socket import SOL_SOCKET, socket
 from typing import Protocol
 
-from appswitch.linux import namespace, namespace_processes, pidfd, procfs, procmem, program_cgroup
+from appswitch.features.containers.worker.engine_network import EngineNetwork
+from appswitch.linux.isolation import namespace, program_cgroup
+from appswitch.linux.process import namespace_processes, pidfd, procfs, procmem
 from appswitch.linux.record_log import RecordLog
-from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
-from appswitch.linux.view import View, release, view
+from appswitch.linux.sockets.sockopt import SO_COOKIE, SO_NETNS_COOKIE
+from appswitch.linux.sockets.view import View, release, view
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.identity import Identity
 from appswitch.model.routing import granting
-from appswitch.trap import answers
-from appswitch.trap.engine_network import EngineNetwork
-from appswitch.trap.epolls import Epolls
-from appswitch.trap.failed_calls import FailedCalls
+from appswitch.trap.addresses.port_range import open_range
+from appswitch.trap.answering import answers
 from appswitch.trap.generators import Generator
-from appswitch.trap.interruptions import Interruptions
+from appswitch.trap.inspection.epolls import Epolls
 from appswitch.trap.options import ProgramOptions
-from appswitch.trap.port_range import open_range
+from appswitch.trap.signals.failed_calls import FailedCalls
+from appswitch.trap.signals.interruptions import Interruptions
 
 _INT_SIZE = 4
 _MAX_PIDFDS = 512
@@ -297,7 +298,7 @@ class TrappedProgram:
         return procfs.open_flags(self.description(call, number))
 
     def description(self, call: Call, number: int) -> bytes:
-        """Return the fdinfo of the caller's descriptor (linux/procfs.py)."""
+        """Return the fdinfo of the caller's descriptor (linux/process/procfs.py)."""
         key = (call.tid, number)
         file = self._fdinfo.get(key)
         if file is not None:
@@ -360,7 +361,7 @@ class TrappedProgram:
 
     # answers ----------------------------------------------------------------------------------------
 
-    # These are sent after the current event (`trap.answers`).
+    # These are sent after the current event (`trap.answering.answers`).
 
     def reply(self, call: Call, value: int = 0, then: Callable[[bool], object] | None = None) -> None:
         """Answer with a value. `then` is told whether the thread was still waiting for it."""

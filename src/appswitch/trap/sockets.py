@@ -15,13 +15,13 @@ from typing import NamedTuple
 
 from appswitch.header.connection import Header
 from appswitch.header.window import Windows
-from appswitch.linux import sockopt
-from appswitch.linux.acceptor import Acceptor
-from appswitch.linux.sockopt import SO_GENERIC, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, SO_REUSEADDR
+from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.sockets import sockopt
+from appswitch.linux.sockets.sockopt import SO_GENERIC, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, SO_REUSEADDR
 from appswitch.model.address import pack
 from appswitch.model.service import Service
-from appswitch.table.ends import Options
-from appswitch.trap.waiting_calls import WaitingCall
+from appswitch.table.connections.ends import Options
+from appswitch.trap.answering.waiting_calls import WaitingCall
 
 #: Trapped options that a Unix socket supports itself, so that they need only be copied.
 SUPPORTED_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, *SO_GENERIC)}

@@ -11,7 +11,7 @@ from collections import deque
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
-from appswitch.linux.fd_passing import send_with_fds
+from appswitch.linux.sockets.fd_passing import send_with_fds
 from appswitch.trap.events import Events
 
 log = logging.getLogger("appswitch.worker")

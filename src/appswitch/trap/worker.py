@@ -19,9 +19,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol
 
-from appswitch.linux import epoll, procfs, sock_diag
-from appswitch.linux.acceptor import Acceptor
-from appswitch.linux.seccomp import Call
+from appswitch.features.kernel.worker.compiled_maps import CompiledMaps
+from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.process import epoll, procfs
+from appswitch.linux.sockets import sock_diag
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.identity import Tags
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN
@@ -31,37 +33,36 @@ from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.tcp import state_of
-from appswitch.table.blocked_hosts import BlockedHosts
-from appswitch.table.counters import Counters
-from appswitch.table.ends import End, Ends
-from appswitch.table.outcomes import Outcomes
+from appswitch.table.connections.ends import End, Ends
+from appswitch.table.containers.blocked_hosts import BlockedHosts
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
-from appswitch.trap.accepted_sockets import AcceptedSockets
-from appswitch.trap.backlog_waiters import BacklogWaiters
-from appswitch.trap.bound_ports import BoundClients
-from appswitch.trap.compiled_maps import CompiledMaps
+from appswitch.table.telemetry.counters import Counters
+from appswitch.table.telemetry.outcomes import Outcomes
+from appswitch.trap.addresses.bound_ports import BoundClients
+from appswitch.trap.addresses.machine_ports import MachinePorts
+from appswitch.trap.addresses.port_claims import PortClaims
+from appswitch.trap.addresses.port_range import SourcePorts
+from appswitch.trap.answering.backlog_waiters import BacklogWaiters
+from appswitch.trap.answering.table_waiters import TableWaiters
+from appswitch.trap.answering.waiting_calls import PendingBinds, PendingCalls
+from appswitch.trap.answering.wake_ups import WakeUps
 from appswitch.trap.decisions import Decisions, ProgramBalancer
 from appswitch.trap.events import Events
-from appswitch.trap.handshakes import Handshake, Handshakes
-from appswitch.trap.listeners import Listeners
-from appswitch.trap.live_ends import LiveEnds
-from appswitch.trap.machine_ports import MachinePorts
+from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
+from appswitch.trap.inspection.live_ends import LiveEnds
+from appswitch.trap.inspection.namespaces import NestedNamespace, is_nested
+from appswitch.trap.listeners.listeners import Listeners
 from appswitch.trap.memory import MemoryReclaimer
-from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
-from appswitch.trap.pending_installs import PendingInstalls
-from appswitch.trap.port_claims import PortClaims
-from appswitch.trap.port_range import SourcePorts
+from appswitch.trap.other_hosts.handshakes import Handshake, Handshakes
+from appswitch.trap.other_hosts.relay_client import RelayClient
+from appswitch.trap.other_hosts.remote_connect import RemoteConnects
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram
-from appswitch.trap.relay_client import RelayClient
-from appswitch.trap.remote_connect import RemoteConnects
+from appswitch.trap.recovery.pending_installs import PendingInstalls
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
-from appswitch.trap.table_waiters import TableWaiters
-from appswitch.trap.waiting_calls import PendingBinds, PendingCalls
-from appswitch.trap.wake_ups import WakeUps
 
 log = logging.getLogger("appswitch.worker")
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from appswitch.cli.checks import host as checks
-from appswitch.container import install
-from appswitch.container.engine_settings import ENGINES, edited
+from appswitch.features.containers import install
+from appswitch.features.containers.engines.settings import ENGINES, edited
 from support import modes
 from support.released import Versions, use
 from support.switch import Switch

@@ -8,17 +8,18 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.container import native, options, placement
-from appswitch.container.facts import Facts
+from appswitch.features.containers.engines.facts import Facts
+from appswitch.features.containers.runtime import native, options, placement
 from appswitch.model.address import pack
-from appswitch.model.containers import engine_tags, sandbox, sandbox_changes
+from appswitch.model.containers import engine_namespace, engine_tags, namespace_changes
 from appswitch.model.containers.container import Attachment, Container
-from appswitch.model.containers.sandbox import PodFacts, Sandbox
+from appswitch.model.containers.engine_namespace import PodFacts, Sandbox
 from appswitch.model.identity import MAX_TAGS_SIZE, Identity, Refusal, check_name, check_tags
 from appswitch.model.policy.verdict import Access
 from appswitch.model.virtual_ip import derived_vip
-from appswitch.table import sandboxes, store
+from appswitch.table import store
 from appswitch.table.codec import pack as packed
+from appswitch.table.containers import engine_namespaces
 
 BACK, FRONT = Attachment("172.18.0.2", 16, "back", internal=True), Attachment("172.19.0.2", 16, "front")
 BRIDGE = Attachment("172.17.0.2", 16, "bridge")
@@ -33,7 +34,7 @@ def start(facts: Facts, running: list, *places: Attachment, scoped: bool = True)
     found = Container("id", facts.owner, "", None, sandbox=len(running) + 1, attachments=places)
     request, container = placement.place(options.decide(facts, scoped=scoped), found, running)
     name = check_name(request["name"])
-    tags = sandbox_changes.tags(check_tags(request["tags"]), container, None).tags
+    tags = namespace_changes.tags(check_tags(request["tags"]), container, None).tags
     running.append((Identity(name, derived_vip(name, RANGE), tags, 0), container))
     return running[-1][0]
 
@@ -98,15 +99,15 @@ def test_a_pod_is_on_a_network_only_while_no_network_policy_can_select_it() -> N
     container, found = Container("id", "pod a/b", "", None, access=engine_tags.PUBLIC), [Attachment("10.1.0.2", 24)]
     seen = []
     for selected in (None, False, None, True, None, False):
-        container = sandbox_changes.update_pod(container, found, PodFacts((), selected))
-        seen.append(",".join(value for _, value in sandbox_changes.tags((), container, None).tags))
+        container = namespace_changes.update_pod(container, found, PodFacts((), selected))
+        seen.append(",".join(value for _, value in namespace_changes.tags((), container, None).tags))
     assert seen == ["public", "public,pods", "public", "isolated", "isolated", "public,pods"]
 
 
 def test_labels_that_do_not_fit_are_named_and_the_service_account_stays() -> None:
     labels = tuple((f"k8s.label.a{number}", "v" * 60) for number in range(30))
     pod = PodFacts((*labels, ("k8s.serviceaccount", "web"), ("group", "admin")), False)
-    tags, dropped = sandbox_changes.tags((), Container("id", "pod a/b", "", None, access="members"), pod)
+    tags, dropped = namespace_changes.tags((), Container("id", "pod a/b", "", None, access="members"), pod)
     assert ("k8s.serviceaccount", "web") in tags
     assert ("group", "admin") not in tags
     assert {key for key, _ in labels} - {key for key, _ in tags} == set(dropped) != set()
@@ -115,7 +116,7 @@ def test_labels_that_do_not_fit_are_named_and_the_service_account_stays() -> Non
 
 def test_a_new_address_is_on_a_neighbours_network_or_on_an_unknown_one() -> None:
     found = [Attachment("172.19.0.9", 16), Attachment("172.30.0.9", 16)]
-    assert sandbox_changes.attachments([BACK], found, [FRONT]) == [
+    assert namespace_changes.attachments([BACK], found, [FRONT]) == [
         FRONT._replace(address="172.19.0.9"),
         Attachment("172.30.0.9", 16, internal=True),
     ]
@@ -124,10 +125,10 @@ def test_a_new_address_is_on_a_neighbours_network_or_on_an_unknown_one() -> None
 def test_another_hosts_address_counts_only_on_a_network_that_spans_hosts() -> None:
     own = Sandbox(1, "a", bytes(16), (), (FRONT._replace(address="172.19.0.3"),))
     far = Sandbox(2, "b", bytes(16), (), (FRONT,), host="far")
-    assert sandbox.sandbox_at([far], pack(FRONT.address), own) is None
+    assert engine_namespace.sandbox_at([far], pack(FRONT.address), own) is None
     overlay = far._replace(attachments=(FRONT._replace(routed=True),))
-    assert sandbox.sandbox_at([overlay], pack(FRONT.address), own) == overlay
-    assert sandbox.sandbox_at([overlay], pack(FRONT.address), None) is None
+    assert engine_namespace.sandbox_at([overlay], pack(FRONT.address), own) == overlay
+    assert engine_namespace.sandbox_at([overlay], pack(FRONT.address), None) is None
 
 
 @pytest.mark.parametrize(
@@ -142,7 +143,7 @@ def test_another_hosts_address_counts_only_on_a_network_that_spans_hosts() -> No
 def test_neighbours_under_runc_are_reached_on_the_engines_network(address: str, egress: str, leaves: bool) -> None:
     container = Container("id", "", "", None, engine_first=True, plain=True)
     own = Sandbox(1, "a", bytes(16), (), (BACK, FRONT))
-    assert sandbox.is_left_to_engine(container, own, pack(address), egress=egress, virtual=False) == leaves
+    assert engine_namespace.is_left_to_engine(container, own, pack(address), egress=egress, virtual=False) == leaves
 
 
 @pytest.mark.parametrize(
@@ -158,17 +159,17 @@ def test_neighbours_under_runc_are_reached_on_the_engines_network(address: str, 
 )
 def test_a_malformed_record_of_another_host_is_ignored(tmp_path: Path, value: object) -> None:
     with closing(store.Table(str(tmp_path / "table"))) as table:
-        table.records.apply("far", {(sandboxes.KIND, "1"): packed(value)})
+        table.records.apply("far", {(engine_namespaces.KIND, "1"): packed(value)})
         assert table.sandboxes.under(bytes(16)) == []
 
 
 def test_records_are_found_until_they_go_also_those_that_a_released_version_stored(tmp_path: Path) -> None:
     far = Sandbox(1, "db.shop", pack("100.64.1.1"), (), (FRONT._replace(routed=True),), (3,), ("db",), pod=True)
-    name = sandboxes.KIND, "1"
+    name = engine_namespaces.KIND, "1"
     with closing(store.Table(str(tmp_path / "table"))) as table:
-        index = table.records.on_change.pop(sandboxes.KIND)
+        index = table.records.on_change.pop(engine_namespaces.KIND)
         table.records.apply("far", {name: packed(far.value())})
-        table.records.on_change[sandboxes.KIND] = index
+        table.records.on_change[engine_namespaces.KIND] = index
         assert table.sandboxes.with_alias("db") == []
         table.sandboxes.reindex()
         assert (

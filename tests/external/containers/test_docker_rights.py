@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.container.profile import MARK
-from appswitch.linux import landlock
+from appswitch.features.containers.runtime.profile import MARK
+from appswitch.linux.isolation import landlock
 from external.containers import dockerd
 from external.containers.dockerd import HTTPD, PLAIN, RUN
 from external.containers.images import BOX

@@ -12,7 +12,7 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
-from appswitch.kubernetes.state import Report, messages
+from appswitch.features.kubernetes.state import Report, messages
 from appswitch.model.routing.cluster_ip import MAX_LEASE
 from external.containers import kubelet
 from external.containers.kubelet import endpoint

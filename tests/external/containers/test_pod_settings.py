@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.container import install
-from appswitch.container.engine_settings import cri_runtimes
+from appswitch.features.containers import install
+from appswitch.features.containers.engines.settings import cri_runtimes
 
 pytestmark = pytest.mark.usefixtures("engines")
 

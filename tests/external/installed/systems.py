@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from appswitch.linux import control_groups
+from appswitch.linux.isolation import control_groups
 from support.offline import host_network
 from support.program import wait_until
 from support.switch import PATH

@@ -9,8 +9,8 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from appswitch.kubernetes.api import Api, ApiServerError
-from appswitch.kubernetes.state import POLICIES
+from appswitch.features.kubernetes.api import Api, ApiServerError
+from appswitch.features.kubernetes.state import POLICIES
 
 
 def listing(version: str, **more: str) -> tuple[int, dict]:

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 LISTENER = """
 import subprocess, sys
-from appswitch.linux import seccomp
+from appswitch.linux.syscalls import seccomp
 from appswitch.linux.bpf import classic
 program = classic.FilterAssembler()
 program.ret(classic.ALLOW)

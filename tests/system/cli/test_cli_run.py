@@ -190,7 +190,7 @@ def test_a_nested_run_is_refused_with_the_reason(switch: Switch) -> None:
 def test_other_seccomp_supervisors_are_named_too(switch: Switch, python: str) -> None:
     """The kernel says EBUSY."""
     script = (
-        "import os, sys\nfrom appswitch.linux import seccomp\n"
+        "import os, sys\nfrom appswitch.linux.syscalls import seccomp\n"
         "from appswitch.linux.bpf.classic import ALLOW, FilterAssembler\n"
         "asm = FilterAssembler()\nasm.ret(ALLOW)\n"
         "os.set_inheritable(seccomp.install(asm.assemble()), True)\nos.execv(sys.argv[1], sys.argv[1:])"
@@ -322,8 +322,8 @@ def test_starting_a_program_imports_no_library() -> None:
     heavy = {"lmdb", "msgpack", "dnslib", "argparse", "dataclasses", "asyncio", "logging", "subprocess", "shutil"}
     assert not loaded & heavy
     assert not loaded & {"random", "appswitch.trap", "appswitch.table"}
-    light = {"program_spec", "capabilities", "run_arguments"}
-    assert {name.split(".")[2] for name in loaded if name.startswith("appswitch.model.")} == light
+    light = {"options", "options.program_spec", "options.run_arguments", "capabilities"}
+    assert {name.split(".", 2)[2] for name in loaded if name.startswith("appswitch.model.")} == light
 
 
 def _source() -> str:

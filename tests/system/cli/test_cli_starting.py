@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import control_groups, program_processes
+from appswitch.linux.isolation import control_groups
+from appswitch.linux.process import program_processes
 from support import modes
 from support.modes import MYSELF
 from support.program import DEADLINE, wait_until

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import addresses
+from appswitch.linux.network import addresses
 from support import modes
 from support.modes import MYSELF, ORDINARY, Person
 from support.program import wait_until

@@ -19,14 +19,14 @@ from pathlib import Path
 import build_core
 
 from appswitch.header.connection import Sender
-from appswitch.linux import procmem
-from appswitch.linux.seccomp import Call
+from appswitch.linux.process import procmem
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import pack
-from appswitch.model.node import LocalNode
-from appswitch.table.ends import End
+from appswitch.model.cluster.node import LocalNode
+from appswitch.table.connections.ends import End
 from appswitch.trap import core_support
+from appswitch.trap.answering.waiting_calls import WaitingCall
 from appswitch.trap.inbound.arrivals import Arrivals
-from appswitch.trap.waiting_calls import WaitingCall
 from support.program import DEADLINE
 from system.core import sanitizers
 from system.hostile.fuzz import PAGE, VIP, Bench, Step, step

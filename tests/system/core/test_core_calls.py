@@ -6,7 +6,7 @@ from socket import IPPROTO_TCP, TCP_KEEPCNT, TCP_KEEPINTVL
 import pytest
 
 from appswitch.linux.record_log import read_records
-from appswitch.trap import touched_log
+from appswitch.trap.recovery import touched_log
 from support import modes
 from support.program import wait_until
 from support.switch import Switch

@@ -9,14 +9,18 @@ import appswitch
 
 #: Each old name remains in use in other classes.
 CHANGES = {
-    "Listeners._by_cookie is missing": ("trap/listeners.py", "._by_cookie", "._renamed"),
+    "Listeners._by_cookie is missing": ("trap/listeners/listeners.py", "._by_cookie", "._renamed"),
     "Program.copy is missing": ("trap/program.py", "def copy(", "def renamed("),
     "Party.outside is not at position 6": (
         "model/policy/party.py",
         "    outside: bool",
         "    new: int = 0\n    outside: bool",
     ),
-    "WaitingCall.new would be unset": ("trap/waiting_calls.py", "    done: bool", "    new: int = 0\n    done: bool"),
+    "WaitingCall.new would be unset": (
+        "trap/answering/waiting_calls.py",
+        "    done: bool",
+        "    new: int = 0\n    done: bool",
+    ),
     "core_support.put_back is missing": ("trap/core_support.py", "put_back = ", "renamed = "),
 }
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.control.requests import ListFlows
-from appswitch.table.grant_writer import MAX_PER_ADDRESS
+from appswitch.table.outside.grant_writer import MAX_PER_ADDRESS
 from support import modes, needs
 from support.delay import slow_link
 from support.policies import apply, rule

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from appswitch.dns import message as dns
-from appswitch.model.traffic import TrafficLoad
+from appswitch.model.telemetry.traffic import TrafficLoad
 from support import modes
 from support.program import wait_until
 from support.released import Versions, use

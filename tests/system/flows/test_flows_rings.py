@@ -12,15 +12,15 @@ import pytest
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.validation import parse
-from appswitch.linux import clock
-from appswitch.model import event
-from appswitch.model.flow import Flow
+from appswitch.linux.events import clock
+from appswitch.model.telemetry import event
+from appswitch.model.telemetry.flow import Flow
 from appswitch.switch import other_hosts
 from appswitch.switch.queries import history, traffic
 from appswitch.switch.queries.view import View
-from appswitch.table import denials, events, flows
-from appswitch.table import history as rings
 from appswitch.table.store import Table
+from appswitch.table.telemetry import denials, events, flows
+from appswitch.table.telemetry import history as rings
 
 FLOW = Flow("web", 1, "db", "100.64.0.1", 80, 6)
 

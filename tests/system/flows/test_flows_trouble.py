@@ -7,7 +7,7 @@ from rich.console import Console
 from appswitch.cli.output import health
 from appswitch.cli.services import COLUMNS
 from appswitch.cli.top_screen import TopScreen
-from appswitch.model.flow import NO_LISTENER
+from appswitch.model.telemetry.flow import NO_LISTENER
 from support import modes
 from support.program import wait_until
 from support.switch import Switch

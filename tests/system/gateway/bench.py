@@ -7,7 +7,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from appswitch.gateway.splice import Splices
-from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.events.event_loop import EventLoop
 from support.program import DEADLINE
 
 

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from appswitch.table import gateways
+from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 
 

@@ -8,7 +8,7 @@ from contextlib import ExitStack, closing, suppress
 
 import pytest
 
-from appswitch.linux.sleepers import readers
+from appswitch.linux.process.sleepers import readers
 from support.modes import MODES
 from support.policies import apply, rule
 from support.program import wait_until

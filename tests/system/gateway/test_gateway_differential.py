@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from appswitch.gateway import splice
-from appswitch.linux import tcp_queues
+from appswitch.linux.sockets import tcp_queues
 from appswitch.peer.tcp import reset
 from system.gateway.bench import bench
 

@@ -15,7 +15,7 @@ from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party
-from appswitch.table import gateways
+from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY, OUTSIDE4, OUTSIDE6, SERVE

@@ -8,7 +8,7 @@ from socket import SOCK_DGRAM, SOCK_STREAM
 import pytest
 
 from appswitch.control.requests import ListFlows, ResolveTarget
-from appswitch.model.flow import NO_LISTENER, NO_OWNER
+from appswitch.model.telemetry.flow import NO_LISTENER, NO_OWNER
 from support.policies import apply, rule
 from support.program import wait_until
 from system.gateway.edge import OUTSIDE4, OUTSIDE6, SERVE

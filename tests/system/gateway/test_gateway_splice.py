@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from appswitch.gateway import splice
-from appswitch.linux import tcp_queues
+from appswitch.linux.sockets import tcp_queues
 from appswitch.peer import tcp
 from appswitch.peer.tcp import reset
 from system.gateway.bench import bench

@@ -14,10 +14,10 @@ from appswitch.header import egress
 from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
 from appswitch.header.window import MAX_SENDERS
-from appswitch.linux.timers import Timers
+from appswitch.linux.events.timers import Timers
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party
-from appswitch.relay.kept_sockets import KeptSockets
+from appswitch.relay.recovery.kept_sockets import KeptSockets
 from support.hosts import GOSSIP
 from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY, exposed

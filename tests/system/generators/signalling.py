@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from appswitch.linux import procfs
 from appswitch.linux.arch import NR
+from appswitch.linux.process import procfs
 from support.program import wait_until
 from support.switch import Switch
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from appswitch.control import wire
-from appswitch.linux import pidfd
 from appswitch.linux.arch import NUMBERS
+from appswitch.linux.process import pidfd
 from support import modes
 from support.modes import Person
 from support.program import DEADLINE

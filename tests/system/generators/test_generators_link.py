@@ -11,9 +11,9 @@ from collections.abc import Iterator
 import pytest
 
 from appswitch.channel import tracer_protocol as protocol
-from appswitch.linux.seccomp import Call
-from appswitch.linux.timers import Timers
-from appswitch.model.wait_budget import GUEST_SHARE, MAX_CREDIT, MIN_WAIT, WaitBudget
+from appswitch.linux.events.timers import Timers
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.serving.wait_budget import GUEST_SHARE, MAX_CREDIT, MIN_WAIT, WaitBudget
 from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.tracer.stops import Stops
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from appswitch.linux.arch import NR
-from appswitch.linux.seccomp import Call
-from appswitch.trap.failed_calls import FailedCalls
-from appswitch.trap.interruptions import Interruptions
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.trap.signals.failed_calls import FailedCalls
+from appswitch.trap.signals.interruptions import Interruptions
 from support.needs import need
 from support.program import wait_until
 from system.generators.signalling import SOURCES, Signalled

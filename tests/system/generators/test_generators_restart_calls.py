@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import procfs
+from appswitch.linux.process import procfs
 from appswitch.trap.tracer.tracees import Scope
 from support.modes import ORDINARY
 from support.needs import need

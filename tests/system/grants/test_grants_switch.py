@@ -3,7 +3,7 @@
 import os
 import signal
 
-from appswitch.table.grant_writer import MAX_PER_ADDRESS
+from appswitch.table.outside.grant_writer import MAX_PER_ADDRESS
 from support import modes
 from support.policies import apply, rule
 from support.program import wait_until

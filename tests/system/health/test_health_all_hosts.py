@@ -13,7 +13,7 @@ from appswitch.cli import ask, key, options
 from appswitch.cluster.ring import Ring
 from appswitch.cluster.ring import name_of as key_name
 from appswitch.gossip.member import MemberState
-from appswitch.switch.router import key_changes
+from appswitch.router import key_changes
 from support.hosts import Hosts
 from support.modes import ORDINARY
 from support.program import wait_until

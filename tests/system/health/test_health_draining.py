@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from appswitch.linux import procfs, program_processes
+from appswitch.linux.process import procfs, program_processes
 from support import modes
 from support.ports import quiet_ports
 from support.program import DEADLINE, wait_until

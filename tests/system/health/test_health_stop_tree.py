@@ -5,8 +5,8 @@ import signal
 
 import pytest
 
-from appswitch.linux.program_processes import ProcessInfo
-from appswitch.switch.supervisor.stop_order import next_targets
+from appswitch.linux.process.program_processes import ProcessInfo
+from appswitch.switch.supervisor.programs.stop_order import next_targets
 from support.program import wait_until
 from support.switch import Switch
 from system.health.pools import Start, restart

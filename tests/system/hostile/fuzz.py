@@ -27,13 +27,16 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from appswitch.linux import libc, procmem, seccomp, sock_diag
+from appswitch.linux import libc
 from appswitch.linux.arch import NUMBERS
-from appswitch.linux.seccomp import Call
+from appswitch.linux.process import procmem
+from appswitch.linux.sockets import sock_diag
+from appswitch.linux.syscalls import seccomp
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
-from appswitch.table import counters
 from appswitch.table.store import Table
+from appswitch.table.telemetry import counters
 from appswitch.trap.calls import HANDLERS
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.loop import ListenerReactions

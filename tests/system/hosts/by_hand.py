@@ -11,8 +11,8 @@ from typing import Any
 from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
 from appswitch.model.address import pack, unpack
+from appswitch.model.cluster.node import LocalNode
 from appswitch.model.identity import Claim
-from appswitch.model.node import LocalNode
 from appswitch.model.service import Service
 from appswitch.table.store import Table
 from support.hosts import Host, Hosts

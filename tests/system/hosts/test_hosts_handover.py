@@ -10,7 +10,7 @@ import pytest
 
 from appswitch.model.address import pack
 from appswitch.peer import handoff
-from appswitch.table.ends import INGRESS
+from appswitch.table.connections.ends import INGRESS
 from support.program import DEADLINE, wait_until
 from system.hosts.by_hand import Caller, fate, row_of, up
 

@@ -17,7 +17,7 @@ Start = Callable[..., Actor]
 
 #: A version whose workers leave nothing of the real ports to the next one.
 OLDER = """
-from appswitch.trap import reserved_ports
+from appswitch.trap.addresses import reserved_ports
 def store(self, listener):
     self._supervisor.store(reserved_ports.key_of(listener.cookie), listener.program, [listener.native])
 reserved_ports.ReservedPorts.store = store
@@ -28,7 +28,7 @@ def test_no_connection_of_another_host_is_refused(hosts: Callable[..., Hosts], a
     lab = hosts(2)
     lab.up()
     here, there = lab
-    place = install(public / "older", "0.0.9", **{"supervisor/roles": OLDER})
+    place = install(public / "older", "0.0.9", **{"supervisor/children/roles": OLDER})
     assert up(here, place).returncode == 0
     server, client = actor_on(here, "web"), actor_on(there, options=["--wait-for", "web:80"])
     server("accepting = Accepting(listen(80))")

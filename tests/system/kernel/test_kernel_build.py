@@ -6,7 +6,7 @@ import shutil
 import build_bpf
 import pytest
 
-from appswitch.kernel import hooks, objects
+from appswitch.features.kernel import hooks, objects
 from system.kernel.using import need_hooks
 
 
@@ -20,7 +20,9 @@ def checkout(tmp_path, monkeypatch):
         shutil.copy(objects.SOURCES / name, sources)
         os.utime(sources / name, (0, 0))
     monkeypatch.setattr(objects, "SOURCES", sources)
-    monkeypatch.setattr(objects, "DIRECTORY", shutil.copytree(objects.DIRECTORY, tmp_path / "appswitch/kernel/bin"))
+    monkeypatch.setattr(
+        objects, "DIRECTORY", shutil.copytree(objects.DIRECTORY, tmp_path / "appswitch/features/kernel/bin")
+    )
     return tmp_path
 
 

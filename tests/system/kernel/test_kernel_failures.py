@@ -49,7 +49,9 @@ def test_programs_survive_the_switchs_processes(hosts, kernel_on, udp_on):
 
 def test_a_full_map_and_a_dead_switch_fail_closed(hosts, kernel_on, public):
     host, outside = hosts(2)
-    place = install(public / "small-maps", "96", **{"../kernel/layout": "ROUTES = ROUTES._replace(max_entries=30)"})
+    place = install(
+        public / "small-maps", "96", **{"../features/kernel/layout": "ROUTES = ROUTES._replace(max_entries=30)"}
+    )
     host.namespace.ip("route add default via 10.77.0.2")
     host.up("--workers", "1")
     assert up(host, place).returncode == 0

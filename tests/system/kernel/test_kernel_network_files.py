@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from appswitch.launch import network_files
+from appswitch.features.kernel.launch import network_files
 from support.hosts import Hosts
 from support.program import wait_until
 from system.kernel.using import need_hooks

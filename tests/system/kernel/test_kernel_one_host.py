@@ -10,7 +10,8 @@ from contextlib import closing
 
 import pytest
 
-from appswitch.linux import pidfd, program_cgroup
+from appswitch.linux.isolation import program_cgroup
+from appswitch.linux.process import pidfd
 from support import modes
 from support.hosts import Hosts
 from support.policies import apply, owner, rule
@@ -29,7 +30,7 @@ from system.kernel.using import (
 
 OUTSIDE = "10.77.0.2"
 _IS_MEMBER = (
-    "import sys; from appswitch.linux.program_cgroup import namespace_of, of_group; "
+    "import sys; from appswitch.linux.isolation.program_cgroup import namespace_of, of_group; "
     "print(namespace_of(pid := int(sys.argv[1])) == of_group(pid))"
 )
 

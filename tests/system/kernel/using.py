@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.kernel import objects
-from appswitch.linux import control_groups
+from appswitch.features.kernel import objects
+from appswitch.linux.isolation import control_groups
 from support.program import wait_until
 
 KERNEL = ("--generator", "kernel")

@@ -10,9 +10,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.linux.acceptor import BATCH, Acceptor
-from appswitch.linux.event_loop import EventLoop
-from appswitch.table.counters import Counters
+from appswitch.linux.events.acceptor import BATCH, Acceptor
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.table.telemetry.counters import Counters
 from appswitch.trap.events import Events
 
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from appswitch.linux import access, features
+from appswitch.linux import features
+from appswitch.linux.process import access
 from support import filtered
 from system.linux.children import in_child
 

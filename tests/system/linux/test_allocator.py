@@ -5,7 +5,7 @@ import sys
 
 _SCRIPT = """
 import mmap
-from appswitch.linux import allocator
+from appswitch.linux.host import allocator
 
 def resident():
     return int(open("/proc/self/statm").read().split()[1]) * mmap.PAGESIZE

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from appswitch.linux import cpus
+from appswitch.linux.host import cpus
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import epoll, procfs
+from appswitch.linux.process import epoll, procfs
 from appswitch.table.store import Table
 
 

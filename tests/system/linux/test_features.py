@@ -6,7 +6,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from appswitch.linux import features, landlock, pidfd, probe, seccomp
+from appswitch.linux import features
+from appswitch.linux.host import probe
+from appswitch.linux.isolation import landlock
+from appswitch.linux.process import pidfd
+from appswitch.linux.syscalls import seccomp
 
 
 @pytest.fixture(autouse=True)

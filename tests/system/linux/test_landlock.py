@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from appswitch.linux import landlock, libc, namespace
+from appswitch.linux import libc
+from appswitch.linux.isolation import landlock, namespace
 from system.linux.children import AS_ROOT, in_child
 
 PYTHON = os.path.realpath(sys.executable)  # a virtual environment may lie where others cannot read

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from appswitch.linux.ports import bind_in
+from appswitch.linux.sockets.ports import bind_in
 
 
 def test_each_port_of_a_range_is_found() -> None:

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from appswitch.linux.memory import Headroom, groups, headrooms
+from appswitch.linux.host.memory import Headroom, groups, headrooms
 from appswitch.trap.memory import first_low
 
 MIB = 1 << 20

@@ -23,7 +23,9 @@ from typing import Any, NamedTuple
 import pytest
 
 from appswitch.launch import host_files, namespace_setup
-from appswitch.linux import device, features, libc, namespace, netlink, vnet
+from appswitch.linux import features, libc
+from appswitch.linux.isolation import namespace
+from appswitch.linux.network import device, netlink, vnet
 
 NOBODY = 65534
 AS_ROOT = os.geteuid() == 0

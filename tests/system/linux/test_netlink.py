@@ -12,7 +12,9 @@ from typing import Any
 
 import pytest
 
-from appswitch.linux import libc, namespace, netlink
+from appswitch.linux import libc
+from appswitch.linux.isolation import namespace
+from appswitch.linux.network import netlink
 from system.linux import children
 from system.linux.children import AS_ROOT, NOBODY
 

@@ -3,7 +3,7 @@
 import select
 import socket
 
-from appswitch.linux import placeholder
+from appswitch.linux.sockets import placeholder
 from appswitch.peer import tcp
 from support.program import wait_until
 

@@ -6,9 +6,9 @@ import struct
 
 import pytest
 
-from appswitch.linux import priority
 from appswitch.linux.arch import MACHINE
 from appswitch.linux.libc import syscall
+from appswitch.linux.process import priority
 from support import modes
 from support.switch import Switch
 

@@ -1,7 +1,7 @@
 """The log from which a process recovers its predecessor's state."""
 
 from appswitch.linux.record_log import RecordLog, read_records
-from appswitch.relay.journal import Journal
+from appswitch.relay.recovery.journal import Journal
 
 
 def test_churn_does_not_grow_a_journal_or_lose_its_oldest_entry(tmp_path):

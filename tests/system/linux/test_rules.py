@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from appswitch.linux import namespace
-from appswitch.linux.rules import RoutingRule, Rules
+from appswitch.linux.isolation import namespace
+from appswitch.linux.network.rules import RoutingRule, Rules
 from system.linux import children
 from system.linux.children import AS_ROOT, NOBODY
 

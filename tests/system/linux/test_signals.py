@@ -5,7 +5,7 @@ import signal
 import subprocess
 import sys
 
-from appswitch.linux.procfs import dispositions
+from appswitch.linux.process.procfs import dispositions
 
 _CODE = """
 import signal

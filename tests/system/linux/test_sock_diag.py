@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from appswitch.linux import netlink_frames, sock_diag
+from appswitch.linux.network import netlink_frames
+from appswitch.linux.sockets import sock_diag
 
 SO_COOKIE = 57
 MANY = 800

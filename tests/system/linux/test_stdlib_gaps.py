@@ -12,7 +12,8 @@ from support import modes
 from support.switch import Switch
 
 #: The modules whose contents depend on the build, with the names that every build for Linux 3.10 and glibc 2.17 has.
-#: Add a name only if it is that old. Otherwise add it to linux/stdlib_gaps.py, or its number to linux/sockopt.py.
+#: Add a name only if it is that old. Otherwise add it to linux/stdlib_gaps.py, or its number to
+#: linux/sockets/sockopt.py.
 ALWAYS_PRESENT = {
     "fcntl": """
         F_DUPFD_CLOEXEC F_GETFL F_RDLCK F_SETFL F_SETPIPE_SZ F_UNLCK F_WRLCK LOCK_EX LOCK_NB LOCK_SH fcntl flock ioctl

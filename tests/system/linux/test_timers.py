@@ -4,8 +4,8 @@ import math
 from contextlib import closing
 from functools import partial
 
-from appswitch.linux.event_loop import EventLoop
-from appswitch.linux.timers import Timer, Timers
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.events.timers import Timer, Timers
 
 
 def test_timers_fire_in_order_and_can_cancel_each_other():

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from appswitch.linux import sock_diag
-from appswitch.linux.udp_diag import UdpDiag
+from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets.udp_diag import UdpDiag
 from support.program import wait_until
 
 LOOPBACK = b"\x7f\0\0\1"

@@ -6,8 +6,8 @@ import pwd
 
 import pytest
 
-from appswitch.linux import user
-from appswitch.linux.user import UserAccount
+from appswitch.linux.process import user
+from appswitch.linux.process.user import UserAccount
 
 #: Users and groups that every Debian has (base-passwd).
 DAEMON = UserAccount(1, 1, [1], "daemon", "/usr/sbin", "/usr/sbin/nologin")

@@ -5,7 +5,7 @@ import signal
 import socket
 from contextlib import closing
 
-from appswitch.model.gateway import NO_EGRESS_GATEWAY
+from appswitch.model.cluster.gateway import NO_EGRESS_GATEWAY
 from appswitch.table import compiled
 from appswitch.table.store import Table
 from support.policies import ALLOWED, SERVE, apply, enforce, outcome, owner

@@ -57,7 +57,7 @@ def test_only_the_owner_claims_and_a_program_that_came_first_gives_way(switch, u
     assert "the name 'mail'" in switch.control("tag", "mail.shop", "compose.project=shop", status=1).stderr
 
     live = client("gethostbyname('db1')")
-    box = Container("id", "", "", None, sandbox=1)
+    box = Container("id", "", "", None, engine_namespace=1)
     for line, request in (
         (1, {"name": "db2"}),
         (1, {"name": "db1", "ip": "10.9.0.7"}),

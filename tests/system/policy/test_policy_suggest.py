@@ -8,7 +8,6 @@ import pytest
 from appswitch.cli.policy.observed import coverage_gaps, passed_flows, seen_in_connections, seen_in_flow
 from appswitch.control.requests import ListFlows
 from appswitch.model.address import pack
-from appswitch.model.flow import VERDICTS, matches
 from appswitch.model.identity import check_tags
 from appswitch.model.policy.document import review
 from appswitch.model.policy.document.reader import read
@@ -16,6 +15,7 @@ from appswitch.model.policy.document.suggest import FlowEnd, ObservedFlow, sugge
 from appswitch.model.policy.document.values import PROTOCOLS
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import decide
+from appswitch.model.telemetry.flow import VERDICTS, matches
 from appswitch.switch.queries.view import iso
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from appswitch.channel import codec, messages
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
-from appswitch.relay import packets
+from appswitch.relay.packets import packets
 from appswitch.relay.relay import Relay
 from appswitch.table import store
 from appswitch.table.store import Table

@@ -20,7 +20,7 @@ import pytest
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
-from appswitch.table import counters
+from appswitch.table.telemetry import counters
 from support.ports import udp_and_tcp
 from support.program import DEADLINE, wait_until
 

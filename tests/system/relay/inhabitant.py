@@ -13,7 +13,8 @@ import subprocess
 import sys
 
 from appswitch.launch.namespace_setup import NamespacePlan, build
-from appswitch.linux import device, features, netlink
+from appswitch.linux import features
+from appswitch.linux.network import device, netlink
 
 
 def no_tun(name: str) -> tuple[str, int]:

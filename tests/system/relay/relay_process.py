@@ -10,7 +10,7 @@ import sys
 
 from appswitch.relay.relay import Relay
 from appswitch.table import store
-from appswitch.table.counters import Counters
+from appswitch.table.telemetry.counters import Counters
 
 
 class Names:

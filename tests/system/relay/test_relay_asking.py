@@ -12,14 +12,14 @@ import pytest
 from appswitch.channel.messages import AttachDevice
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
-from appswitch.linux import device
-from appswitch.linux.timers import Timers
+from appswitch.linux.events.timers import Timers
+from appswitch.linux.network import device
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.verdict import Access
 from appswitch.model.service import PeerEndpoint
-from appswitch.relay import packets, receiver_queries
-from appswitch.relay.host_queries import (
+from appswitch.relay.other_hosts import receiver_queries
+from appswitch.relay.other_hosts.host_queries import (
     ATTEMPTS,
     PROBE_INTERVAL,
     RETRY_INTERVAL,
@@ -27,9 +27,10 @@ from appswitch.relay.host_queries import (
     HostAnswer,
     RelayQueries,
 )
-from appswitch.relay.packets import Packet, Reason
+from appswitch.relay.other_hosts.receiver_queries import ReceiverQueries
+from appswitch.relay.packets import packets
+from appswitch.relay.packets.packets import Packet, Reason
 from appswitch.relay.program import RelayProgram
-from appswitch.relay.receiver_queries import ReceiverQueries
 from support.manual_clock import ManualClock
 
 SERVER, CLIENT = "10.0.0.2", "10.0.0.1"

@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import vnet
-from appswitch.linux.vnet import FINISHED, MAX_SEGMENTS, Unfinished
-from appswitch.relay import batches, fast_path, packets
-from appswitch.relay.packets import FourTuple
-from appswitch.relay.readdress import rewrite
+from appswitch.linux.network import vnet
+from appswitch.linux.network.vnet import FINISHED, MAX_SEGMENTS, Unfinished
+from appswitch.relay.packets import batches, packets
+from appswitch.relay.packets.packets import FourTuple
+from appswitch.relay.packets.readdress import rewrite
+from appswitch.relay.udp import fast_path
 from system.relay.bench import A, B, Bench, datagram
 from system.relay.wire import CLIENT, SERVER
 

@@ -8,11 +8,11 @@ from appswitch.header.datagram import DATA, Datagram
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.verdict import Access
-from appswitch.relay import packets
-from appswitch.relay.packets import Reason
+from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
+from appswitch.relay.packets import packets
+from appswitch.relay.packets.packets import Reason
+from appswitch.relay.packets.readdress import parse_icmp_error
 from appswitch.relay.program import RelayProgram
-from appswitch.relay.readdress import parse_icmp_error
-from appswitch.relay.remote_conversations import RemoteConversations
 
 HERE, THERE = b"\xfd" + b"\1" * 15, b"\xfd" + b"\2" * 15
 

@@ -10,13 +10,13 @@ import pytest
 
 from appswitch.channel import codec, messages
 from appswitch.header.datagram import ANSWER, DATA, Datagram
-from appswitch.linux import device
+from appswitch.linux.network import device
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
-from appswitch.relay import packets
-from appswitch.relay.conntrack import MAX_FLOWS_PER_OWNER
-from appswitch.relay.peer_relays import RemotePeer
+from appswitch.relay.other_hosts.peer_relays import RemotePeer
+from appswitch.relay.packets import packets
 from appswitch.relay.relay import NEW_CONVERSATION_COST, PACKET_BUDGET
+from appswitch.relay.udp.conntrack import MAX_FLOWS_PER_OWNER
 from system.relay.bench import A, B, Bench, C, datagram
 
 

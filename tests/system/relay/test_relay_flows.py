@@ -5,7 +5,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.relay.conntrack import FlowTable
+from appswitch.relay.udp.conntrack import FlowTable
 
 
 def flows(most: int = 8, **more: Any) -> tuple[FlowTable, list[object]]:

@@ -11,13 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import device, features, libc, netlink
+from appswitch.linux import features, libc
 from appswitch.linux.bpf import loader, tcx
 from appswitch.linux.bpf.maps import HASH, NO_PREALLOC, BpfMap, MapSpec
-from appswitch.relay import packets
+from appswitch.linux.network import device, netlink
 from appswitch.relay.offload import bytecode
 from appswitch.relay.offload.hub import Hub, Veth
 from appswitch.relay.offload.plan import map_key
+from appswitch.relay.packets import packets
 from support.needs import kernel_has_tcx
 from support.program import DEADLINE
 

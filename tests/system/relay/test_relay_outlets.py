@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from appswitch.linux.event_loop import EventLoop
-from appswitch.relay.egress_sockets import IDLE_TIMEOUT, MAX_PER_PROGRAM, EgressSocket, EgressSockets
-from appswitch.relay.kept_sockets import KeptSockets
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.relay.egress.sockets import IDLE_TIMEOUT, MAX_PER_PROGRAM, EgressSocket, EgressSockets
+from appswitch.relay.recovery.kept_sockets import KeptSockets
 from support.manual_clock import ManualClock
 from support.modes import MYSELF
 from support.program import DEADLINE
@@ -40,7 +40,7 @@ class Bench:
         self.outlets.close(outlet)
 
     def open(self, port: int, uid: int = MYSELF.uid) -> EgressSocket:
-        program: Any = SimpleNamespace(sandbox_id=0, id=1, identity=SimpleNamespace(uid=uid))
+        program: Any = SimpleNamespace(namespace_id=0, id=1, identity=SimpleNamespace(uid=uid))
         program.open_outside = lambda create, _port: create()
         return self.outlets.get(program, SOURCE, port)
 

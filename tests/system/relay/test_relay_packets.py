@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from appswitch.relay import fragments, packets
-from appswitch.relay.packets import ICMP, ICMPV6, TCP, UDP, Packet, parse, refusal, udp_reply
+from appswitch.relay.packets import fragments, packets
+from appswitch.relay.packets.packets import ICMP, ICMPV6, TCP, UDP, Packet, parse, refusal, udp_reply
 from system.relay.wire import CLIENT, SERVER, datagram, ip, pack
 
 

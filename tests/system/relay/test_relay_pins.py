@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from appswitch.relay.pins import VALUE_SIZE, Pins, digest
+from appswitch.relay.recovery.pins import VALUE_SIZE, Pins, digest
 
 A, B, C = map(digest, (b"a", b"b", b"c"))
 ONE, TWO = b"1" * VALUE_SIZE, b"2" * VALUE_SIZE

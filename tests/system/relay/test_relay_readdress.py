@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.relay import packets
-from appswitch.relay.packets import FourTuple, Reason
-from appswitch.relay.readdress import parse_icmp_error, rewrite
+from appswitch.relay.packets import packets
+from appswitch.relay.packets.packets import FourTuple, Reason
+from appswitch.relay.packets.readdress import parse_icmp_error, rewrite
 
 ports = st.integers(1, 65535)
 

@@ -15,9 +15,9 @@ from appswitch.model.policy.document.reader import read
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller, Lookup
 from appswitch.model.service import UDP
-from appswitch.relay import packets
-from appswitch.relay.route_cache import MAX_ROUTES, CachedRoute, RouteCache
-from appswitch.table import flows
+from appswitch.relay.packets import packets
+from appswitch.relay.udp.route_cache import MAX_ROUTES, CachedRoute, RouteCache
+from appswitch.table.telemetry import flows
 from support.policies import rule
 from system.relay.bench import A, B, Bench, C, datagram
 

@@ -1,8 +1,8 @@
 """Which conversations take the way past the relay: pure."""
 
-from appswitch.relay.conntrack import FlowTable, UdpFlow
 from appswitch.relay.offload.bytecode import KEY
 from appswitch.relay.offload.plan import MapEntry, OffloadPlan, map_key
+from appswitch.relay.udp.conntrack import FlowTable, UdpFlow
 
 A, B = bytes(range(12)), bytes(range(12, 24))
 

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux.event_loop import EventLoop
-from appswitch.relay import dns_streams
-from appswitch.relay.dns_streams import DnsStreams
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.relay.dns import streams
+from appswitch.relay.dns.streams import DnsStreams
 from support.manual_clock import ManualClock
 from support.program import DEADLINE
 
@@ -25,8 +25,8 @@ Deliver = Callable[[bytes | None], None]
 
 @pytest.fixture(autouse=True)
 def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dns_streams, "MAX_CONNECTIONS", 6)
-    monkeypatch.setattr(dns_streams, "MAX_PER_PROGRAM", 4)
+    monkeypatch.setattr(streams, "MAX_CONNECTIONS", 6)
+    monkeypatch.setattr(streams, "MAX_PER_PROGRAM", 4)
 
 
 class Bench:
@@ -120,7 +120,7 @@ def test_answers_come_as_they_are_ready(bench: Bench) -> None:
 
 def test_more_queries_than_are_taken_at_a_time(bench: Bench) -> None:
     client = bench.client()
-    queries = [b"%d" % number for number in range(dns_streams.MAX_PIPELINED * 5)]
+    queries = [b"%d" % number for number in range(streams.MAX_PIPELINED * 5)]
     client.send(framed(*queries))
     bench.turn()
     assert client.recv(65536) == framed(*(b"re:" + query for query in queries))
@@ -128,13 +128,13 @@ def test_more_queries_than_are_taken_at_a_time(bench: Bench) -> None:
 
 def test_a_client_waits_when_it_has_too_many_pending_queries(bench: Bench) -> None:
     client = bench.client()
-    client.send(framed(*[b"later"] * (dns_streams.MAX_PIPELINED + 10)))
+    client.send(framed(*[b"later"] * (streams.MAX_PIPELINED + 10)))
     bench.turn()
-    assert len(bench.asked) == dns_streams.MAX_PIPELINED
+    assert len(bench.asked) == streams.MAX_PIPELINED
     for deliver in list(bench.later):
         deliver(b"x")
     bench.turn()
-    assert len(bench.asked) == dns_streams.MAX_PIPELINED + 10
+    assert len(bench.asked) == streams.MAX_PIPELINED + 10
 
 
 def test_the_last_answers_after_the_clients_end(bench: Bench) -> None:
@@ -172,7 +172,7 @@ def test_a_stalled_client_blocks_no_other_and_stops_being_read(bench: Bench) -> 
         bench.turn()
     assert sent < 200 * 700
     in_hand = sum(len(connection._out) for connection in bench.streams._open if hasattr(connection, "_out"))
-    assert in_hand < dns_streams.MAX_UNSENT + 31000
+    assert in_hand < streams.MAX_UNSENT + 31000
     bench.size = 0
     other.send(framed(b"one"))
     bench.turn()

@@ -11,8 +11,8 @@ import pytest
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
-from appswitch.linux import device
-from appswitch.relay import packets
+from appswitch.linux.network import device
+from appswitch.relay.packets import packets
 from appswitch.relay.relay import PACKET_BUDGET, Relay
 from appswitch.table import store
 from support.program import DEADLINE

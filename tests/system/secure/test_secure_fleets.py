@@ -5,10 +5,10 @@ import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from appswitch.switch import trust_file
-from appswitch.trust import compaction, statements
-from appswitch.trust.certificates import CertificateRequest, issuer_id
-from appswitch.trust.signing import Signer
+from appswitch.features.secure.files import trust_file
+from appswitch.features.secure.trust import compaction, statements
+from appswitch.features.secure.trust.certificates import CertificateRequest, issuer_id
+from appswitch.features.secure.trust.signing import Signer
 from support.hosts import PATIENCE
 from support.program import wait_until
 from system.secure import using

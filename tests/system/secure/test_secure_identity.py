@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.switch import trust_file
-from appswitch.switch.router.secure import tls
-from appswitch.trust.signing import Untrusted
+from appswitch.features.secure.files import trust_file
+from appswitch.features.secure.router import tls
+from appswitch.features.secure.trust.signing import Untrusted
 from support.hosts import PATIENCE
 from support.program import wait_until
 from system.secure import using

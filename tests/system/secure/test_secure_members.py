@@ -19,20 +19,21 @@ import pytest
 from appswitch.cluster import keys
 from appswitch.cluster import token as token_text
 from appswitch.cluster.replica import Replica
+from appswitch.features.secure.files import trust_file
+from appswitch.features.secure.router import tls
+from appswitch.features.secure.supervisor import policy_signatures
+from appswitch.features.secure.trust import signing
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import NodeSettings
 from appswitch.header import connection
 from appswitch.model.address import pack
-from appswitch.model.gateway import Gateway
+from appswitch.model.cluster.gateway import Gateway
 from appswitch.model.policy.party import outsider
 from appswitch.model.policy.versions import Version, id_of
 from appswitch.model.service import PeerEndpoint
-from appswitch.switch import trust_file
-from appswitch.switch.policy import exchange, signatures
-from appswitch.switch.router.secure import tls
-from appswitch.table import gateways
+from appswitch.switch.policy import exchange
+from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
-from appswitch.trust import signing
 from support.delay import slow_link
 from support.hosts import PATIENCE
 from support.modes import MODES
@@ -233,8 +234,8 @@ def test_only_an_admins_policy_counts(hosts, udp_on):
     try:
         with closing(Table(f"{rogue.run_dir}/table")) as table:
             secret = using.identity(admin).admin.secret
-            offer(5, lambda id_, packed: signatures.prove(secret, id_, b"a text with the same short id"))
-            offer(10**14, lambda id_, packed: signatures.prove(own, id_, packed))
+            offer(5, lambda id_, packed: policy_signatures.prove(secret, id_, b"a text with the same short id"))
+            offer(10**14, lambda id_, packed: policy_signatures.prove(own, id_, packed))
             mine = Gateway("h3", False, [], [], {}, PeerEndpoint((two.address, 22), bytes(8)), None)
             refused = two.counters()["rows_refused"]
             gateways.put_gateway(table.records, mine)

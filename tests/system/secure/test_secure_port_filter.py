@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from appswitch.linux import tunnel_rules
+from appswitch.linux.firewall import tunnel_rules
 from support.hosts import PATIENCE
 from support.needs import need
 

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 from appswitch.model.address import unpack
-from appswitch.model.reservation import NOWHERE
+from appswitch.model.secure.reservation import NOWHERE
 from support.hosts import PATIENCE
 from support.program import wait_until
 from support.released import Versions, use

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from appswitch.control.requests import ManageTrust
-from appswitch.switch import trust_file
+from appswitch.features.secure.files import trust_file
+from appswitch.features.secure.router import tls
+from appswitch.features.secure.router.identity import HostCredentials, new_keys
+from appswitch.features.secure.trust import signing, statements, succession
+from appswitch.features.secure.trust.certificates import Authority, CertificateRequest
 from appswitch.switch.policy import exchange
-from appswitch.switch.router.secure import tls
-from appswitch.switch.router.secure.identity import HostCredentials, new_keys
 from appswitch.table.store import Table
-from appswitch.trust import signing, statements, succession
-from appswitch.trust.certificates import Authority, CertificateRequest
 from support.hosts import PATIENCE
 from support.policies import apply
 from support.program import wait_until

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from appswitch.switch.router.secure import tls
-from appswitch.trust import signing
+from appswitch.features.secure.router import tls
+from appswitch.features.secure.trust import signing
 from support.hosts import PATIENCE
 from support.needs import need
 from support.program import wait_until

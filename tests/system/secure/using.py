@@ -8,10 +8,11 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from appswitch.cluster import keys
+from appswitch.features.secure.files import trust_file
+from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.header.keys import KeyRing
-from appswitch.model import tunnel
-from appswitch.switch import membership, trust_file
-from appswitch.switch.router.secure.identity import HostCredentials
+from appswitch.model.secure import tunnel
+from appswitch.switch import membership
 from appswitch.table.store import Table
 from support.hosts import PATIENCE
 from support.needs import need

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.container import init, profile
+from appswitch.features.containers.runtime import init, profile
 from appswitch.launch import filter
 from appswitch.launch.filter_32_bits import TABLE
 from appswitch.linux.arch import AUDIT_ARCH, NUMBERS

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import landlock
+from appswitch.linux.isolation import landlock
 from support.modes import Person
 from support.program import DEADLINE, Program
 from support.switch import Switch
@@ -29,7 +29,7 @@ GUARDED = pytest.mark.skipif(
 
 _UNGUARDED = """
 import sys
-from appswitch.linux import landlock
+from appswitch.linux.isolation import landlock
 from appswitch.cli.main import main
 landlock.deny_tcp_connect = lambda: False
 sys.argv[0] = "appswitch"

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import sockopt
 from appswitch.linux.arch import NUMBERS
+from appswitch.linux.sockets import sockopt
 from appswitch.model.address import pack
 from appswitch.peer import handoff
-from appswitch.table.ends import UNIX
+from appswitch.table.connections.ends import UNIX
 from support.modes import MYSELF, ORDINARY_ID, Person
 from support.needs import need
 from support.program import Program, wait_until

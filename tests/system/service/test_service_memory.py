@@ -31,7 +31,7 @@ def switch(new_switch: Callable[..., Switch], public: Path) -> Switch:
     group.mkdir()
     for name, text in (("memory.max", 100 << 20), ("memory.current", 50 << 20), ("memory.stat", "anon 0")):
         (group / name).write_text(f"{text}\n")
-    place = install(public / made.base.name, "97", **{"supervisor/roles": OURS.format(group=str(group))})
+    place = install(public / made.base.name, "97", **{"supervisor/children/roles": OURS.format(group=str(group))})
     assert up(made, place).returncode == 0
     return made
 

@@ -17,8 +17,8 @@ from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
-from appswitch.model.opening_http import MAX_HEAD
-from appswitch.trap.inbound.opened_arrivals import MAX_WAITING, TIMEOUT
+from appswitch.features.apps.worker.opened_arrivals import MAX_WAITING, TIMEOUT
+from appswitch.model.apps.opening_http import MAX_HEAD
 from support import modes
 from support.client_hello import client_hello
 from support.program import DEADLINE, wait_until

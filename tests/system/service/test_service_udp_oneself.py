@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from appswitch.container import firewall
+from appswitch.features.containers.supervisor import firewall
 from appswitch.linux import features
 from support import modes
 from support.needs import need

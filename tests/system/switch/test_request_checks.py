@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from appswitch.linux import fd_passing
+from appswitch.linux.sockets import fd_passing
 from appswitch.model.identity import Refusal
 from appswitch.switch.program_request import MAX_COMMAND_LENGTH, MAX_WAIT_FOR, check_request
 from appswitch.switch.registry import Registry

@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from appswitch.control import validation, wire
-from appswitch.switch.supervisor import descriptors
+from appswitch.switch.supervisor.programs import descriptors
 from support import modes
 from support.program import DEADLINE, wait_until
 from support.switch import Switch

@@ -8,8 +8,8 @@ import pytest
 
 from appswitch.channel import codec, messages
 from appswitch.model.containers.container import Attachment, Container
-from appswitch.model.exposure import PublishedSocket
 from appswitch.model.identity import Identity
+from appswitch.model.options.exposure import PublishedSocket
 
 
 def test_values_and_descriptors_arrive_under_their_names():

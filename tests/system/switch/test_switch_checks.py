@@ -7,8 +7,9 @@ import sys
 from pathlib import Path
 
 from appswitch.control import wire
-from appswitch.linux import pidfd, procfs, timerfd
 from appswitch.linux.arch import NUMBERS
+from appswitch.linux.events import timerfd
+from appswitch.linux.process import pidfd, procfs
 from support.program import wait_until
 from support.switch import Switch
 from system.switch.lifecycle import NewSwitch, asked_directly, connect, ends, one_mode
@@ -25,7 +26,7 @@ def fork(real=os.fork, wish=os.path.abspath("fail")):
 os.fork = fork
 """
 _SEEN_IN_TWO_READS = """
-from appswitch.linux import procfs
+from appswitch.linux.process import procfs
 looks = [procfs.BlockedSyscall(0, (0,) * 6, switches) for switches in (1, 2)]
 procfs.blocked_syscall = lambda pid, real=procfs.blocked_syscall: looks.pop(0) if looks else real(pid)
 """

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from appswitch.channel import codec, messages
 from appswitch.peer.handoff import Peers
-from appswitch.switch.supervisor.child import PidRing, receive, receive_remaining
+from appswitch.switch.supervisor.children.child import PidRing, receive, receive_remaining
 
 #: Above every process id that Linux gives (2^22, proc(5)): none is this process's own, which counts as entered.
 FIRST = 2**22 + 1

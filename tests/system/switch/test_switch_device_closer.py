@@ -8,10 +8,10 @@ import time
 
 import pytest
 
-from appswitch.linux import device
+from appswitch.linux.network import device
 from appswitch.switch.loop import SupervisorLoop
-from appswitch.switch.supervisor.device_closer import DeviceCloser, close_devices
-from appswitch.switch.supervisor.forks import Forks
+from appswitch.switch.supervisor.children.forks import Forks
+from appswitch.switch.supervisor.programs.device_closer import DeviceCloser, close_devices
 from support import modes
 from support.hosts import Namespace
 from support.program import DEADLINE, wait_until

@@ -3,7 +3,7 @@
 import pytest
 
 from appswitch.cli.autostart import is_removed_at_logout
-from appswitch.linux.control_groups import ControlGroup
+from appswitch.linux.isolation.control_groups import ControlGroup
 
 
 @pytest.mark.parametrize(

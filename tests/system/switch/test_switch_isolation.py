@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from appswitch.switch.supervisor.isolation import (
+from appswitch.switch.supervisor.workers.isolation import (
     MAX_FENCED,
     MAX_FENCED_PER_USER,
     MAX_STRIKES,

@@ -11,13 +11,13 @@ import pytest
 
 from appswitch.channel import codec
 from appswitch.channel.messages import Keep
-from appswitch.model.exposure import PublishedSocket
+from appswitch.model.options.exposure import PublishedSocket
 from appswitch.switch.fd_store import StoredItem, with_prefix
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import ProgramEntry, Registry
-from appswitch.switch.supervisor.child import receive
-from appswitch.switch.supervisor.forks import Forks
+from appswitch.switch.supervisor.children.child import receive
+from appswitch.switch.supervisor.children.forks import Forks
 
 RANGE = ipaddress.IPv4Network("100.64.0.0/10")
 

@@ -13,9 +13,9 @@ import pytest
 from appswitch.cluster.ring import Ring
 from appswitch.cluster.serf import SerfSettings
 from appswitch.control.errors import SwitchError
+from appswitch.router import joining
 from appswitch.switch import address_range, membership
 from appswitch.switch.membership import Membership
-from appswitch.switch.router import joining
 from appswitch.switch.settings.spec import ClusterSpec
 
 SERF = SerfSettings(bytes(16), (bytes(32), bytes(16)), 7947, (("10.0.0.9", 7946),))

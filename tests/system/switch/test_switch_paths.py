@@ -9,7 +9,7 @@ import pytest
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.switch import daemon
+from appswitch.switch import startup
 from appswitch.switch.cleanup import remove_run_dir
 
 UID = os.geteuid()
@@ -78,32 +78,32 @@ def test_a_directory_with_other_files_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "table" / "precious").touch()
     before = tmp_path.stat().st_mode
     with pytest.raises(SwitchError, match="holds other files"):
-        daemon.lock_run_dir(RunDir(str(tmp_path)), UID)
+        startup.lock_run_dir(RunDir(str(tmp_path)), UID)
     assert (tmp_path / "table" / "precious").exists()
     assert tmp_path.stat().st_mode == before
 
 
 def test_only_one_process_holds_the_lock(tmp_path: Path) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
-    lock = daemon.lock_run_dir(run_dir, UID)
+    lock = startup.lock_run_dir(run_dir, UID)
     assert lock is not None
-    assert daemon.lock_run_dir(run_dir, UID) is None
+    assert startup.lock_run_dir(run_dir, UID) is None
     os.close(lock)
-    again = daemon.lock_run_dir(run_dir, UID)
+    again = startup.lock_run_dir(run_dir, UID)
     assert again is not None
     os.close(again)
 
 
 def test_a_new_switch_clears_what_a_dead_one_left_and_keeps_its_log(tmp_path: Path) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
-    lock = daemon.lock_run_dir(run_dir, UID)
+    lock = startup.lock_run_dir(run_dir, UID)
     assert lock is not None
     paths.create_subdirectories(run_dir)
     Path(run_dir.log).write_text("last words")
     Path(run_dir.control).touch()
     Path(run_dir.path, "notes").touch()
     os.close(lock)
-    lock = daemon.lock_run_dir(run_dir, UID)
+    lock = startup.lock_run_dir(run_dir, UID)
     assert lock is not None
     assert sorted(os.listdir(run_dir.path)) == ["notes", "switch.lock", "switch.log.old"]
     assert Path(run_dir.log + ".old").read_text() == "last words"
@@ -114,11 +114,11 @@ def test_a_new_switch_clears_what_a_dead_one_left_and_keeps_its_log(tmp_path: Pa
 
 def test_a_directory_that_is_another_switchs_by_now_is_left_alone(tmp_path: Path) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
-    old = daemon.lock_run_dir(run_dir, UID)
+    old = startup.lock_run_dir(run_dir, UID)
     assert old is not None
     remove_run_dir(run_dir, old)
     assert not os.path.exists(run_dir.path)
-    new = daemon.lock_run_dir(run_dir, UID)
+    new = startup.lock_run_dir(run_dir, UID)
     assert new is not None
     remove_run_dir(run_dir, old)
     assert os.path.exists(run_dir.lock)
@@ -161,7 +161,7 @@ def test_an_obstacle_to_the_run_directory_is_reported(tmp_path: Path) -> None:
     }
     for path, words in cases.items():
         with pytest.raises(SwitchError, match=words):
-            daemon.lock_run_dir(RunDir(path), UID)
+            startup.lock_run_dir(RunDir(path), UID)
     assert (tmp_path / "litter" / "control.sock" / "x").exists()
 
 
@@ -173,14 +173,14 @@ def test_files_that_others_put_into_an_open_directory_are_not_trusted(tmp_path: 
     Path(run_dir.lock).touch()
     os.chown(run_dir.lock, 64123, 64123)
     with pytest.raises(SwitchError, match=r"switch\.lock belongs to user 64123, not to user 0: remove it"):
-        daemon.lock_run_dir(run_dir, UID)
+        startup.lock_run_dir(run_dir, UID)
 
 
 def test_a_directory_that_others_can_write_to_is_closed_to_them(tmp_path: Path) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
     os.mkdir(run_dir.path)
     os.chmod(run_dir.path, 0o775)
-    lock = daemon.lock_run_dir(run_dir, UID)
+    lock = startup.lock_run_dir(run_dir, UID)
     assert lock is not None
     assert os.stat(run_dir.path).st_mode & 0o022 == 0
     os.close(lock)
@@ -206,7 +206,7 @@ def test_a_switch_in_a_directory_that_others_can_write_to_is_not_used(tmp_path: 
 
 def test_a_file_created_during_removal_is_removed_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
-    lock = daemon.lock_run_dir(run_dir, UID)
+    lock = startup.lock_run_dir(run_dir, UID)
     assert lock is not None
     paths.create_subdirectories(run_dir)
 

@@ -1,13 +1,13 @@
 """Answers to queries, as far as they are decisions over values."""
 
 from appswitch.model.address import pack
-from appswitch.model.exposure import LISTEN_WARNING_DELAY, Exposure
 from appswitch.model.identity import Identity
+from appswitch.model.options.exposure import LISTEN_WARNING_DELAY, Exposure
 from appswitch.switch.published_ports import problem
 from appswitch.switch.queries.connections import live_connections
 from appswitch.switch.queries.queries import summed
 from appswitch.switch.registry import ProgramEntry
-from appswitch.table.ends import EGRESS, TCP, UNIX, End
+from appswitch.table.connections.ends import EGRESS, TCP, UNIX, End
 from appswitch.trap.options import ProgramOptions
 
 

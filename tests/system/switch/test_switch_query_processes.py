@@ -12,8 +12,8 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetStatus
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.queries.view import View
-from appswitch.switch.supervisor.forks import Forks
-from appswitch.switch.supervisor.query_processes import QueryProcesses
+from appswitch.switch.supervisor.children.forks import Forks
+from appswitch.switch.supervisor.children.query_processes import QueryProcesses
 from support.program import wait_until
 
 ME = os.geteuid()

@@ -5,7 +5,7 @@ from ipaddress import IPv4Network
 import pytest
 
 from appswitch.cluster.token import new_label, range_of
-from appswitch.linux.routes import RoutedNetwork
+from appswitch.linux.network.routes import RoutedNetwork
 from appswitch.switch import address_range
 
 USUAL, OTHER = IPv4Network("100.64.0.0/10"), IPv4Network("198.18.0.0/15")

@@ -6,8 +6,8 @@ from typing import Any, cast
 
 import pytest
 
-from appswitch.linux.timers import Timers
-from appswitch.switch.supervisor.starting import RELAY_TIMEOUT, StartingPrograms
+from appswitch.linux.events.timers import Timers
+from appswitch.switch.supervisor.programs.starting import RELAY_TIMEOUT, StartingPrograms
 
 ONE, TWO = cast(Any, "client one"), cast(Any, "client two")
 

@@ -10,7 +10,7 @@ import pytest
 
 from appswitch.control import paths
 from appswitch.control.paths import RunDir
-from appswitch.switch import daemon
+from appswitch.switch import startup as daemon
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.unserved_programs import match
 from appswitch.table import store

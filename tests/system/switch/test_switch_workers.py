@@ -20,8 +20,8 @@ pytestmark = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indi
 TWO_INSTANCES = "for word in 'ab': greet(create_server(('', 81), reuse_port=True), word)"
 #: The same on any machine, however slow: the number of processors, and the load that counts. Workers exit soon.
 CHANGES = """
-from appswitch.linux import cpus
-from appswitch.model import placement
+from appswitch.linux.host import cpus
+from appswitch.model.serving import placement
 from appswitch.trap import idle
 cpus.usable, idle.IDLE_AFTER = lambda: int(os.environ["CPUS"]), 0.1
 placement.BUSY_RATE = float(os.environ["BUSY_RATE"])
@@ -30,7 +30,7 @@ placement.BUSY_RATE = float(os.environ["BUSY_RATE"])
 
 @pytest.fixture(scope="module")
 def installation(public):
-    return install(public / "on-demand", "97", daemon=CHANGES)
+    return install(public / "on-demand", "97", startup=CHANGES)
 
 
 @pytest.fixture

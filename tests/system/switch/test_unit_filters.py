@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import systemd_units
-from appswitch.model import exposure
+from appswitch.linux.host import systemd_units
+from appswitch.model.options import exposure
 from appswitch.switch.unit_filters import warnings
 from appswitch.trap.options import ProgramOptions
 

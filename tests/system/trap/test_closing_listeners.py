@@ -12,8 +12,8 @@ from appswitch.model.address import ANY4, LOOPBACK4, pack
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer import handoff
-from appswitch.switch.supervisor import listener_sockets, takeover
-from appswitch.table.ends import REMOTE, UNIX
+from appswitch.switch.supervisor.listeners import listener_sockets, takeover
+from appswitch.table.connections.ends import REMOTE, UNIX
 from appswitch.trap.calls import connect
 from appswitch.trap.inbound import lingering, successors
 

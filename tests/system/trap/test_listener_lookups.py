@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.table.ends import INITIAL_SIZE
+from appswitch.table.connections.ends import INITIAL_SIZE
 from support import modes
 from support.switch import Switch
 

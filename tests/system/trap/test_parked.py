@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from appswitch.trap.waiting_calls import PendingBinds
+from appswitch.trap.answering.waiting_calls import PendingBinds
 
 
 def test_a_pending_bind_survives_the_workers_death(tmp_path: Path) -> None:

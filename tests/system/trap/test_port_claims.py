@@ -10,7 +10,7 @@ import pytest
 from appswitch.linux.libc import closing_fd
 from appswitch.model.address import ANY4, pack
 from appswitch.model.identity import Identity
-from appswitch.trap import port_claims
+from appswitch.trap.addresses import port_claims
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.program import Failure
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from appswitch import trap
-from appswitch.linux.seccomp import Call
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.program import TrappedProgram
 

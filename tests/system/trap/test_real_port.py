@@ -2,7 +2,7 @@
 
 import socket
 
-from appswitch.model.node import LocalNode
+from appswitch.model.cluster.node import LocalNode
 from appswitch.peer import listening
 
 

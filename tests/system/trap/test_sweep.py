@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.model.node import LocalNode
+from appswitch.model.cluster.node import LocalNode
 from appswitch.model.service import Service
-from appswitch.table.counters import Counters
 from appswitch.table.store import Table
+from appswitch.table.telemetry.counters import Counters
 from appswitch.trap.events import Events
-from appswitch.trap.listeners import DROP_BATCH, Listeners
+from appswitch.trap.listeners.listeners import DROP_BATCH, Listeners
 from appswitch.trap.program import Failure
 from appswitch.trap.sockets import Listener
 

@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import sink, sockaddr
 from appswitch.linux.arch import NUMBERS
-from appswitch.linux.seccomp import Call
+from appswitch.linux.process import sink
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import pack
 from appswitch.trap.tracing import formatting
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from appswitch.model.address import pack
-from appswitch.model.exposure import LISTEN_WARNING_DELAY, Exposure
 from appswitch.model.identity import Identity
+from appswitch.model.options.exposure import LISTEN_WARNING_DELAY, Exposure
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 
 

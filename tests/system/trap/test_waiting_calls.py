@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.table.counters import Counters
+from appswitch.table.telemetry.counters import Counters
+from appswitch.trap.answering.waiting_calls import PendingCalls, unanswered
 from appswitch.trap.events import Events
-from appswitch.trap.waiting_calls import PendingCalls, unanswered
 
 ENDS = {
     "answer": (lambda scene: scene.waiting.answer(), [0]),

@@ -5,15 +5,15 @@ from contextlib import closing
 
 import pytest
 
-from appswitch.app import host_ports as plan_ports
-from appswitch.app.file import loader
 from appswitch.channel import notices
-from appswitch.container.facts import Facts
-from appswitch.container.options import decide
 from appswitch.control.errors import SwitchError
-from appswitch.model import host_ports
+from appswitch.features.apps import host_ports as plan_ports
+from appswitch.features.apps.file import loader
+from appswitch.features.containers.engines.facts import Facts
+from appswitch.features.containers.runtime.options import decide
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity, Refusal
+from appswitch.model.options import host_ports
 from appswitch.table import own_ports
 from appswitch.table.own_ports import BOUND, USED
 from appswitch.table.store import Table

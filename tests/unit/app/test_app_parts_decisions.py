@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from appswitch.model import app_tags
 from appswitch.model.address import pack
+from appswitch.model.apps import app_tags
 from appswitch.model.identity import Refusal, check_tags
 from appswitch.model.policy.document.reader import Invalid, read
 from appswitch.model.policy.party import Party, outsider

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.app import logs
-from appswitch.app.runner.screen import MAX_LINE, Screen
 from appswitch.cli.app.output import color_states
 from appswitch.cli.output import fitted_table, table
+from appswitch.features.apps import logs
+from appswitch.features.apps.runner.screen import MAX_LINE, Screen
 
 #: A second without output.
 PAUSE = None

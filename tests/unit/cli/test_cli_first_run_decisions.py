@@ -2,8 +2,8 @@
 
 import pytest
 
-from appswitch.linux import apparmor
-from appswitch.linux.privileges import Privileges, remedy, with_remedy
+from appswitch.linux.host.privileges import Privileges, remedy, with_remedy
+from appswitch.linux.isolation import apparmor
 
 DOCKER = 0xA80425FB  # its default capabilities
 CAPS = "--cap-add SYS_ADMIN --cap-add NET_ADMIN --cap-add SYS_PTRACE"

@@ -9,7 +9,8 @@ from appswitch.cluster.ring import Ring
 from appswitch.model.address import pack
 from appswitch.model.identity import Claim
 from appswitch.model.service import PeerEndpoint
-from appswitch.table import codec, poke
+from appswitch.table import codec
+from appswitch.table.cluster import poke
 from unit.cluster.mirrors import CLIENT, VIP, hosts, row
 
 __all__ = ["hosts"]

@@ -6,15 +6,15 @@ import pytest
 
 from appswitch.model import instance_address
 from appswitch.model.address import LOOPBACK4, pack
-from appswitch.model.host_addresses import MAX_ADDRESSES, RealAddresses
+from appswitch.model.cluster.host_addresses import MAX_ADDRESSES, RealAddresses
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.instance_address import InstanceAddresses
-from appswitch.model.reservation import NOWHERE, Reservation
+from appswitch.model.secure.reservation import NOWHERE, Reservation
 from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import assign, derived_vip
-from appswitch.relay.dns_queries import _WithReservedNames
+from appswitch.relay.dns.queries import _WithReservedNames
 from appswitch.table import instances, names, redirects
-from appswitch.table.record_index import HOST_ADDRESSES, INSTANCE
+from appswitch.table.cluster.record_index import HOST_ADDRESSES, INSTANCE
 from support.policies import enforce, owner
 from unit.cluster.mirrors import VIP, hosts, row
 

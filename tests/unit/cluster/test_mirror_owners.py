@@ -7,15 +7,15 @@ import pytest
 
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.model.address import pack
+from appswitch.model.cluster.gateway import Gateway
 from appswitch.model.containers.container import Attachment
-from appswitch.model.containers.sandbox import Sandbox
-from appswitch.model.gateway import Gateway
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Claim
 from appswitch.model.policy.party import Party
 from appswitch.model.virtual_ip import DEFAULT_RANGE
+from appswitch.router.policy_gate import PolicyGate
 from appswitch.switch.policy import owners
-from appswitch.switch.router.policy_gate import PolicyGate
-from appswitch.table import gateways
+from appswitch.table.cluster import gateways
 from appswitch.table.policy import CAPABILITIES, USERS
 from support.policies import enforce, owner
 from support.program import wait_until
@@ -34,7 +34,7 @@ def usable(host):
         "hostname": table.vip_of("www"),
         "publication": list(gateways.publications(table.records, "b")),
         "gateway": gateways.gateways(table.records, "b"),
-        "sandbox": table.sandboxes.with_alias("short"),
+        "sandbox": table.engine_namespaces.with_alias("short"),
     }
     return {what for what, value in found.items() if value}
 
@@ -47,7 +47,7 @@ def filled(hosts):
     a.table.records.put(gateways.PUBLICATION, "1", ["web", VIP, 33, ["gateways"], [[80, 80, 6, 1]]])
     gateways.put_gateway(a.table.records, Gateway("a", True, []))
     places = (Attachment("10.244.0.5", 24, routed=True), Attachment("172.17.0.2", 16))
-    a.table.sandboxes.put(1, Sandbox(1, "box", BOX, (("app", "x"),), places, aliases=("short",)))
+    a.table.engine_namespaces.put(1, EngineNamespace(1, "box", BOX, (("app", "x"),), places, aliases=("short",)))
     b.hear(a.mirror.publish_all())
     assert len(usable(b)) == 6
     return a, b

@@ -5,8 +5,8 @@ import socket
 import pytest
 
 from appswitch.cluster.underlay import NoAddress, choose, source_address_for
-from appswitch.linux import addresses
-from appswitch.linux.addresses import InterfaceAddress
+from appswitch.linux.network import addresses
+from appswitch.linux.network.addresses import InterfaceAddress
 
 THERE = [
     InterfaceAddress("lo", "127.0.0.1", True, False),

@@ -1,11 +1,11 @@
-"""What the relay binds and joins in a container's sandbox."""
+"""What the relay binds and joins in a container's engine namespace."""
 
 import socket
 
+from appswitch.features.containers.relay.engine_ports import bindings
+from appswitch.features.containers.relay.multicast import parse_memberships
 from appswitch.model.address import pack
-from appswitch.relay.engine_ports import bindings
-from appswitch.relay.multicast import parse_memberships
-from appswitch.relay.packets import text
+from appswitch.relay.packets.packets import text
 from appswitch.relay.program import Socket
 
 

@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.container import engines, init, options, runc, spec
-from appswitch.container.facts import Facts
+from appswitch.features.containers.engines import detection
+from appswitch.features.containers.engines.facts import Facts
+from appswitch.features.containers.runtime import init, options, runc, spec
 from appswitch.model.identity import Refusal
 
 GROUP = "appswitch.tag.group"
@@ -62,12 +63,12 @@ def test_an_image_cannot_hide_a_label_by_json_that_go_reads_otherwise(tmp_path: 
         (tmp_path / name).write_text(text)
     mount = spec.file_mount(f"{tmp_path}/containers/id/hosts", "/etc/hosts")
     with pytest.raises(Refusal, match="image"):
-        options.decide(engines.facts("id", tmp_path, {"mounts": [mount]}))
+        options.decide(detection.facts("id", tmp_path, {"mounts": [mount]}))
 
 
 def test_a_container_of_dockers_does_not_run_without_its_labels() -> None:
     with pytest.raises(Refusal, match="cannot be found"):
-        engines.facts("id", Path("/run/moby/id"), CONFIG | {"linux": {"namespaces": [{"type": "network"}]}})
+        detection.facts("id", Path("/run/moby/id"), CONFIG | {"linux": {"namespaces": [{"type": "network"}]}})
 
 
 @pytest.mark.parametrize(

@@ -4,11 +4,11 @@ import errno
 
 import pytest
 
-from appswitch.kubernetes import pods, policy_apis
+from appswitch.features.kubernetes import pods, policy_apis
 from appswitch.model.address import pack
-from appswitch.model.containers import detours, engine_tags, sandbox_changes
+from appswitch.model.containers import detours, engine_tags, namespace_changes
 from appswitch.model.containers.container import Attachment, Container
-from appswitch.model.containers.sandbox import PODS, PodFacts, Sandbox
+from appswitch.model.containers.engine_namespace import PODS, EngineNamespace, PodFacts
 from appswitch.model.identity import Identity
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
@@ -23,9 +23,9 @@ VIP = pack("100.64.1.2")
 CLIENT = Identity("client", VIP, (), 0)
 
 
-def box(number: int, network: str = "front", **fields) -> Sandbox:
+def box(number: int, network: str = "front", **fields) -> EngineNamespace:
     attachment = Attachment(f"10.0.0.{number}", 24, network, routed=fields.get("pod", False))
-    return Sandbox(number, f"box{number}", VIP, (), (attachment,), **fields)
+    return EngineNamespace(number, f"box{number}", VIP, (), (attachment,), **fields)
 
 
 def test_a_virtual_ip_is_replaced_only_where_the_engine_connects_the_two() -> None:
@@ -45,23 +45,23 @@ def test_a_virtual_ip_is_replaced_only_where_the_engine_connects_the_two() -> No
 @pytest.mark.parametrize("cause", detours.EXPLANATIONS)
 def test_only_rules_forbid_direct_connections_and_only_while_they_last(cause: str, access: str) -> None:
     container = Container("id", "", "", None, attachments=box(1).attachments, access=access)
-    tags = sandbox_changes.tags((), sandbox_changes.with_detour(container, (), cause), None).tags
+    tags = namespace_changes.tags((), namespace_changes.with_detour(container, (), cause), None).tags
     assert engine_tags.has_rules(tags) == (cause in detours.STRICT)
-    assert not engine_tags.has_rules(sandbox_changes.tags(tags, container, None).tags)
+    assert not engine_tags.has_rules(namespace_changes.tags(tags, container, None).tags)
 
 
 def test_a_pod_keeps_its_cause_while_the_agent_is_away() -> None:
     container, seen = Container("id", "pod a/b", "", None, access=engine_tags.MEMBERS), []
     for facts in (PodFacts((), None, detour=detours.OTHER_POLICY), None, PodFacts((), False)):
-        container = sandbox_changes.update_pod(container, [], facts)
-        seen.append(sandbox_changes.detour([container]))
+        container = namespace_changes.update_pod(container, [], facts)
+        seen.append(namespace_changes.detour([container]))
     assert seen == [detours.OTHER_POLICY, detours.OTHER_POLICY, ""]
 
 
 def test_records_and_containers_of_released_versions_have_no_detour() -> None:
     record = box(1, detour=detours.FIREWALL, open_to_members=True)
-    assert Sandbox.from_record("", record.value()) == record
-    assert Sandbox.from_record("", record.value()[:11]) == box(1)
+    assert EngineNamespace.from_record("", record.value()) == record
+    assert EngineNamespace.from_record("", record.value()[:11]) == box(1)
     released = [
         "id",
         "",
@@ -81,12 +81,12 @@ def test_records_and_containers_of_released_versions_have_no_detour() -> None:
         False,
         None,
     ]
-    assert sandbox_changes.detour([Container.from_document(released)]) == detours.NET_ADMIN
+    assert namespace_changes.detour([Container.from_document(released)]) == detours.NET_ADMIN
 
 
 def outside(address: str, *, plain: bool = True, egress: str = "allow", detour: str = "", protocol: int = TCP, **facts):
-    caller = Caller(CLIENT, egress, Container("id", "", "", None, sandbox=1, plain=plain))
-    return route(caller, Lookup(pack(address), 80, protocol, caller_sandbox=box(1, detour=detour), **facts), Access())
+    caller = Caller(CLIENT, egress, Container("id", "", "", None, engine_namespace=1, plain=plain))
+    return route(caller, Lookup(pack(address), 80, protocol, caller_namespace=box(1, detour=detour), **facts), Access())
 
 
 @pytest.mark.parametrize("protocol", [TCP, UDP])

@@ -9,10 +9,12 @@ from typing import Any
 
 import pytest
 
-from appswitch.container import bolt, engine_networks, engines, runc, selinux, spec
-from appswitch.container.docker import DockerNetwork
-from appswitch.container.facts import Facts
-from appswitch.container.options import decide
+from appswitch.features.containers.engines import bolt, detection
+from appswitch.features.containers.engines import networks as engine_networks
+from appswitch.features.containers.engines.docker import DockerNetwork
+from appswitch.features.containers.engines.facts import Facts
+from appswitch.features.containers.runtime import runc, selinux, spec
+from appswitch.features.containers.runtime.options import decide
 from appswitch.model.containers.container import Attachment
 from appswitch.model.identity import Refusal, check_tags
 
@@ -30,7 +32,7 @@ def docker_facts(folder: Path, image: str, labels: dict[str, str]) -> Facts:
     container = {"Name": "/a", "Driver": "vfs", "Image": image, "NetworkSettings": {}, "Config": {"Labels": labels}}
     write(folder / "containers/id", {"config.v2.json": container, "hostconfig.json": {"NetworkMode": "default"}})
     (folder / "work").symlink_to(folder / "task/moby/id")
-    return engines.facts("id", folder, {"mounts": [spec.file_mount(f"{folder}/containers/id/hosts", "/etc/hosts")]})
+    return detection.facts("id", folder, {"mounts": [spec.file_mount(f"{folder}/containers/id/hosts", "/etc/hosts")]})
 
 
 @pytest.mark.parametrize(
@@ -66,7 +68,7 @@ def test_labels_of_every_platform_in_containerds_store_are_the_images(tmp_path: 
 
 def test_a_container_of_dockers_does_not_run_without_its_labels() -> None:
     with pytest.raises(Refusal, match="cannot be found"):
-        engines.facts("id", Path("/run/moby/id"), {})
+        detection.facts("id", Path("/run/moby/id"), {})
 
 
 @pytest.mark.parametrize(
@@ -83,39 +85,39 @@ def test_a_container_of_dockers_does_not_run_without_its_labels() -> None:
 def test_only_compose_gives_project_and_service(given: dict, of_image: dict, expected: tuple) -> None:
     image = {COMPOSE + key: value for key, value in (of_image | {"project": "shop", "service": "db"}).items()}
     labels = image | {COMPOSE + key: value for key, value in given.items()}
-    found = engines.with_compose_project(Facts("own", {}, labels, image))
+    found = detection.with_compose_project(Facts("own", {}, labels, image))
     assert (found.name, found.owner, found.project) == expected
     with pytest.raises(Refusal, match="may be the image's"):
-        engines.with_compose_project(Facts("shop-db-1", {}, labels, None))
+        detection.with_compose_project(Facts("shop-db-1", {}, labels, None))
 
 
 def test_annotations_make_a_pod_only_in_the_kubelets_namespace() -> None:
     pairs = {"container-name": "main", "sandbox-namespace": "kube-system", "sandbox-name": "dns", "sandbox-uid": "7"}
     member = {"annotations": {CRI + key: value for key, value in pairs.items()}}
-    sandbox = {"annotations": {CRI + "container-type": "sandbox"}}
-    found = engines.facts("id", Path("/run/k8s.io/id"), member)
+    engine_namespace = {"annotations": {CRI + "container-type": "sandbox"}}
+    found = detection.facts("id", Path("/run/k8s.io/id"), member)
     assert (found.owner, found.engine, found.pod_uid) == ("pod kube-system/dns", "cri", "7")
-    assert engines.facts("id", Path("/run/k8s.io/id"), sandbox) is None
-    for config in (member, sandbox):
-        found = engines.facts("id", Path("/run/default/id"), config)
+    assert detection.facts("id", Path("/run/k8s.io/id"), engine_namespace) is None
+    for config in (member, engine_namespace):
+        found = detection.facts("id", Path("/run/default/id"), config)
         assert (found.name, found.owner, found.engine) == ("id", "", "")
 
 
 def test_without_a_network_namespace_it_is_on_the_hosts_network() -> None:
-    assert engines.facts("id", Path("/run/default/id"), {"linux": {"namespaces": [{"type": "pid"}]}}).host_network
+    assert detection.facts("id", Path("/run/default/id"), {"linux": {"namespaces": [{"type": "pid"}]}}).host_network
     own = {"linux": {"namespaces": [{"type": "network"}]}}
-    assert not engines.facts("id", Path("/run/default/id"), own).host_network
+    assert not detection.facts("id", Path("/run/default/id"), own).host_network
 
 
 def test_podmans_labels_come_from_sqlite_or_the_container_is_refused(tmp_path: Path) -> None:
     write(tmp_path, {"vfs-containers/containers.json": [{"id": "id", "names": ["web"]}]})
     bundle = tmp_path / "vfs-containers/id/userdata"
     with pytest.raises(Refusal, match="labels cannot be read"):
-        engines.facts("id", bundle, {})
+        detection.facts("id", bundle, {})
     config = {"labels": {GROUP: "1"}, "newPortMappings": [{"container_port": 80, "range": 2, "protocol": "udp"}]}
     with closing(sqlite3.connect(tmp_path / "db.sql")) as database, database:
         database.execute("CREATE TABLE ContainerConfig AS SELECT 'id' AS ID, ? AS JSON", [json.dumps(config)])
-    found = engines.facts("id", bundle, {})
+    found = detection.facts("id", bundle, {})
     assert (found.labels, found.published) == ({GROUP: "1"}, ["80/udp", "81/udp"])
 
 

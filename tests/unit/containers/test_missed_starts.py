@@ -3,7 +3,7 @@
 import os
 from pathlib import Path
 
-from appswitch.container import missed_starts
+from appswitch.features.containers.engines import missed_starts
 
 
 def inspected(status: str = "exited", error: str = "OCI: no switch", policy: str = "always") -> dict:

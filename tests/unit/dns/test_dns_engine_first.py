@@ -3,8 +3,8 @@
 import dnslib
 import pytest
 
-from appswitch.dns import engine_first
-from appswitch.dns.engine_first import CandidateAnswers
+from appswitch.features.containers.relay import engine_first
+from appswitch.features.containers.relay.engine_first import CandidateAnswers
 
 TABLE = b"the table's"
 

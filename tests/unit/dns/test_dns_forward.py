@@ -13,7 +13,7 @@ import pytest
 
 from appswitch.dns.forward import Forwarder
 from appswitch.dns.resolv_conf import ResolvConfWatcher, parse
-from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.events.event_loop import EventLoop
 from support.manual_clock import ManualClock
 from support.ports import udp_and_tcp
 

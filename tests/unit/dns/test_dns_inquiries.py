@@ -10,7 +10,7 @@ from appswitch.dns import message as m
 from appswitch.dns.inquiries import SILENT_PENALTY, TIMEOUT_FRACTION, Abandon, Deliver, Effect, Inquiries, Send
 from appswitch.dns.resolv_conf import parse
 from appswitch.dns.upstream import Cache
-from appswitch.linux.timers import Timers
+from appswitch.linux.events.timers import Timers
 from support.manual_clock import ManualClock
 
 HOST = parse("nameserver 192.0.2.1\nnameserver 192.0.2.2\n")

@@ -9,7 +9,7 @@ import pytest
 from appswitch.model.address import pack
 from appswitch.model.containers import engine_tags
 from appswitch.model.containers.container import Attachment, Container
-from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Claim, Identity, Tags
 from appswitch.table import names
 from appswitch.table.store import Table
@@ -35,8 +35,12 @@ def start(table: Table, name: str, network: str, more: Tags = (), *, pod: bool =
     tags = ((engine_tags.ACCESS, engine_tags.MEMBERS), (engine_tags.NETWORK, network), *more)
     tags += ((engine_tags.PROJECT, project),) if project and not pod else ()
     table.set_claims(vip, [Claim(name, vip, 0)])
-    table.sandboxes.put(number, Sandbox(number, name, vip, tags, places, (), (alias,), plain=not more, pod=pod))
-    container = Container(name, "pod x" if pod else "", "", None, sandbox=number, engine_first=True, plain=not more)
+    table.engine_namespaces.put(
+        number, EngineNamespace(number, name, vip, tags, places, (), (alias,), plain=not more, pod=pod)
+    )
+    container = Container(
+        name, "pod x" if pod else "", "", None, engine_namespace=number, engine_first=True, plain=not more
+    )
     return Identity(name, vip, tags, 0), container
 
 

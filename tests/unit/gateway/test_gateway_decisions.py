@@ -16,16 +16,16 @@ from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.gateway.splice import MAX_PIPES
 from appswitch.header import balancer, proxy2
 from appswitch.header.refused import HeaderRefused, MalformedHeader, Missing, Truncated
-from appswitch.model import publication
 from appswitch.model.address import pack
-from appswitch.model.gateway import Gateway, GatewaySettings
+from appswitch.model.cluster.gateway import Gateway, GatewaySettings
 from appswitch.model.identity import Claim, Refusal
+from appswitch.model.options import publication
+from appswitch.model.options.publication import ALL, GatewayPort, Publication
 from appswitch.model.policy.party import Party
-from appswitch.model.publication import ALL, GatewayPort, Publication
 from appswitch.model.service import TCP, UDP
 from appswitch.switch.program_request import check_request
-from appswitch.table import gateways
-from appswitch.table.records import HostRecord
+from appswitch.table.cluster import gateways
+from appswitch.table.cluster.records import HostRecord
 from appswitch.table.store import Table
 
 EDGE = Gateway("edge", True, [(0, "*"), (7, "own-*")])

@@ -10,8 +10,8 @@ import pytest
 from appswitch.gossip.member import MemberEvent, MemberState
 from appswitch.gossip.refused import GossipRefused
 from appswitch.gossip.settings import LOCAL, GossipLimits
-from appswitch.switch.router import joining
-from appswitch.table.counters import DESCRIPTIONS
+from appswitch.router import joining
+from appswitch.table.telemetry.counters import DESCRIPTIONS
 
 from .messages import COUNTERS
 from .nodes import KEY, alive, settings, started, until

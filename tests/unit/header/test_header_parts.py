@@ -11,7 +11,7 @@ from appswitch.header.keys import KeyRing
 from appswitch.header.parts import MAX_WAITING, TIMEOUT, PartReassembler, fits_one_packet, split
 from appswitch.header.refused import MalformedHeader
 from appswitch.header.window import Windows
-from appswitch.linux.timers import Timers
+from appswitch.linux.events.timers import Timers
 from appswitch.model.identity import MAX_TAGS_SIZE
 from support.manual_clock import ManualClock
 

@@ -12,18 +12,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.container.facts import Facts
-from appswitch.container.options import decide
+from appswitch.features.containers.engines.facts import Facts
+from appswitch.features.containers.runtime.options import decide
 from appswitch.header.keys import KeyRing
-from appswitch.model import health
-from appswitch.model.accept_queue import AcceptQueue
 from appswitch.model.identity import Refusal
-from appswitch.model.program_spec import ProgramSpec
+from appswitch.model.options import health
+from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.routing import balance
 from appswitch.model.service import Service
+from appswitch.model.serving.accept_queue import AcceptQueue
 from appswitch.peer.hosts import Hosts
-from appswitch.table.counters import Counters
-from appswitch.trap.remote_connect import RemoteConnect
+from appswitch.table.telemetry.counters import Counters
+from appswitch.trap.other_hosts.remote_connect import RemoteConnect
 
 ROW = Service(bytes(16), 80, 0, 0, "web", (), bytes(16), False, "", ("", 0), "round-robin", "auto", 1.0, 0, 0)
 STATES = ["up", "slow", "stalled", "starting", "unhealthy", "draining", "stopping", "of a later version"]

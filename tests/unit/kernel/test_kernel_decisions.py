@@ -6,7 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.kernel import layout, routes
+from appswitch.features.kernel import layout
+from appswitch.features.kernel.compiler import routes
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity, Refusal
 from appswitch.model.policy.document.reader import read

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from appswitch.linux import control_groups, program_cgroup
+from appswitch.linux.isolation import control_groups, program_cgroup
 
 NAME = "appswitch-net-1-10.0.0.1"
 

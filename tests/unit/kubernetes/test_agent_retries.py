@@ -1,6 +1,6 @@
 """When the agent repeats a request."""
 
-from appswitch.kubernetes.retry import MAX_RETRY_AFTER, RESET_AFTER, RetryDelays, retry_after_seconds
+from appswitch.features.kubernetes.retry import MAX_RETRY_AFTER, RESET_AFTER, RetryDelays, retry_after_seconds
 
 
 def test_delays_double_up_to_a_limit_and_start_again_after_a_quiet_time() -> None:

@@ -10,15 +10,15 @@ import pytest
 
 from appswitch.cluster.token import Token
 from appswitch.control import wire
-from appswitch.kubernetes import host, install, joining, pods, services, state
-from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, AgentState, Update
-from appswitch.model.flow import NO_LISTENER
+from appswitch.features.kubernetes import host, install, joining, pods, services, state
+from appswitch.features.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, AgentState, Update
 from appswitch.model.identity import check_tags
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.cluster_ip import MAX_LEASE, ClusterIp, Translate
 from appswitch.model.routing.results import ByEngine, Deny, Direct, Refuse
+from appswitch.model.telemetry.flow import NO_LISTENER
 
 Object = dict[str, Any]
 KEY = "10.96.0.1 80"

@@ -3,11 +3,19 @@
 import pytest
 
 from appswitch.cluster.token import Token
-from appswitch.container.engine_settings import default_runtime
-from appswitch.kubernetes import host, probe
-from appswitch.kubernetes.obstacles import NodeFacts, obstacle
-from appswitch.kubernetes.secure_joining import CONFLICT, IMPORT, LEAVE, NOTHING, PUBLISH, SecureView, next_secure_step
-from appswitch.trust.issued_tokens import id_of
+from appswitch.features.containers.engines.settings import default_runtime
+from appswitch.features.kubernetes import host, probe
+from appswitch.features.kubernetes.obstacles import NodeFacts, obstacle
+from appswitch.features.kubernetes.secure_joining import (
+    CONFLICT,
+    IMPORT,
+    LEAVE,
+    NOTHING,
+    PUBLISH,
+    SecureView,
+    next_secure_step,
+)
+from appswitch.features.secure.trust.issued_tokens import id_of
 
 
 @pytest.mark.parametrize(

@@ -2,9 +2,9 @@
 
 import pytest
 
-from appswitch.model import allow_list
 from appswitch.model.address import pack
-from appswitch.model.allow_list import AllowList, NameMatch, normalize
+from appswitch.model.options import allow_list
+from appswitch.model.options.allow_list import AllowList, NameMatch, normalize
 
 
 def test_entries_are_normalized():

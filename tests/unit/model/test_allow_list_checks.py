@@ -4,24 +4,24 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.container import native, options, placement
-from appswitch.container.facts import Facts
 from appswitch.control import capabilities
+from appswitch.features.containers.engines.facts import Facts
+from appswitch.features.containers.runtime import native, options, placement
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.identity import Identity, Refusal
+from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.policy import by_name
 from appswitch.model.policy.document.reader import read
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
-from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.routing import granting
 from appswitch.model.routing.results import Deny
 from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP, UDP
 from appswitch.relay.relay import _is_own_server
 from appswitch.switch.program_request import check_request
-from appswitch.switch.supervisor import confinement
+from appswitch.switch.supervisor.programs import confinement
 from appswitch.trap.options import ProgramOptions
 
 LISTED = {ProgramSpec.egress_allow: ["a.test"]}

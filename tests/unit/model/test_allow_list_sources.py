@@ -2,14 +2,14 @@
 
 import pytest
 
-from appswitch.app.file import loader
 from appswitch.cli.policy.allow_list import SuggestedList
-from appswitch.container.facts import Facts
-from appswitch.container.options import decide
 from appswitch.control.errors import SwitchError
+from appswitch.features.apps.file import loader
+from appswitch.features.containers.engines.facts import Facts
+from appswitch.features.containers.runtime.options import decide
 from appswitch.launch.allow_list_file import expand
-from appswitch.model.allow_list_suggestion import suggest
 from appswitch.model.identity import Refusal
+from appswitch.model.options.allow_list_suggestion import suggest
 from appswitch.switch.program_request import check_request
 
 

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.model.address import ANY, ANY4, LOOPBACK4, LOOPBACK6, pack
-from appswitch.model.exposure import Exposure, PublishedSocket, parse, unserved_port_warning
 from appswitch.model.identity import Refusal
+from appswitch.model.options.exposure import Exposure, PublishedSocket, parse, unserved_port_warning
 from appswitch.model.service import UDP, Service
 
 ROW = Service(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch.model.failover import StalledConnections, grace_seconds
+from appswitch.model.cluster.failover import StalledConnections, grace_seconds
 from appswitch.switch.settings.parsers import TIME_OR_OFF
 
 

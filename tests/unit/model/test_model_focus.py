@@ -5,10 +5,10 @@ import re
 
 import pytest
 
-from appswitch.model.exposure import PublishedSocket
-from appswitch.model.focus import MAX_REMEMBERED, FocusState, RankedCopy
-from appswitch.model.link_names import assign_labels, assigned_host, link_label, link_url, name_for
-from appswitch.model.opening import Opening
+from appswitch.model.apps.focus import MAX_REMEMBERED, FocusState, RankedCopy
+from appswitch.model.apps.link_names import assign_labels, assigned_host, link_label, link_url, name_for
+from appswitch.model.apps.opening import Opening
+from appswitch.model.options.exposure import PublishedSocket
 
 
 def test_a_label_is_valid_and_distinct():

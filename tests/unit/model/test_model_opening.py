@@ -7,10 +7,10 @@ import pytest
 from appswitch.control import capabilities
 from appswitch.dns import message as m
 from appswitch.dns.answers import Forward, WithAliases, WithExpectedNames, decide
-from appswitch.model import opening_http
+from appswitch.model.apps import opening_http
+from appswitch.model.apps.opening import Url
+from appswitch.model.apps.opening_http import MAX_HEAD, BadRequest, host_of
 from appswitch.model.identity import Refusal
-from appswitch.model.opening import Url
-from appswitch.model.opening_http import MAX_HEAD, BadRequest, host_of
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range, derived_vip
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import Registry

@@ -1,7 +1,7 @@
 """The server name in a TLS ClientHello."""
 
-from appswitch.model.opening_http import MAX_HEAD, BadRequest
-from appswitch.model.opening_tls import begins_hello, host_of
+from appswitch.model.apps.opening_http import MAX_HEAD, BadRequest
+from appswitch.model.apps.opening_tls import begins_hello, host_of
 from support.client_hello import client_hello
 
 HELLO = client_hello("Fix-Shop.localhost")

@@ -5,12 +5,12 @@ import json
 import pytest
 
 from appswitch.cli import options, run
-from appswitch.container.facts import Facts
-from appswitch.container.options import decide
-from appswitch.model import run_arguments
+from appswitch.features.containers.engines.facts import Facts
+from appswitch.features.containers.runtime.operations import _request_like
+from appswitch.features.containers.runtime.options import decide
 from appswitch.model.identity import Refusal
+from appswitch.model.options import run_arguments
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
-from appswitch.switch.container_runtime import _request_like
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import Registry
 from appswitch.text import duration

@@ -2,15 +2,7 @@
 
 import pytest
 
-from appswitch.model.relay_messages import (
-    RECEIVE_SIZE,
-    Bound,
-    Message,
-    RelayAnswer,
-    WhoListens,
-    decode,
-    encode,
-)
+from appswitch.model.cluster.relay_messages import RECEIVE_SIZE, Bound, Message, RelayAnswer, WhoListens, decode, encode
 
 MESSAGES = [
     WhoListens(bytes(range(16)), 65535, b"12345678"),

@@ -6,10 +6,9 @@ from dataclasses import replace
 import pytest
 
 from appswitch.model.address import ANY4, pack
+from appswitch.model.cluster.gateway import ALL_DRAINED
 from appswitch.model.containers.container import Attachment, Container
-from appswitch.model.containers.sandbox import Sandbox
-from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER, Flow
-from appswitch.model.gateway import ALL_DRAINED
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Identity
 from appswitch.model.policy.document.reader import read
 from appswitch.model.policy.verdict import Access
@@ -19,6 +18,7 @@ from appswitch.model.routing.results import ByEngine, ByGateway, Deny, Direct, R
 from appswitch.model.routing.route import EGRESS_DENIED, NO_GATEWAY, Caller, Lookup, route
 from appswitch.model.service import TCP, UDP, Service
 from appswitch.model.states import DRAINING
+from appswitch.model.telemetry.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER, Flow
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
 CLIENT = Identity("client", pack("100.64.1.3"), (), 0)
@@ -41,9 +41,9 @@ WEB = Service(
 )
 UP, DRAINED = replace(WEB, host="g1"), replace(WEB, host="g2", state=DRAINING)
 FAR, UNOWNED, NEIGHBOUR = "192.0.2.1", "100.64.9.9", "172.17.0.3"
-CONTAINER = Container("id", "", "172.17.0.2", None, sandbox=1, engine_first=True)
-OWN = Sandbox(1, "client", CLIENT.vip, (), (Attachment("172.17.0.2", 16, "bridge"),))
-TARGET = Sandbox(2, "web", WEB.vip, (), (Attachment(NEIGHBOUR, 16, "bridge"),))
+CONTAINER = Container("id", "", "172.17.0.2", None, engine_namespace=1, engine_first=True)
+OWN = EngineNamespace(1, "client", CLIENT.vip, (), (Attachment("172.17.0.2", 16, "bridge"),))
+TARGET = EngineNamespace(2, "web", WEB.vip, (), (Attachment(NEIGHBOUR, 16, "bridge"),))
 EGRESS = ["allow", "gateway", "deny"]
 
 
@@ -99,7 +99,7 @@ def test_multicast_datagrams_do_not_leave():
 @pytest.mark.parametrize("egress", EGRESS)
 def test_a_container_reaches_another_directly_or_by_the_engines_network(egress):
     def to_neighbour(target=TARGET, **keywords):
-        return decide(NEIGHBOUR, egress, container=CONTAINER, caller_sandbox=OWN, target=target, **keywords)
+        return decide(NEIGHBOUR, egress, container=CONTAINER, caller_namespace=OWN, target=target, **keywords)
 
     assert type(to_neighbour(rows=[WEB])) is Reach
     closed = to_neighbour()
@@ -111,7 +111,7 @@ def test_a_container_reaches_another_directly_or_by_the_engines_network(egress):
 
 def test_an_on_link_address_needs_no_gateway_but_passes_policy():
     def on_link(**keywords):
-        return decide("172.17.0.1", "gateway", container=CONTAINER, caller_sandbox=OWN, **keywords)
+        return decide("172.17.0.1", "gateway", container=CONTAINER, caller_namespace=OWN, **keywords)
 
     assert type(on_link()) is ByEngine
     assert type(on_link(policy="default = 'deny'")) is Deny

@@ -8,7 +8,7 @@ from appswitch.model.address import ANY, ANY4, LOOPBACK4, pack
 from appswitch.model.policy.document.reader import read
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
-from appswitch.model.routing.succession import successors, takes_addresses
+from appswitch.model.routing.successors import successors, takes_addresses
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DRAINING, STARTING
 from support.policies import owner, rule

@@ -7,7 +7,7 @@ import pytest
 from appswitch.model.address import ANY4, pack
 from appswitch.model.identity import Identity
 from appswitch.model.service import Service
-from appswitch.model.takeover import may_take_over
+from appswitch.model.serving.takeover import may_take_over
 
 WEB = Identity("web", pack("10.9.0.1"), (("version", "1"),), 1000)
 UNNAMED = Identity(None, pack("169.254.1.1"), (), 1000, named=False)

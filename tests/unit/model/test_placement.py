@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from appswitch.model.placement import BUSY_RATE, Candidate, Resident, choose
+from appswitch.model.serving.placement import BUSY_RATE, Candidate, Resident, choose
 
 SERVER, SLEEPER = Resident(5, listens=True, reachable=True), Resident(5)
 OLD_SERVER = SERVER._replace(age=3600)

@@ -4,7 +4,8 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from appswitch.kernel import layout, routes
+from appswitch.features.kernel import layout
+from appswitch.features.kernel.compiler import routes
 from appswitch.model.address import LOOPBACK4, pack
 from appswitch.model.identity import Identity, link_local
 from appswitch.model.policy.document import owner_review, review

@@ -11,11 +11,11 @@ from appswitch.model.address import LOOPBACK4, pack
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.policy.party import outsider
 from appswitch.model.policy.verdict import Access
-from appswitch.relay.packets import FourTuple
+from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
+from appswitch.relay.other_hosts.returned_datagrams import MAX_ROUNDS, ReturnedDatagrams, error_payload
+from appswitch.relay.packets.packets import FourTuple
 from appswitch.relay.program import RelayProgram
-from appswitch.relay.receivers import Destination, Receivers
-from appswitch.relay.remote_conversations import RemoteConversations
-from appswitch.relay.returned_datagrams import MAX_ROUNDS, ReturnedDatagrams, error_payload
+from appswitch.relay.udp.receivers import Destination, Receivers
 
 VIP = pack("10.0.0.1")
 OTHER_VIP = pack("10.0.0.2")

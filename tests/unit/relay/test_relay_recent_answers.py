@@ -11,15 +11,15 @@ import pytest
 from appswitch.channel import messages
 from appswitch.dns import answers, upstream
 from appswitch.dns import message as dns
-from appswitch.linux.timers import Timers
+from appswitch.linux.events.timers import Timers
 from appswitch.model.address import pack
 from appswitch.model.containers import detours
 from appswitch.model.containers.container import DOCKER_DNS, Attachment, Container
-from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.routing import granting
-from appswitch.relay.dns_filter import DnsFilter
-from appswitch.relay.dns_queries import DnsQueries
-from appswitch.relay.recent_answers import MAX_ANSWERS, SAMPLES, AnswerStore
+from appswitch.relay.dns.filtering import DnsFilter
+from appswitch.relay.dns.queries import DnsQueries
+from appswitch.relay.dns.recent_answers import MAX_ANSWERS, SAMPLES, AnswerStore
 from appswitch.relay.relay import Relay
 from appswitch.table.store import Table
 
@@ -66,8 +66,8 @@ class Scene:
 
     def container(self, number=1, resolvers=(DOCKER_DNS,), detour="", allowed="", **fields):
         attachments = (Attachment(f"10.9.0.{number}", 24, "net"),)
-        box = Sandbox(number, f"c{number}", pack(f"100.64.0.{number}"), (), attachments, detour=detour)
-        self.table.sandboxes.put(number, box)
+        box = EngineNamespace(number, f"c{number}", pack(f"100.64.0.{number}"), (), attachments, detour=detour)
+        self.table.engine_namespaces.put(number, box)
         return SimpleNamespace(
             id=number,
             grantee=number,

@@ -3,8 +3,8 @@
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from appswitch.relay import packets
-from appswitch.relay.dns_replies import MAX_ENTRIES, DnsReplyCache
+from appswitch.relay.dns.replies import MAX_ENTRIES, DnsReplyCache
+from appswitch.relay.packets import packets
 
 CLIENT, SERVER = bytes([100, 64, 1, 1]), bytes([100, 64, 0, 53])
 WORD = st.integers(0, 0xFFFF)

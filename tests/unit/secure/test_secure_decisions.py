@@ -10,14 +10,14 @@ from cryptography import x509
 from appswitch.cluster import token as token_text
 from appswitch.cluster.replica import SIGNATURE, Replica
 from appswitch.cluster.ring import Ring
-from appswitch.model import tunnel
-from appswitch.switch.router.secure import enrollment
-from appswitch.switch.router.secure.identity import HostCredentials, new_keys
-from appswitch.trust import certificates, issued_tokens, ledger
-from appswitch.trust.certificates import Authority, CertificateRequest
-from appswitch.trust.ledger import ENFORCED, HostEndpoint, Ledger
-from appswitch.trust.row_signatures import RowSignatures
-from appswitch.trust.signing import Signer, Untrusted
+from appswitch.features.secure.router import enrollment
+from appswitch.features.secure.router.identity import HostCredentials, new_keys
+from appswitch.features.secure.trust import certificates, issued_tokens, ledger
+from appswitch.features.secure.trust.certificates import Authority, CertificateRequest
+from appswitch.features.secure.trust.ledger import ENFORCED, HostEndpoint, Ledger
+from appswitch.features.secure.trust.row_signatures import RowSignatures
+from appswitch.features.secure.trust.signing import Signer, Untrusted
+from appswitch.model.secure import tunnel
 
 PLACE = HostEndpoint("10.0.0.1", 7942, b"session", False)
 

@@ -10,16 +10,16 @@ from appswitch.cli import trust
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManageTrust
-from appswitch.switch.policy import signatures
-from appswitch.switch.router.secure import tls
-from appswitch.switch.router.secure.admission import Admission
-from appswitch.switch.router.secure.commands import Commands
-from appswitch.switch.router.secure.identity import HostCredentials, load, new_keys, removal_message
-from appswitch.trust import statements
-from appswitch.trust.certificates import CertificateRequest
-from appswitch.trust.ledger import ENFORCED
-from appswitch.trust.signing import Signer, Untrusted
-from appswitch.trust.statements import Checkpoint, HostEndpoint, RotationProposal
+from appswitch.features.secure.router import tls
+from appswitch.features.secure.router.admission import Admission
+from appswitch.features.secure.router.commands import Commands
+from appswitch.features.secure.router.identity import HostCredentials, load, new_keys, removal_message
+from appswitch.features.secure.supervisor import policy_signatures
+from appswitch.features.secure.trust import statements
+from appswitch.features.secure.trust.certificates import CertificateRequest
+from appswitch.features.secure.trust.ledger import ENFORCED
+from appswitch.features.secure.trust.signing import Signer, Untrusted
+from appswitch.features.secure.trust.statements import Checkpoint, HostEndpoint, RotationProposal
 
 
 def admin_with_member(path):
@@ -59,7 +59,7 @@ def test_an_admin_decides_nothing_while_another_replaces_the_authority(tmp_path)
     with pytest.raises(Untrusted, match="b is replacing"):
         join(identity, path)
     identity.save()
-    assert signatures.rotating_admin(str(path)) == "b"
+    assert policy_signatures.rotating_admin(str(path)) == "b"
 
 
 def test_after_a_checkpoint_old_versions_cannot_join_and_a_dropped_host_knows_why(tmp_path):

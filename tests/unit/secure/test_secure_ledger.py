@@ -7,13 +7,13 @@ import pytest
 
 from appswitch.cli.key_replacement import next_step
 from appswitch.cluster.ring import MAX_REMOVED, Ring, name_of
-from appswitch.switch import audit_log
-from appswitch.trust import absence, compaction, statements, succession
-from appswitch.trust.absence import AbsenceJudge
-from appswitch.trust.certificates import Authority, CertificateRequest, issuer_id
-from appswitch.trust.ledger import ENFORCED, Ledger
-from appswitch.trust.signing import Signer, Untrusted
-from appswitch.trust.statements import Checkpoint, HostEndpoint, HostRemoval
+from appswitch.features.secure.files import audit_log
+from appswitch.features.secure.trust import absence, compaction, statements, succession
+from appswitch.features.secure.trust.absence import AbsenceJudge
+from appswitch.features.secure.trust.certificates import Authority, CertificateRequest, issuer_id
+from appswitch.features.secure.trust.ledger import ENFORCED, Ledger
+from appswitch.features.secure.trust.signing import Signer, Untrusted
+from appswitch.features.secure.trust.statements import Checkpoint, HostEndpoint, HostRemoval
 
 PLACE = HostEndpoint("10.0.0.1", 7942, b"session", False)
 

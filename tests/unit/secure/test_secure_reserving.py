@@ -11,22 +11,22 @@ import msgpack
 from appswitch.cluster import rows
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import Ring
+from appswitch.features.secure.router.reservations import Reservations
+from appswitch.features.secure.trust import reservation_notices, statements
+from appswitch.features.secure.trust.certificates import Authority, CertificateRequest
+from appswitch.features.secure.trust.ledger import Ledger
+from appswitch.features.secure.trust.signing import Signer
 from appswitch.model.address import pack
-from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Claim, Identity
-from appswitch.model.reservation import SHUTDOWN_TIME, EndedClaims, Reservation, excess, settle
+from appswitch.model.secure.reservation import SHUTDOWN_TIME, EndedClaims, Reservation, excess, settle
 from appswitch.switch import membership
 from appswitch.switch.membership import Membership
-from appswitch.switch.router.secure.reservations import Reservations
 from appswitch.switch.supervisor.membership_file import MembershipFile
 from appswitch.table import names
-from appswitch.table.records import MAX_VALUE_SIZE
-from appswitch.table.reservations import KIND
+from appswitch.table.cluster.records import MAX_VALUE_SIZE
+from appswitch.table.cluster.reservations import KIND
 from appswitch.table.store import Table
-from appswitch.trust import reservation_notices, statements
-from appswitch.trust.certificates import Authority, CertificateRequest
-from appswitch.trust.ledger import Ledger
-from appswitch.trust.signing import Signer
 
 DB = Reservation("h2", "db", pack("10.1.0.2"))
 
@@ -72,7 +72,7 @@ def test_only_an_admins_own_notices_count():
 
 
 def test_names_and_aliases_are_reserved_before_their_rows_are_written(tmp_path):
-    box = Sandbox(1, "db.shop", DB.address, (), (), aliases=("db",))
+    box = EngineNamespace(1, "db.shop", DB.address, (), (), aliases=("db",))
     host_rows = {
         rows.claims_key(DB.address): rows.claims_value([Claim("db.shop", DB.address, 0, False, False, 1, "h2")]),
         rows.record_key(("sandbox", "1")): msgpack.packb(box.value()),
@@ -83,7 +83,7 @@ def test_names_and_aliases_are_reserved_before_their_rows_are_written(tmp_path):
         def on_names(_, by_row):
             reservations = set().union(*by_row.values())
             for _, name, _ in reservations:
-                seen.append((name, table.vip_of(name), table.sandboxes.with_alias(name)))
+                seen.append((name, table.vip_of(name), table.engine_namespaces.with_alias(name)))
             table.reservations.write(dict.fromkeys(reservations, False))
 
         mirror = Mirror(table, "h1", 1, lambda: None, lambda ring: None)

@@ -7,10 +7,18 @@ import pytest
 
 from appswitch.cli.checks import from_message
 from appswitch.cluster import token
-from appswitch.kernel import layout
-from appswitch.linux import wireguard
-from appswitch.model import path_mtu, tunnel, tunnel_health
-from appswitch.model.tunnel_health import DOWN, UP, ProbeOutcome, TunnelEnd, TunnelEvidence, TunnelHealth, diagnose
+from appswitch.features.kernel import layout
+from appswitch.linux.network import wireguard
+from appswitch.model.secure import path_mtu, tunnel, tunnel_health
+from appswitch.model.secure.tunnel_health import (
+    DOWN,
+    UP,
+    ProbeOutcome,
+    TunnelEnd,
+    TunnelEvidence,
+    TunnelHealth,
+    diagnose,
+)
 
 ANSWERED, REFUSED, TIMED_OUT, SILENT, STALLED = ProbeOutcome
 NOTHING_ARRIVES = TunnelEnd(receives=False)

@@ -13,11 +13,13 @@ from hypothesis import strategies as st
 from appswitch.model import states
 from appswitch.model.identity import Claim
 from appswitch.model.service import PeerEndpoint, Service
-from appswitch.table import codec, counters, poke
+from appswitch.table import codec
 from appswitch.table.changes import SERVICES as SERVICE_CHANGES
 from appswitch.table.changes import Watcher
-from appswitch.table.denials import MAX_DENIALS as DENIALS_KEPT
+from appswitch.table.cluster import poke
 from appswitch.table.store import BATCH_SIZE, Table
+from appswitch.table.telemetry import counters
+from appswitch.table.telemetry.denials import MAX_DENIALS as DENIALS_KEPT
 
 ADDRESS = st.binary(min_size=16, max_size=16)
 TEXT = st.text(max_size=20)

@@ -18,11 +18,11 @@ from appswitch.model.routing import granting
 from appswitch.model.routing.results import Deny, Direct
 from appswitch.model.routing.route import Caller
 from appswitch.model.virtual_ip import DEFAULT_RANGE
-from appswitch.relay.dns_filter import DnsFilter
-from appswitch.relay.dns_grants import DnsGrants, is_trusted, needs_grant
-from appswitch.relay.dns_queries import DnsQueries
-from appswitch.table import grant_writer
-from appswitch.table.grant_writer import GrantWriter
+from appswitch.relay.dns.filtering import DnsFilter
+from appswitch.relay.dns.grants import DnsGrants, is_trusted, needs_grant
+from appswitch.relay.dns.queries import DnsQueries
+from appswitch.table.outside import grant_writer
+from appswitch.table.outside.grant_writer import GrantWriter
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 

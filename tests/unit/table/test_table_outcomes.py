@@ -7,11 +7,11 @@ import lmdb
 import pytest
 
 from appswitch.model.address import pack
-from appswitch.model.flow import Flow
 from appswitch.model.policy.party import Party
-from appswitch.table import flows
-from appswitch.table.outcomes import Outcomes
+from appswitch.model.telemetry.flow import Flow
 from appswitch.table.store import Table
+from appswitch.table.telemetry import flows
+from appswitch.table.telemetry.outcomes import Outcomes
 
 
 @pytest.mark.parametrize("writable", [True, False])

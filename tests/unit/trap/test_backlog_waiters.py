@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from appswitch.linux.timers import Timers
-from appswitch.trap.backlog_waiters import RETRY_INTERVAL, BacklogWaiters
+from appswitch.linux.events.timers import Timers
+from appswitch.trap.answering.backlog_waiters import RETRY_INTERVAL, BacklogWaiters
 
 COOKIE = 7
 

@@ -1,6 +1,6 @@
 """Whom a sweep of the ends asks."""
 
-from appswitch.trap.live_ends import MIN_NEW_ENDS, EndSweep
+from appswitch.trap.inspection.live_ends import MIN_NEW_ENDS, EndSweep
 
 
 def test_busy_programs_are_asked_each_time_and_the_others_in_turn():

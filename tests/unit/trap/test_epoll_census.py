@@ -14,8 +14,8 @@ from types import SimpleNamespace as Stub
 
 import pytest
 
-from appswitch.linux import epoll_marks, procfs
-from appswitch.trap import epolls
+from appswitch.linux.process import epoll_marks, procfs
+from appswitch.trap.inspection import epolls
 
 
 class Process:

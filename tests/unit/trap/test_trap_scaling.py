@@ -9,17 +9,18 @@ from types import SimpleNamespace as Stub
 
 import pytest
 
-from appswitch.linux import epoll, namespace_processes, procfs, sock_diag
+from appswitch.features.apps.worker.opened_targets import OpenedTargets
+from appswitch.linux.process import epoll, namespace_processes, procfs
+from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import LOOPBACK4
-from appswitch.model.exposure import PublishedSocket
-from appswitch.table import end_index
-from appswitch.table.end_index import ENTRIES, EndIndex
-from appswitch.table.ends import EGRESS, End, Ends
+from appswitch.model.options.exposure import PublishedSocket
+from appswitch.table.connections import end_index
+from appswitch.table.connections.end_index import ENTRIES, EndIndex
+from appswitch.table.connections.ends import EGRESS, End, Ends
 from appswitch.table.store import Table
-from appswitch.trap.epolls import Epolls
-from appswitch.trap.inbound.opened_targets import OpenedTargets
 from appswitch.trap.inbound.published_arrivals import PublishedPort, PublishedPorts
-from appswitch.trap.live_ends import MIN_NEW_ENDS, LiveEnds
+from appswitch.trap.inspection.epolls import Epolls
+from appswitch.trap.inspection.live_ends import MIN_NEW_ENDS, LiveEnds
 
 
 def end(cookie, program=1):

@@ -2,8 +2,8 @@
 
 import pytest
 
-from appswitch.linux.procfs import RunTimes
-from appswitch.trap.wake_ups import should_be_synchronous
+from appswitch.linux.process.procfs import RunTimes
+from appswitch.trap.answering.wake_ups import should_be_synchronous
 
 
 @pytest.mark.parametrize(

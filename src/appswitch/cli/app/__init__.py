@@ -1,7 +1,7 @@
 """`appswitch app`: runs an application that an app.toml or a Procfile describes.
 
 A part is one entry of that file. A copy is one running application, such as that of a git worktree. Each copy has a
-runner, a background process that starts and supervises its parts (`appswitch.app.runner`).
+runner, a background process that starts and supervises its parts (`appswitch.features.apps.runner`).
 
 `command` dispatches the subcommands to `start`, `stop`, `view` and `units`. `copy` finds the copy that is meant,
 `request` asks its runner to start parts, and `output` prints their logs.

@@ -12,11 +12,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from appswitch.app import session, state
-from appswitch.app.file import document, env_files, loader
-from appswitch.app.host_ports import in_use
-from appswitch.app.plan import Plan
-from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import host_ports
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import UsageError, Values
@@ -25,9 +20,14 @@ from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ReserveNames
+from appswitch.features.apps import session, state
+from appswitch.features.apps.file import document, env_files, loader
+from appswitch.features.apps.host_ports import in_use
+from appswitch.features.apps.plan import Plan
+from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.launch import confine
+from appswitch.model.apps.focus import MAX_REMEMBERED
 from appswitch.model.capabilities import EXCLUSIVE_PORTS, HOST_PORTS
-from appswitch.model.focus import MAX_REMEMBERED
 from appswitch.model.identity import Refusal, check_name
 
 #: Matches the paths that mean something only to one command, such as those of a shell's `<(…)`.

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from appswitch.app import readiness
-from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.main import print_status, warn
 from appswitch.cli.options import UsageError, Values
@@ -11,7 +9,9 @@ from appswitch.cli.output import report
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import SetFocus
-from appswitch.model.link_names import SUFFIX, link_label
+from appswitch.features.apps import readiness
+from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.model.apps.link_names import SUFFIX, link_label
 
 
 def focus(values: Values, args: list[str]) -> int:

@@ -8,17 +8,17 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-from appswitch.app.host_ports import RememberedPorts, added, in_use
-from appswitch.app.plan import Plan
-from appswitch.app.state import StateDir
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ForgetPorts
-from appswitch.model import host_ports
-from appswitch.model.host_ports import HostPorts
+from appswitch.features.apps.host_ports import RememberedPorts, added, in_use
+from appswitch.features.apps.plan import Plan
+from appswitch.features.apps.state import StateDir
+from appswitch.model.options import host_ports
+from appswitch.model.options.host_ports import HostPorts
 
 FLAG = "--host-ports"
 

@@ -7,9 +7,9 @@ import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
-from appswitch.app import logs, status
-from appswitch.app.logs import LogLine
-from appswitch.app.status import InstanceStatus
+from appswitch.features.apps import logs, status
+from appswitch.features.apps.logs import LogLine
+from appswitch.features.apps.status import InstanceStatus
 from appswitch.model.states import DRAINING
 
 #: Cyan, yellow, green, magenta, blue, and their bright forms. Red would look like an error.

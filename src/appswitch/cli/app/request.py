@@ -14,19 +14,19 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from appswitch.app import diagnosis, readiness, state, status
-from appswitch.app.logs import LogLine
-from appswitch.app.plan import Plan
-from appswitch.app.process_tree import STOP_TIMEOUT
-from appswitch.app.runner import server
-from appswitch.app.session import Session, connect_or_lock
-from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.output import Printer
 from appswitch.cli.main import print_stderr, warn
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.features.apps import diagnosis, readiness, state, status
+from appswitch.features.apps.logs import LogLine
+from appswitch.features.apps.plan import Plan
+from appswitch.features.apps.process_tree import STOP_TIMEOUT
+from appswitch.features.apps.runner import server
+from appswitch.features.apps.session import Session, connect_or_lock
+from appswitch.features.apps.state import CopyRecord, StateDir
 
 #: A signal repeated within this many seconds is not a second Ctrl-C: npm and timeout(1) forward a duplicate.
 REPEAT_DELAY = 0.25

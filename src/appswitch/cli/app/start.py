@@ -13,13 +13,6 @@ import time
 from contextlib import closing
 from urllib.parse import urlsplit
 
-from appswitch.app import diagnosis, readiness, status
-from appswitch.app.command import become, run_command
-from appswitch.app.keyboard import Keyboard
-from appswitch.app.logs import LogLine
-from appswitch.app.plan import APP_VARIABLE
-from appswitch.app.process_tree import STOP_TIMEOUT
-from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import host_ports, plain_links, stop
 from appswitch.cli.app.output import Printer
@@ -27,7 +20,14 @@ from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, StartRequest, ha
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.control.errors import SwitchError
-from appswitch.model.link_names import link_url
+from appswitch.features.apps import diagnosis, readiness, status
+from appswitch.features.apps.command import become, run_command
+from appswitch.features.apps.keyboard import Keyboard
+from appswitch.features.apps.logs import LogLine
+from appswitch.features.apps.plan import APP_VARIABLE
+from appswitch.features.apps.process_tree import STOP_TIMEOUT
+from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.model.apps.link_names import link_url
 from appswitch.text import system_text
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0

@@ -10,16 +10,16 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 
-from appswitch.app import diagnosis, leftovers, plan, readiness, status
-from appswitch.app.logs import LogLine
-from appswitch.app.process_tree import STOP_TIMEOUT
-from appswitch.app.session import Session, connect_or_lock
-from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app.output import Printer
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import Values
 from appswitch.control.errors import SwitchError
+from appswitch.features.apps import diagnosis, leftovers, plan, readiness, status
+from appswitch.features.apps.logs import LogLine
+from appswitch.features.apps.process_tree import STOP_TIMEOUT
+from appswitch.features.apps.session import Session, connect_or_lock
+from appswitch.features.apps.state import CopyRecord, StateDir
 
 _MAX_TIMEOUT = 86400.0
 

@@ -14,14 +14,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from appswitch.app import readiness, systemd
-from appswitch.app.command import become, run_command
-from appswitch.app.file import procfile
-from appswitch.app.file.document import EXTERNAL, ONCE
-from appswitch.app.plan import Part, Plan, identity_options
-from appswitch.app.readiness import Observation
-from appswitch.app.runner import rules
-from appswitch.app.state import StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import host_ports
 from appswitch.cli.autostart import own_command
@@ -30,8 +22,16 @@ from appswitch.cli.options import UsageError, Values
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.features.apps import readiness, systemd
+from appswitch.features.apps.command import become, run_command
+from appswitch.features.apps.file import procfile
+from appswitch.features.apps.file.document import EXTERNAL, ONCE
+from appswitch.features.apps.plan import Part, Plan, identity_options
+from appswitch.features.apps.readiness import Observation
+from appswitch.features.apps.runner import rules
+from appswitch.features.apps.state import StateDir
 from appswitch.linux import storage
-from appswitch.model.host_ports import show as show_ports
+from appswitch.model.options.host_ports import show as show_ports
 from appswitch.text.number import whole
 
 _MAX_UNIT_NAME, _MAX_HEADER = 240, 65536

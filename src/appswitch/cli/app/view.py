@@ -12,10 +12,6 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from itertools import islice
 
-from appswitch.app import diagnosis, logs, readiness
-from appswitch.app.file.document import EXTERNAL
-from appswitch.app.session import Session
-from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.focus import warn_of_taken_ports
@@ -24,7 +20,11 @@ from appswitch.cli.main import print_result, print_stderr
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.output import Row, report, table, terminal_width
 from appswitch.control.errors import SwitchError
-from appswitch.model.link_names import link_url
+from appswitch.features.apps import diagnosis, logs, readiness
+from appswitch.features.apps.file.document import EXTERNAL
+from appswitch.features.apps.session import Session
+from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.model.apps.link_names import link_url
 from appswitch.text.number import whole
 
 _LINES_PER_WRITE = 500

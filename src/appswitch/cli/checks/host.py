@@ -11,15 +11,19 @@ from pathlib import Path
 from appswitch import __version__
 from appswitch.cli import autostart, which_switch
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message
-from appswitch.container import containerd, install
-from appswitch.container.engine_settings import ENGINES, installed
 from appswitch.control import capabilities
 from appswitch.control.errors import SwitchError
-from appswitch.kernel import hooks
+from appswitch.features.containers import install
+from appswitch.features.containers.engines import containerd
+from appswitch.features.containers.engines.settings import ENGINES, installed
+from appswitch.features.kernel import hooks
 from appswitch.launch import namespace_setup, outer_listener
-from appswitch.linux import access, control_groups, features, libc, probe, program_cgroup
+from appswitch.linux import features, libc
+from appswitch.linux.host import probe
+from appswitch.linux.isolation import control_groups, program_cgroup
+from appswitch.linux.process import access
 from appswitch.model.identity import Refusal
-from appswitch.switch import daemon, membership
+from appswitch.switch import membership, startup
 from appswitch.switch.policy import health
 from appswitch.trap import core
 
@@ -67,7 +71,7 @@ def switch(facts: HostFacts) -> Iterator[Finding]:
     if not status:
         yield Finding(NOTE, f"no switch answers in {facts.run_dir}", "`appswitch up`, or the first `run`, starts one")
         try:
-            daemon.check_address_space()
+            startup.check_address_space()
             membership.load(membership.file_path(facts.run_dir, os.environ, facts.uid))
         except SwitchError as error:
             yield from_message(PROBLEM, error)

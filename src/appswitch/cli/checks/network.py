@@ -17,7 +17,7 @@ from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_mes
 from appswitch.cli.output import Row
 from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
-from appswitch.model import tunnel_health
+from appswitch.model.secure import tunnel_health
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch import address_range, membership
 from appswitch.switch.settings.spec import GOSSIP_PORT, ClusterSpec, SwitchSpec
@@ -141,7 +141,7 @@ def _stored_problems(facts: HostFacts) -> Iterator[str]:
     """Yield the problems in the saved credentials that would keep a secure host's switch from starting."""
     saved = _saved_membership(facts)
     if saved is not None and saved.secure:
-        from appswitch.switch.router.secure import identity  # imported late, because it loads X.509 support
+        from appswitch.features.secure.router import identity  # imported late, because it loads X.509 support
 
         try:
             credentials = identity.load(membership.file_path(facts.run_dir, os.environ, facts.uid), saved)

@@ -12,10 +12,10 @@ from appswitch.cli.output import Row
 from appswitch.cli.policy.observed import Ask, lookups_of
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, ListDenials, ListFlows, ManagePolicy
-from appswitch.model import allow_list_suggestion as lists
 from appswitch.model.capabilities import ALLOW_LISTS
-from appswitch.model.flow import MAX_LIMIT
-from appswitch.table.denials import MAX_DENIALS
+from appswitch.model.options import allow_list_suggestion as lists
+from appswitch.model.telemetry.flow import MAX_LIMIT
+from appswitch.table.telemetry.denials import MAX_DENIALS
 from appswitch.text.diagnostics import one_line
 from appswitch.text.names import format_names
 

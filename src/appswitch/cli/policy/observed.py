@@ -15,16 +15,17 @@ from typing import Any, NamedTuple
 from appswitch.cli.output import Row
 from appswitch.control import requests
 from appswitch.control.requests import AskHosts, ListFlows, ListPrograms
-from appswitch.model import app_tags, domains
+from appswitch.model import domains
 from appswitch.model.address import is_any, is_link_local, is_loopback, pack, unpack
-from appswitch.model.allow_list_suggestion import Lookups
+from appswitch.model.apps import app_tags
 from appswitch.model.capabilities import DOMAINS
-from appswitch.model.flow import ALLOWED, DEFAULT_LIMIT, DENIED, FAILED, MAX_LIMIT, PASSED, REFUSED
 from appswitch.model.identity import vip_behind
+from appswitch.model.options.allow_list_suggestion import Lookups
 from appswitch.model.policy.document.suggest import FlowEnd, ObservedFlow
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.service import program_of
+from appswitch.model.telemetry.flow import ALLOWED, DEFAULT_LIMIT, DENIED, FAILED, MAX_LIMIT, PASSED, REFUSED
 from appswitch.switch import member_list
 from appswitch.switch.policy.inventory import parties
 from appswitch.text.names import format_names

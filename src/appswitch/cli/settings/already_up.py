@@ -27,7 +27,7 @@ from appswitch.switch.settings.effective import actual_socket
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec, SwitchSpec
 
 #: The switch's main modules. They are imported before an upgrade, so that a broken installation fails early.
-_MAIN_MODULES = ("switch.daemon", "switch.router.router", "relay.relay", "trap.loop")
+_MAIN_MODULES = ("assembly", "switch.daemon", "router.router", "relay.relay", "trap.loop")
 
 
 class RunningSwitch(NamedTuple):

@@ -9,10 +9,12 @@ from appswitch.cli.settings.sources import Config
 from appswitch.cluster import underlay
 from appswitch.cluster.token import encode
 from appswitch.control.paths import RunDir
-from appswitch.linux import addresses, cpus
-from appswitch.model.exposure import ANY4, ANY6
-from appswitch.model.placement import MAX_DEFAULT_WORKERS
-from appswitch.switch import address_range, membership, trust_file
+from appswitch.features.secure.files import trust_file
+from appswitch.linux.host import cpus
+from appswitch.linux.network import addresses
+from appswitch.model.options.exposure import ANY4, ANY6
+from appswitch.model.serving.placement import MAX_DEFAULT_WORKERS
+from appswitch.switch import address_range, membership
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.settings.parsers import group_id
 from appswitch.switch.settings.spec import SWITCH_SETTINGS, ClusterSpec, SwitchSpec

@@ -9,8 +9,9 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 
-from appswitch.linux import control_groups, libc
+from appswitch.linux import libc
 from appswitch.linux.bpf import attached
+from appswitch.linux.isolation import control_groups
 
 #: The attach types (linux/bpf.h), under the names that bpftool(8) gives them.
 _TYPES = {

@@ -1,6 +1,6 @@
 """Describes a program that runs in a container: its addresses, open ports and DNS setup.
 
-The *engine* is Docker, Podman or Kubernetes' runtime. A *sandbox* is the network namespace that it made.
+The *engine* is Docker, Podman or Kubernetes' runtime. An *engine namespace* is the network namespace that it made.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Attachment(NamedTuple):
 
 
 class Container(NamedTuple):
-    """The container of one program, stored as a JSON list. `sandbox.Sandbox` has what a pod's containers share."""
+    """The container of one program, stored as a JSON list. `EngineNamespace` has what a pod's containers share."""
 
     #: The engine's container ID.
     id: str
@@ -61,12 +61,12 @@ class Container(NamedTuple):
     #: The DNS servers that the engine gave it.
     resolvers: Sequence[str] = ()
     #: The cookie of the network namespace that the engine made. A pod's containers share it.
-    sandbox: int = 0
-    #: Only the supervisor's copy is current; other processes read the sandbox's record.
+    engine_namespace: int = 0
+    #: Only the supervisor's copy is current; other processes read the engine namespace's record.
     attachments: Sequence[Attachment] = ()
-    #: True if its loopback is private to the sandbox. Otherwise all programs with its virtual IP share it.
+    #: True if its loopback is private to the engine namespace. Otherwise all programs with its virtual IP share it.
     private: bool = False
-    #: True if its hostname resolves to its virtual IP, so that this address also means only its own sandbox.
+    #: True if its hostname resolves to its virtual IP, so that this address also means only its own engine namespace.
     exclusive: bool = False
     #: Its value for the tag `engine_tags.ACCESS`, or "" if names are flat (not scoped by project or namespace).
     access: str = ""
@@ -85,7 +85,7 @@ class Container(NamedTuple):
     group_ports: Sequence[str] | None = None
     #: True if, despite `engine_first`, it has the switch's resolv.conf and hosts, so the table's names come first.
     table_first: bool = False
-    #: True if the switch's cgroup hook (`linux/socket_guard.py`) confines it instead of Landlock.
+    #: True if the switch's cgroup hook (`linux/isolation/socket_guard.py`) confines it instead of Landlock.
     guarded: bool = False
     #: Why it takes its engine's network, as causes of `detours.py`. `selected` and `access` can give further ones.
     detours: Sequence[str] = ()

@@ -1,8 +1,9 @@
 """Decides when a container takes a *detour*: its traffic crosses its engine's network, so that the rules there hold.
 
-A *sandbox* is the network namespace that the engine (Docker, Kubernetes) made. `own` is the client's, or None outside
-containers. Policy is applied before a detour, as for a direct connection. What the engine's network cannot carry, such
-as a connection to a program of `appswitch run`, stays direct unless the cause of the detour is one of `STRICT`.
+An *engine namespace* is the network namespace that the engine (Docker, Kubernetes) made. `own` is the client's, or None
+outside containers. Policy is applied before a detour, as for a direct connection. What the engine's network cannot
+carry, such as a connection to a program of `appswitch run`, stays direct unless the cause of the detour is one of
+`STRICT`.
 
 Containers that would otherwise connect directly get in at ports outside `appswitch.ports` too. The server sees the
 client's engine address, and a proxy that a rule redirects to gets the destination by SO_ORIGINAL_DST.
@@ -14,8 +15,8 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from appswitch.model.address import is_v4, pack
+from appswitch.model.containers.engine_namespace import PODS, EngineNamespace
 from appswitch.model.containers.engine_tags import has_rules
-from appswitch.model.containers.sandbox import PODS, Sandbox
 
 #: The causes of a detour. They are stored, and sent to other hosts.
 UNCOPIED_RULES, FIREWALL, NET_ADMIN, TRAFFIC_RULES = "uncopied-rules", "firewall", "net-admin", "traffic-rules"
@@ -33,7 +34,7 @@ EXPLANATIONS = {
 }
 #: With these, rules that the switch does not know may forbid a connection.
 STRICT = frozenset({UNCOPIED_RULES, FIREWALL, NETWORK_POLICY, OTHER_POLICY})
-#: With these, rules in the sandbox may match the owner of a socket.
+#: With these, rules in the engine namespace may match the owner of a socket.
 FILTERED = frozenset({UNCOPIED_RULES, FIREWALL, NET_ADMIN})
 #: The causes that the node agent reports.
 OF_PODS = frozenset({NETWORK_POLICY, OTHER_POLICY, BANDWIDTH})
@@ -51,24 +52,26 @@ def main_cause(causes: Collection[str]) -> str:
     return next((cause for cause in EXPLANATIONS if cause in causes), "")
 
 
-def describe(sandbox: Sandbox) -> NetworkPath:
-    if sandbox.detour:
-        return NetworkPath("engine", EXPLANATIONS.get(sandbox.detour, "its host keeps it there"))
-    if not sandbox.attachments or any(each.network and not each.isolated for each in sandbox.attachments):
+def describe(engine_namespace: EngineNamespace) -> NetworkPath:
+    if engine_namespace.detour:
+        return NetworkPath("engine", EXPLANATIONS.get(engine_namespace.detour, "its host keeps it there"))
+    if not engine_namespace.attachments or any(
+        each.network and not each.isolated for each in engine_namespace.attachments
+    ):
         return NetworkPath("direct", "no rule of its engine is known to apply")
-    if sandbox.pod:
+    if engine_namespace.pod:
         return NetworkPath("engine", "no node agent has reported on the pod, so a NetworkPolicy may select it")
-    if any(each.isolated for each in sandbox.attachments):
+    if any(each.isolated for each in engine_namespace.attachments):
         return NetworkPath("engine", "its network keeps its members apart (enable_icc=false)")
     return NetworkPath("engine", "its network is not known to AppSwitch")
 
 
-def networks(sandbox: Sandbox) -> frozenset[str]:
-    """Return the names of the networks on which the engine may connect the sandbox with others."""
-    return frozenset({PODS} if sandbox.pod else {each.network for each in sandbox.attachments} - {""})
+def networks(engine_namespace: EngineNamespace) -> frozenset[str]:
+    """Return the names of the networks on which the engine may connect the engine namespace with others."""
+    return frozenset({PODS} if engine_namespace.pod else {each.network for each in engine_namespace.attachments} - {""})
 
 
-def engine_address(own: Sandbox | None, target: Sandbox, like: bytes) -> bytes | None:
+def engine_address(own: EngineNamespace | None, target: EngineNamespace, like: bytes) -> bytes | None:
     """Return the target's address on a network of the engine that connects the two, in the family of `like`."""
     for attached in target.attachments:
         if own is None:
@@ -81,28 +84,31 @@ def engine_address(own: Sandbox | None, target: Sandbox, like: bytes) -> bytes |
     return None
 
 
-def applies(own: Sandbox | None, target: Sandbox) -> bool:
+def applies(own: EngineNamespace | None, target: EngineNamespace) -> bool:
     """Return whether a connection between the two must cross the engine's network, if that connects them."""
     if own is None:  # the target would see a program as a client from outside, so only rules are a reason for that
         return has_rules(target.tags)
     return bool(own.detour or target.detour) and (own.host, own.id) != (target.host, target.id)
 
 
-def connects(own: Sandbox | None, target: Sandbox) -> bool:
+def connects(own: EngineNamespace | None, target: EngineNamespace) -> bool:
     """Return whether the two reach each other by a detour."""
     likes = (pack(each.address) for each in target.attachments)
     return applies(own, target) and any(engine_address(own, target, like) for like in likes)
 
 
-def comes_by_detour(client: Sandbox | None, server: Sandbox | None) -> bool:
+def comes_by_detour(client: EngineNamespace | None, server: EngineNamespace | None) -> bool:
     """Return whether a client on the engine's network is a container that would otherwise connect directly."""
     return client is not None and server is not None and connects(client, server)
 
 
-def targets(own: Sandbox | None, servers: Iterable[Sandbox], destination: bytes) -> list[tuple[Sandbox, bytes]]:
+def targets(
+    own: EngineNamespace | None, servers: Iterable[EngineNamespace], destination: bytes
+) -> list[tuple[EngineNamespace, bytes]]:
     """Return the engine addresses that stand in for a virtual IP, or [] if connections to it take no detour.
 
-    `servers` are the sandboxes of its instances. Those that need no detour are included, so that they get their share.
+    `servers` are the engine namespaces of its instances. Those that need no detour are included, so that they get their
+    share.
     """
     found = [(server, address) for server in servers if (address := engine_address(own, server, destination))]
     return found if any(applies(own, server) for server, _ in found) else []

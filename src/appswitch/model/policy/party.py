@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
+from appswitch.model.apps import app_tags
 from appswitch.model.containers.engine_tags import unscoped
 from appswitch.model.identity import Tags
 

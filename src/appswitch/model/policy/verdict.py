@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from appswitch.model import app_tags
 from appswitch.model.address import is_link_local, is_loopback
-from appswitch.model.app_tags import from_different_files, strict_denial
+from appswitch.model.apps import app_tags
+from appswitch.model.apps.app_tags import from_different_files, strict_denial
 from appswitch.model.capabilities import CURRENT
 from appswitch.model.containers.engine_tags import is_reserved, isolation_reason
 from appswitch.model.identity import Identity, Tags, link_local, vip_behind

@@ -15,7 +15,7 @@ from hashlib import blake2b
 from itertools import accumulate, count
 from random import Random
 
-from appswitch.model.program_spec import ProgramSpec
+from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.service import Service
 from appswitch.model.states import FAILING, HEALTHY, OPEN, SLOW, STALLED, UP
 

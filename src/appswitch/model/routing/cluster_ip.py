@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from appswitch.model.address import is_v4, pack
-from appswitch.model.containers.sandbox import PODS, Sandbox
-from appswitch.model.flow import NO_LISTENER
+from appswitch.model.containers.engine_namespace import PODS, EngineNamespace
 from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Reach, Refuse
+from appswitch.model.telemetry.flow import NO_LISTENER
 
 #: A larger Service is left to kube-proxy.
 MAX_ENDPOINTS = 2000
@@ -59,7 +59,7 @@ class Choice(NamedTuple):
     decision: Decision
 
 
-def is_left_to_proxy(client: Sandbox, service: ClusterIp, *, is_judged: bool) -> bool:
+def is_left_to_proxy(client: EngineNamespace, service: ClusterIp, *, is_judged: bool) -> bool:
     """Return whether a pod sends to the ClusterIP itself, for kube-proxy or the network plugin to translate.
 
     It does while it stays on the pod network. It also does if it is an endpoint, because kube-proxy masquerades a

@@ -7,8 +7,8 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from appswitch.model.address import show, unpack
-from appswitch.model.allow_list import AllowList, NameMatch
 from appswitch.model.domains import may_stand_for
+from appswitch.model.options.allow_list import AllowList, NameMatch
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.results import Deny
 

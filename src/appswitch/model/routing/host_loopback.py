@@ -1,7 +1,7 @@
 """Decides whether a TCP connect to localhost that finds no listener of its own goes to the machine's localhost.
 
 Programs of one virtual IP share a localhost, which is not the machine's. `--host-port` lets them reach ports of the
-machine's. A *copy* is one running application of `appswitch app`. `trap.machine_ports` gathers the inputs.
+machine's. A *copy* is one running application of `appswitch app`. `trap.addresses.machine_ports` gathers the inputs.
 """
 
 from __future__ import annotations
@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from appswitch.model import app_tags, host_ports
 from appswitch.model.address import unpack
-from appswitch.model.host_ports import HostPorts
+from appswitch.model.apps import app_tags
+from appswitch.model.options import host_ports
+from appswitch.model.options.host_ports import HostPorts
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.results import Decision, Deny, Direct, Refuse

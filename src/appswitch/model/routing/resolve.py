@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from appswitch.model.address import OWN_LINK, is_any, is_loopback, is_v4, loopback_like, show
-from appswitch.model.flow import refusal_reason
 from appswitch.model.identity import Identity, link_local, vip_behind
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
@@ -16,6 +15,7 @@ from appswitch.model.routing import balance
 from appswitch.model.routing.results import Audited, Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
+from appswitch.model.telemetry.flow import refusal_reason
 
 
 def vip_and_destination(client: Identity, destination: bytes) -> tuple[bytes, bytes]:

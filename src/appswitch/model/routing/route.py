@@ -1,6 +1,6 @@
 """Decides where a TCP connection or UDP conversation goes. `table.routes` gathers the inputs.
 
-A *sandbox* is the network namespace that a container engine, such as Docker, made for a container or pod.
+An *engine namespace* is the network namespace that a container engine, such as Docker, made for a container or pod.
 """
 
 from __future__ import annotations
@@ -10,22 +10,22 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from appswitch.model.address import is_link_local, is_multicast, is_v4
-from appswitch.model.containers import detours, sandbox
+from appswitch.model.cluster.gateway import ALL_DRAINED, NO_EGRESS_GATEWAY
+from appswitch.model.containers import detours, engine_namespace
 from appswitch.model.containers.container import Container
-from appswitch.model.containers.sandbox import Sandbox
-from appswitch.model.flow import NO_OWNER
-from appswitch.model.gateway import ALL_DRAINED, NO_EGRESS_GATEWAY
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Identity
 from appswitch.model.policy.by_name import has_domains
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import Access, decide
-from appswitch.model.reservation import refusal_reason
 from appswitch.model.routing import balance, granting
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.resolve import resolve
 from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Refuse
+from appswitch.model.secure.reservation import refusal_reason
 from appswitch.model.service import TCP, UDP, Service
+from appswitch.model.telemetry.flow import NO_OWNER
 
 EGRESS_DENIED = Deny("this program was started with --egress deny", OUTSIDE, outside=True)
 NO_GATEWAY = Deny(NO_EGRESS_GATEWAY, OUTSIDE, outside=True)
@@ -53,9 +53,9 @@ class Lookup(NamedTuple):
     rows: Sequence[Service] = ()
     #: True if the address is a program's virtual IP, or means the caller itself.
     is_vip: bool = False
-    #: The caller's sandbox, and the one that has the address on its engine's network.
-    caller_sandbox: Sandbox | None = None
-    target: Sandbox | None = None
+    #: The caller's engine namespace, and the one that has the address on its engine's network.
+    caller_namespace: EngineNamespace | None = None
+    target: EngineNamespace | None = None
     #: True if the address is in a range that only AppSwitch assigns (`egress.Virtual`).
     virtual: bool = False
     #: The egress gateways, including drained ones.
@@ -72,12 +72,12 @@ def route(caller: Caller, to: Lookup, access: Access) -> Decision:
         return resolve(caller.identity, to.address, to.port, to.rows, access)
     if to.reserved_for:
         return Refuse(refusal_reason(to.reserved_for), errno.EHOSTUNREACH)
-    own = to.caller_sandbox
+    own = to.caller_namespace
     if own is not None and own.detour == detours.UNCOPIED_RULES and to.protocol == TCP and to.target != own:
         return Deny(detours.EXPLANATIONS[own.detour], OUTSIDE if to.target is None else to.target.name)
     if to.target is not None:
-        decision = sandbox.resolve(
-            caller.identity, to.caller_sandbox, to.target, (to.address, to.port), to.protocol, to.rows, access
+        decision = engine_namespace.resolve(
+            caller.identity, to.caller_namespace, to.target, (to.address, to.port), to.protocol, to.rows, access
         )
         # A program outside containers is on no engine's network, so it treats that network as outside.
         if caller.container is not None or not isinstance(decision, ByEngine):
@@ -94,9 +94,9 @@ def takes_range_as_outside(container: Container | None, address: bytes) -> bool:
 
 
 def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
-    """Decide for an outside address. `kernel.routes` compiles the same checks, in the same order, for BPF."""
-    by_engine = sandbox.is_left_to_engine(
-        caller.container, to.caller_sandbox, to.address, egress=caller.egress, virtual=to.virtual
+    """Decide for an outside address. The kernel generator compiles the same checks, in the same order, for BPF."""
+    by_engine = engine_namespace.is_left_to_engine(
+        caller.container, to.caller_namespace, to.address, egress=caller.egress, virtual=to.virtual
     )
     if caller.egress == "deny" and not by_engine:
         return EGRESS_DENIED
@@ -111,7 +111,9 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
         listed = granting.check(caller.restriction.allowed, to.address, to.port, to.names)
         if isinstance(listed, Deny) and not caller.restriction.audit:
             return listed
-    if to.protocol == UDP and is_multicast(to.address):  # last, as `relay.multicast` sends all that is not denied
+    if to.protocol == UDP and is_multicast(
+        to.address
+    ):  # last, as `features.containers.relay.multicast` sends all that is not denied
         return _NO_OWNER
     names = tuple(name for name in (listed, ruled_name) if name and isinstance(name, str))
     unenforced = listed if isinstance(listed, Deny) else None
@@ -119,7 +121,7 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
         return ByEngine(client, verdict, names=names, unenforced=unenforced)
     if caller.egress != "gateway":
         return Direct(client, verdict, names=names, unenforced=unenforced)
-    if to.caller_sandbox is not None and to.caller_sandbox.detour in detours.STRICT:
+    if to.caller_namespace is not None and to.caller_namespace.detour in detours.STRICT:
         return _GATEWAY_BYPASSES_RULES
     if usable := balance.usable(to.gateways):
         return ByGateway(client, verdict, usable, names=names, unenforced=unenforced)

@@ -20,12 +20,13 @@ from contextlib import contextmanager, suppress
 from queue import SimpleQueue
 from typing import NamedTuple
 
-from appswitch.linux import libc, netlink
+from appswitch.linux import libc
 from appswitch.linux.bpf import loader, tcx
 from appswitch.linux.bpf.maps import BpfMap
-from appswitch.linux.capabilities import SIOCGSKNS
-from appswitch.linux.device import LINK_HEADER_SIZE, MTU
-from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.network import netlink
+from appswitch.linux.network.device import LINK_HEADER_SIZE, MTU
+from appswitch.linux.process.capabilities import SIOCGSKNS
 from appswitch.relay.offload import bytecode
 from appswitch.relay.program import RelayProgram
 

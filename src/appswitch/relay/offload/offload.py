@@ -15,12 +15,12 @@ from collections.abc import Iterable
 from appswitch.dns.forward import Stats
 from appswitch.linux import features
 from appswitch.linux.bpf.maps import HASH, NO_PREALLOC, BpfMap, MapSpec
-from appswitch.linux.event_loop import EventLoop
-from appswitch.relay.conntrack import Hop, Owner, UdpFlow
+from appswitch.linux.events.event_loop import EventLoop
 from appswitch.relay.offload.bytecode import KEY, VALUE
 from appswitch.relay.offload.hub import Hub, Veth
 from appswitch.relay.offload.plan import MapEntry, OffloadPlan
 from appswitch.relay.program import RelayProgram
+from appswitch.relay.udp.conntrack import Hop, Owner, UdpFlow
 
 #: Datagrams after which a conversation is offloaded. A single request and reply is not worth creating a veth.
 OFFLOAD_AFTER = 8

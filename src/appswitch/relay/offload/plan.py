@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import NamedTuple
 
-from appswitch.relay.conntrack import Key, Owner, UdpFlow
 from appswitch.relay.offload.bytecode import KEY
+from appswitch.relay.udp.conntrack import Key, Owner, UdpFlow
 
 
 class MapEntry(NamedTuple):

@@ -10,11 +10,12 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from appswitch.control.requests import GetFlowTotals, GetStatus, ListMembers, ListServices
-from appswitch.model import app_tags, tunnel_health
+from appswitch.model.apps import app_tags
 from appswitch.model.policy.versions import number_of
+from appswitch.model.secure import tunnel_health
 from appswitch.switch.api.routes import Ask
-from appswitch.table.counters import DESCRIPTIONS
-from appswitch.table.flows import OTHER
+from appswitch.table.telemetry.counters import DESCRIPTIONS
+from appswitch.table.telemetry.flows import OTHER
 
 PATH = "/metrics"
 OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"

@@ -31,9 +31,9 @@ from appswitch.control.requests import (
     ManagePolicy,
     ResolveTarget,
 )
-from appswitch.model import app_tags
-from appswitch.model.event import KINDS
-from appswitch.model.flow import DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, matches
+from appswitch.model.apps import app_tags
+from appswitch.model.telemetry.event import KINDS
+from appswitch.model.telemetry.flow import DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, matches
 from appswitch.switch.api import documents
 from appswitch.switch.api.web import HttpRefusal
 from appswitch.text.number import whole

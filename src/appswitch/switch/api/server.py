@@ -23,7 +23,7 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
-from appswitch.linux import priority
+from appswitch.linux.process import priority
 from appswitch.switch.api import documents, metrics, openapi, routes, web
 from appswitch.switch.api.web import HttpRefusal, HttpRequest, Response
 from appswitch.text.documents import indented

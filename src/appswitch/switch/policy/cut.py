@@ -18,8 +18,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from functools import cache, partial
 
-from appswitch.kernel import sockets as kernel_sockets
-from appswitch.linux import sock_diag
+from appswitch.features.kernel import sockets as kernel_sockets
+from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import pack, show
 from appswitch.model.identity import Identity, check_tags
 from appswitch.model.service import TCP
@@ -31,10 +31,10 @@ from appswitch.switch.policy.exchange import CutReport
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import changes
-from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, End
+from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, End
 from appswitch.table.policy import CUT
 from appswitch.table.store import Table
-from appswitch.trap import queue_export
+from appswitch.trap.listeners import queue_export
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.program import cookie_of
 
@@ -179,7 +179,7 @@ class _Sweep:
             if real_peer == end.peer and self._table.cluster_ips.get(*end.peer):
                 return True, ""  # kube-proxy has chosen the endpoint
             end = replace(end, peer=real_peer or end.peer)
-        elif not end.server and end.kind == EGRESS and self._table.sandboxes.under(end.peer[0]):
+        elif not end.server and end.kind == EGRESS and self._table.engine_namespaces.under(end.peer[0]):
             end = replace(end, peer=real_peer or end.peer)  # a detour to a virtual IP
         port = (end.local if end.server else end.peer)[1]
         if port == _DNS_PORT and not end.server:  # the switch answers DNS itself

@@ -34,9 +34,10 @@ from appswitch.switch.policy.cut_sockets import Address
 from appswitch.switch.policy.cut_verdict import PeerCandidate
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
-from appswitch.table import gateways, redirects
-from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, REMOTE, End
-from appswitch.table.outside_names import OutsideNames
+from appswitch.table import redirects
+from appswitch.table.cluster import gateways
+from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, REMOTE, End
+from appswitch.table.outside.outside_names import OutsideNames
 from appswitch.table.store import Table
 from appswitch.trap.options import GATEWAY
 
@@ -112,16 +113,20 @@ class PeerResolver:
 
     def candidates(self, end: End, real_peer: Address | None, *, thorough: bool) -> list[PeerCandidate]:
         """Return every possible peer of `end`, at least one. With `thorough`, extra requests narrow the list down."""
-        # A container's namespace (*sandbox*) also has IPs from its engine. `routed` tells policy that one was used.
-        sandboxes, peer_ip = self._table.sandboxes, end.peer[0]
-        own_sandbox = sandboxes.get((self._table.program(end.program) or {}).get("sandbox", 0))
+        # A container's namespace (*engine namespace*) also has IPs from its engine. `routed` tells policy that one was
+        # used.
+        engine_namespaces, peer_ip = self._table.engine_namespaces, end.peer[0]
+        own_namespace = engine_namespaces.get((self._table.program(end.program) or {}).get("sandbox", 0))
         is_virtual = self._table.names_of(peer_ip) is not None
-        is_external = own_sandbox is None and end.kind in (INGRESS, EGRESS)
-        if not (is_virtual or is_external) and (peer_sandbox := sandboxes.at(peer_ip, own_sandbox)) is not None:
-            owners = () if end.kind in HOST_NETWORK_KINDS else self._local_peers(end, peer_sandbox.vip)
+        is_external = own_namespace is None and end.kind in (INGRESS, EGRESS)
+        if (
+            not (is_virtual or is_external)
+            and (peer_namespace := engine_namespaces.at(peer_ip, own_namespace)) is not None
+        ):
+            owners = () if end.kind in HOST_NETWORK_KINDS else self._local_peers(end, peer_namespace.vip)
             parties = [self._access.party(self._entries[number].identity) for number in owners]
-            return [PeerCandidate(party, routed=True) for party in parties or [peer_sandbox.party(self._access)]]
-        routed = own_sandbox is not None and end.server and own_sandbox.attachment(end.local[0]) is not None
+            return [PeerCandidate(party, routed=True) for party in parties or [peer_namespace.party(self._access)]]
+        routed = own_namespace is not None and end.server and own_namespace.attachment(end.local[0]) is not None
         return [peer._replace(routed=routed) for peer in self._by_virtual_ip(end, real_peer, thorough)]
 
     def _by_virtual_ip(self, end: End, real_peer: Address | None, thorough: bool) -> list[PeerCandidate]:

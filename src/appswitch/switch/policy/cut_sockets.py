@@ -11,11 +11,14 @@ import termios
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
-from appswitch.linux import libc, namespace, pidfd, procfs, program_processes, sock_diag, sockaddr
+from appswitch.linux import libc
+from appswitch.linux.isolation import namespace
+from appswitch.linux.process import pidfd, procfs, program_processes
+from appswitch.linux.sockets import sock_diag, sockaddr
 from appswitch.peer.tcp import has_failed
 from appswitch.switch.queries.view import View, for_each_diag_socket
 from appswitch.switch.registry import ProgramEntry
-from appswitch.table.ends import End, read_ends
+from appswitch.table.connections.ends import End, read_ends
 
 Address = tuple[bytes, int]
 

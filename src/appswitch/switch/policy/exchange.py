@@ -14,6 +14,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from appswitch.features.secure.supervisor import policy_signatures
 from appswitch.model.policy.versions import (
     HISTORY_LENGTH,
     MAX_OVERRULED,
@@ -23,7 +24,6 @@ from appswitch.model.policy.versions import (
     newest,
     should_offer,
 )
-from appswitch.switch.policy import signatures
 from appswitch.switch.policy.history import History
 from appswitch.table.store import Table
 
@@ -92,7 +92,7 @@ def cluster_heads(table: Table, cluster: str) -> dict[str, Head]:
         id_: proof
         for head in (head_of(table), *matching.values())
         for id_, proof in (head.proofs or {}).items()
-        if signatures.is_valid(authority, id_, proof)
+        if policy_signatures.is_valid(authority, id_, proof)
     }
 
     def proven(ids: list[str]) -> list[str]:
@@ -143,7 +143,9 @@ def fetch(table: Table, heads: dict[str, Head], history: History) -> dict[str, b
             pieces = (table.records.get(PIECE, f"{id_}/{number}", host) for number in range(len(_PIECE_OFFSETS)))
             packed = b"".join(piece for piece in pieces if isinstance(piece, bytes))
             with suppress(ValueError):
-                is_proven = table.trust.authority() is None or signatures.covers((head.proofs or {}).get(id_), packed)
+                is_proven = table.trust.authority() is None or policy_signatures.covers(
+                    (head.proofs or {}).get(id_), packed
+                )
                 if is_proven and len(packed) <= MAX_PACKED_SIZE and id_of(packed) == id_:
                     fetched[id_] = packed
     return fetched

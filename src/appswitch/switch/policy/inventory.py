@@ -12,14 +12,15 @@ from typing import Any
 
 from appswitch.control.requests import ListPrograms
 from appswitch.model.address import is_link_local, pack
-from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Refusal, check_tags
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.switch import other_hosts
 from appswitch.switch.policy import users
 from appswitch.switch.queries.view import View
-from appswitch.table import gateways, sandboxes
+from appswitch.table.cluster import gateways
+from appswitch.table.containers import engine_namespaces
 from appswitch.table.store import Table
 
 
@@ -56,11 +57,11 @@ def _claims(table: Table, access: Access) -> Iterator[Party]:
 
 def _aliases(table: Table, access: Access) -> Iterator[Party]:
     """Yield each container under its aliases, and under the addresses at which other hosts reach it."""
-    for record in table.records.of_kind(sandboxes.KIND):
-        if (sandbox := Sandbox.from_record(record.host, record.value)) is not None:
-            party = sandbox.party(access)
-            yield from (party._replace(name=alias) for alias in sandbox.aliases)
-            routed = [attachment.address for attachment in sandbox.attachments if attachment.routed]
+    for record in table.records.of_kind(engine_namespaces.KIND):
+        if (engine_namespace := EngineNamespace.from_record(record.host, record.value)) is not None:
+            party = engine_namespace.party(access)
+            yield from (party._replace(name=alias) for alias in engine_namespace.aliases)
+            routed = [attachment.address for attachment in engine_namespace.attachments if attachment.routed]
             yield from (party._replace(address=pack(address)) for address in routed)
 
 

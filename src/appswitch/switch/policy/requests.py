@@ -13,7 +13,7 @@ from appswitch.model.policy.versions import decompress, number_of
 from appswitch.switch.policy import inventory, owners, users
 from appswitch.switch.policy.history import History
 from appswitch.switch.policy.store import Store
-from appswitch.table import dns_names
+from appswitch.table.telemetry import dns_names
 
 Row = dict[str, Any]
 _MAX_NOTE_LENGTH = 200

@@ -15,18 +15,20 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from appswitch.control.errors import SwitchError
-from appswitch.model import event
+from appswitch.features.secure.files import audit_log
+from appswitch.features.secure.supervisor import policy_signatures
 from appswitch.model.policy.document.reader import Invalid, PolicyDocument, read, read_stored
 from appswitch.model.policy.document.review import failed_tests
 from appswitch.model.policy.owners import Owners
 from appswitch.model.policy.versions import MAX_PACKED_SIZE, Version, id_of, is_behind, number_of
-from appswitch.switch import audit_log
-from appswitch.switch.policy import cut, exchange, health, history, owners, signatures, users
+from appswitch.model.telemetry import event
+from appswitch.switch.policy import cut, exchange, health, history, owners, users
 from appswitch.switch.policy.exchange import CutReport, Head, PolicyFailure
 from appswitch.switch.policy.history import History
 from appswitch.switch.queries.view import View
-from appswitch.table import changes, compiled, events
+from appswitch.table import changes, compiled
 from appswitch.table.store import Table
+from appswitch.table.telemetry import events
 
 log = logging.getLogger("appswitch.policy")
 
@@ -52,14 +54,14 @@ class Store:
 
     def _admin_secret(self) -> bytes:
         """Return the signing key, or b"" unless this host is an admin of a secure cluster. May raise SwitchError."""
-        return signatures.admin_secret(self.membership_path) if self.table.trust.authority() else b""
+        return policy_signatures.admin_secret(self.membership_path) if self.table.trust.authority() else b""
 
     def _signed(self, stored: History) -> History:
         """Sign all versions if this host is an admin. That is safe because each was applied here or had a proof."""
         if stored.cluster != self.cluster or not (secret := self._admin_secret()):
             return stored
         return stored._replace(
-            proofs={id_: signatures.prove(secret, id_, packed) for id_, packed in stored.packed.items()}
+            proofs={id_: policy_signatures.prove(secret, id_, packed) for id_, packed in stored.packed.items()}
         )
 
     def versions(self) -> History:
@@ -96,7 +98,7 @@ class Store:
                 "only an admin host may change the policy of a secure cluster: `appswitch trust` shows which they are"
             )
         document = self._validate(text, allow_unknown_keys)
-        if self.table.trust.authority() and (admin := signatures.rotating_admin(self.membership_path)):
+        if self.table.trust.authority() and (admin := policy_signatures.rotating_admin(self.membership_path)):
             raise SwitchError(f"{admin} is replacing the cluster's authority: afterwards, apply the policy there")
         with self._locked():
             stored = self._catch_up()
@@ -183,7 +185,9 @@ class Store:
         verified = next((head.proofs for head in heads.values()), None) or {}  # every head has all verified proofs
         proofs = {**verified, **self._signed(cluster_history).proofs}
         proven = {
-            id_: packed for id_, packed in cluster_history.packed.items() if signatures.covers(proofs.get(id_), packed)
+            id_: packed
+            for id_, packed in cluster_history.packed.items()
+            if policy_signatures.covers(proofs.get(id_), packed)
         }
         cluster_history = History(self.cluster, proven, proofs)
         cluster_history = cluster_history.merged(exchange.fetch(self.table, heads, cluster_history))

@@ -13,15 +13,16 @@ from collections.abc import Callable
 from functools import cache
 from socket import IPPROTO_TCP
 
-from appswitch.kernel import sockets as kernel_sockets
-from appswitch.linux import other_namespace, sock_diag
-from appswitch.model import app_tags
+from appswitch.features.kernel import sockets as kernel_sockets
+from appswitch.linux.isolation import other_namespace
+from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import pack, show
+from appswitch.model.apps import app_tags
 from appswitch.model.identity import Identity
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.switch.queries.view import Row, View, for_each_diag_socket
 from appswitch.table import redirects
-from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, KINDS, UNIX, End, read_ends
+from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, KINDS, UNIX, End, read_ends
 from appswitch.table.store import Table
 
 

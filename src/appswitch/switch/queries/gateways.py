@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from appswitch.model import publication
 from appswitch.model.address import pack, show
-from appswitch.model.gateway import Gateway
-from appswitch.model.publication import Publication
+from appswitch.model.cluster.gateway import Gateway
+from appswitch.model.options import publication
+from appswitch.model.options.publication import Publication
 from appswitch.model.service import Service
 from appswitch.switch.queries.view import Row
-from appswitch.table import gateways
+from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 
 

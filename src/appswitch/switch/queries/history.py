@@ -17,18 +17,18 @@ from typing import Any
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import HistoryQuery, ListEvents, ListFlows
 from appswitch.control.validation import schema_of
-from appswitch.linux import clock
-from appswitch.model.app_tags import aliases
-from appswitch.model.event import KINDS, Event
-from appswitch.model.flow import ALLOWED, DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, Flow, matches
+from appswitch.linux.events import clock
+from appswitch.model.apps.app_tags import aliases
 from appswitch.model.service import PROTOCOLS
+from appswitch.model.telemetry.event import KINDS, Event
+from appswitch.model.telemetry.flow import ALLOWED, DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, Flow, matches
 from appswitch.switch.queries.fan_out import gather
 from appswitch.switch.queries.view import Row, View, iso
-from appswitch.table import dns_names
-from appswitch.table import events as event_file
-from appswitch.table import flows as flow_files
-from appswitch.table.history import Reading
 from appswitch.table.store import Table
+from appswitch.table.telemetry import dns_names
+from appswitch.table.telemetry import events as event_file
+from appswitch.table.telemetry import flows as flow_files
+from appswitch.table.telemetry.history import Reading
 
 _TEXT, _NUMBER = str | None, int | None
 #: The keys that another host's rows must have besides "time", with their types.

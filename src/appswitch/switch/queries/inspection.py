@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from appswitch.model import allow_list, app_tags
 from appswitch.model.address import pack, unpack
+from appswitch.model.apps import app_tags
 from appswitch.model.containers import detours
 from appswitch.model.identity import Refusal, check_name
+from appswitch.model.options import allow_list
 from appswitch.switch import short_names
 from appswitch.switch.queries.resolution import known_names, unknown_name_error
 from appswitch.switch.queries.view import Row, format_endpoint
@@ -91,8 +92,8 @@ def compose(
 
 def _path(table: Table, entry: ProgramEntry) -> Row:
     """Return which path a container takes, and why. Both are None for any other program."""
-    sandbox = table.sandboxes.of(entry.container)
-    path, reason = (None, None) if sandbox is None else detours.describe(sandbox)
+    engine_namespace = table.engine_namespaces.of(entry.container)
+    path, reason = (None, None) if engine_namespace is None else detours.describe(engine_namespace)
     return {"path": path, "path_reason": reason}
 
 

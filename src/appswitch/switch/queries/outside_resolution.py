@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from appswitch.control.errors import SwitchError
-from appswitch.model import allow_list, domains
+from appswitch.model import domains
 from appswitch.model.address import pack
 from appswitch.model.identity import DOMAIN
+from appswitch.model.options import allow_list
 from appswitch.model.policy import by_name
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import granting

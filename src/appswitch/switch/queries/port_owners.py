@@ -5,11 +5,12 @@ The switch replaces a program's TCP listener with a Unix socket, so host tools s
 
 from __future__ import annotations
 
-from appswitch.kernel import sockets as kernel_sockets
-from appswitch.linux import procfs, program_processes, sock_diag
+from appswitch.features.kernel import sockets as kernel_sockets
+from appswitch.linux.process import procfs, program_processes
+from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import unpack
-from appswitch.model.exposure import PublishedSocket
-from appswitch.model.opening import Url
+from appswitch.model.apps.opening import Url
+from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.switch import published_ports
 from appswitch.switch.queries.view import Row, View, for_each_diag_socket

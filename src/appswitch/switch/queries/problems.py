@@ -6,14 +6,16 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
-from appswitch.model import app_tags, states, tunnel_health
+from appswitch.model import states
 from appswitch.model.address import unpack
+from appswitch.model.apps import app_tags
+from appswitch.model.secure import tunnel_health
 from appswitch.model.service import Service
 from appswitch.switch import member_list, published_ports
 from appswitch.switch.membership import NO_ADDRESS_PROBLEM
 from appswitch.switch.policy import exchange, health, owners
 from appswitch.switch.queries.view import Row, View
-from appswitch.table import blocked_hosts
+from appswitch.table.containers import blocked_hosts
 from appswitch.table.store import Table
 
 _MAX_NAMES_LISTED = 3

@@ -15,11 +15,14 @@ from appswitch import __version__
 from appswitch.cluster.ownership import RowCheck
 from appswitch.control import capabilities
 from appswitch.control.requests import Inspect, ListPrograms, ResolveTarget
-from appswitch.linux import features, namespace, procfs, program_cgroup, sock_diag
-from appswitch.model import app_tags
+from appswitch.linux import features
+from appswitch.linux.isolation import namespace, program_cgroup
+from appswitch.linux.process import procfs
+from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import unpack
+from appswitch.model.apps import app_tags
+from appswitch.model.apps.focus import FocusState
 from appswitch.model.containers import engine_tags
-from appswitch.model.focus import FocusState
 from appswitch.model.identity import Tags
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.model.states import DENIED, UP
@@ -32,10 +35,11 @@ from appswitch.switch.queries.gateways import GatewayListing
 from appswitch.switch.queries.problems import problems
 from appswitch.switch.queries.view import Row, View, format_endpoint, iso
 from appswitch.switch.registry import ProgramEntry
-from appswitch.table import counters, gateway_gauges
+from appswitch.table.cluster.trust import PROBLEMS as TRUST_PROBLEMS
 from appswitch.table.store import Table
-from appswitch.table.trust import PROBLEMS as TRUST_PROBLEMS
-from appswitch.trap import core, sigpipe
+from appswitch.table.telemetry import counters, gateway_gauges
+from appswitch.trap import core
+from appswitch.trap.inspection import sigpipe
 
 
 def status(view: View, table: Table) -> Row:

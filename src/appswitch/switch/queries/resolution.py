@@ -14,18 +14,18 @@ from random import Random
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
-from appswitch.linux.procfs import dispositions
-from appswitch.model import links
+from appswitch.linux.process.procfs import dispositions
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, pack, show, unpack
-from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
 from appswitch.model.identity import Identity, Refusal, check_name, check_tags, link_local, vip_behind
+from appswitch.model.options import links
 from appswitch.model.policy.verdict import Access
-from appswitch.model.reservation import NOWHERE, Reservation, refusal_reason
 from appswitch.model.routing import balance, cluster_ip, granting, host_loopback
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Reach, Refuse
 from appswitch.model.routing.route import Caller
+from appswitch.model.secure.reservation import NOWHERE, Reservation, refusal_reason
 from appswitch.model.service import TCP, Service
+from appswitch.model.telemetry.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.handoff import Buffers
 from appswitch.switch import short_names
@@ -39,7 +39,7 @@ from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
 from appswitch.trap import options
-from appswitch.trap.machine_ports import MachinePorts
+from appswitch.trap.addresses.machine_ports import MachinePorts
 
 _DNS_PORT = 53
 #: The reasons of refusals that `resolve` words differently from `flows`.
@@ -278,7 +278,7 @@ def _describe_host_route(view: View, decision: Decision, to: host_loopback.Machi
 
 
 def _is_killed_by_sigpipe(client: ProgramEntry | None) -> bool:
-    """Return whether SIGPIPE would kill the client, which then gets a Unix pair only on request (trap/sigpipe.py)."""
+    """Return whether SIGPIPE would kill the client, which then gets a Unix pair only on request."""
     try:
         return client is not None and dispositions(client.pid).are_default(signal.SIGPIPE)
     except OSError:

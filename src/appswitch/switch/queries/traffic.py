@@ -13,17 +13,17 @@ from itertools import accumulate
 from typing import Any
 
 from appswitch.control.requests import GetTraffic
-from appswitch.linux import clock
-from appswitch.model import app_tags
+from appswitch.linux.events import clock
 from appswitch.model.address import unpack
-from appswitch.model.flow import DENIED, PASSED, Flow
-from appswitch.model.traffic import TrafficLoad
+from appswitch.model.apps import app_tags
+from appswitch.model.telemetry.flow import DENIED, PASSED, Flow
+from appswitch.model.telemetry.traffic import TrafficLoad
 from appswitch.switch.queries.connections import connections_with_peer_parts, virtual_endpoint
 from appswitch.switch.queries.fan_out import gather
 from appswitch.switch.queries.view import Row, View
-from appswitch.table import dns_names, flows
-from appswitch.table.history import Reading
 from appswitch.table.store import Table
+from appswitch.table.telemetry import dns_names, flows
+from appswitch.table.telemetry.history import Reading
 
 _DEFAULT_WINDOW_SECONDS = 10
 _GROUP_KEYS = {"links": ("client", "client_host", "service"), "services": ("name", "host")}

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from appswitch.control.paths import RunDir
-from appswitch.model.gateway import GatewaySettings
+from appswitch.model.cluster.gateway import GatewaySettings
 from appswitch.switch.membership import Membership, SavedOption
 from appswitch.switch.settings.spec import SWITCH_SETTINGS, SwitchSpec
 

@@ -13,7 +13,7 @@ from typing import Generic, NamedTuple, TypeVar
 from appswitch.cluster import ring, serf, token, underlay
 from appswitch.control.errors import SwitchError
 from appswitch.dns.resolv_conf import parse_server
-from appswitch.model import tunnel
+from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
 from appswitch.text import duration, listen_address
 from appswitch.text.command_line import either

@@ -9,10 +9,10 @@ from typing import Any, Generic, Self, TypeVar, overload
 
 from appswitch.cluster import serf as serf_cluster
 from appswitch.control.errors import SwitchError
-from appswitch.model import tunnel
-from appswitch.model.failover import DEFAULT_GRACE
-from appswitch.model.gateway import DEFAULT_MAX_CONNECTIONS
+from appswitch.model.cluster.failover import DEFAULT_GRACE
+from appswitch.model.cluster.gateway import DEFAULT_MAX_CONNECTIONS
 from appswitch.model.identity import Refusal
+from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.registry import PER_USER
 from appswitch.switch.settings import parsers

@@ -23,16 +23,19 @@ from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
 from appswitch.control import wire
 from appswitch.control.paths import RunDir
-from appswitch.linux import control_groups, device, procfs, program_cgroup, signalfd
-from appswitch.model.flow import NO_LISTENER
+from appswitch.linux.events import signalfd
+from appswitch.linux.isolation import control_groups, program_cgroup
+from appswitch.linux.network import device
+from appswitch.linux.process import procfs
 from appswitch.model.routing.results import Refuse
-from appswitch.relay import packets
+from appswitch.model.telemetry.flow import NO_LISTENER
+from appswitch.relay.packets import packets
 from appswitch.switch import logfile
 from appswitch.switch.fd_store import FdStore, StoredItem, drop, with_prefix
 from appswitch.switch.registry import ProgramEntry, entries_of
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot
-from appswitch.switch.supervisor import attach_messages
+from appswitch.switch.supervisor.programs import attach_messages
 from appswitch.trap.loop import WorkerLoop
 from appswitch.trap.options import WorkerSettings
 from appswitch.trap.program import TrappedProgram

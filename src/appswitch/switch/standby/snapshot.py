@@ -16,16 +16,17 @@ from pathlib import Path
 
 from appswitch.control import wire
 from appswitch.control.paths import RunDir
-from appswitch.linux.fd_passing import MAX_FDS, receive_with_fds, send_with_fds
+from appswitch.linux.sockets.fd_passing import MAX_FDS, receive_with_fds, send_with_fds
 from appswitch.model.service import TCP
 from appswitch.model.states import CHECK, DRAIN, GATEWAY4, GATEWAY6, Mark
 from appswitch.switch import published_ports
 from appswitch.switch.fd_store import EARLIER_FORMATS, FORMAT, FdStore, StoredItem, descriptors, with_prefix
 from appswitch.switch.registry import ProgramEntry, entries_of
 from appswitch.table.codec import encode_service, read_service
-from appswitch.table.ends import read_ends
+from appswitch.table.connections.ends import read_ends
 from appswitch.table.store import Table
-from appswitch.trap import inheritance, waiting_calls
+from appswitch.trap.answering import waiting_calls
+from appswitch.trap.recovery import inheritance
 
 #: Of the states (*marks*) that the service table has for a program, these are kept: health, drain and egress gateways.
 _KEPT_MARKS = CHECK, DRAIN, GATEWAY4, GATEWAY6

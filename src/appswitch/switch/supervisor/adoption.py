@@ -19,7 +19,8 @@ import lmdb
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.linux import namespace
+from appswitch.features.containers.supervisor import lost_containers
+from appswitch.linux.isolation import namespace
 from appswitch.model.identity import Refusal
 from appswitch.switch import published_ports, unserved_programs
 from appswitch.switch.fd_store import descriptors, with_prefix
@@ -28,10 +29,9 @@ from appswitch.switch.settings.effective import Settings
 from appswitch.switch.standby import process
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot, running
-from appswitch.switch.supervisor import lost_containers
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.descriptors import close_all
-from appswitch.switch.supervisor.programs import Programs
+from appswitch.switch.supervisor.programs.descriptors import close_all
+from appswitch.switch.supervisor.programs.programs import Programs
 from appswitch.table import store
 from appswitch.table.store import Table
 from appswitch.trap import loop as trap_loop

@@ -26,19 +26,21 @@ from appswitch.cluster.ring import KeyRefused, Ring, parse
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetToken, JoinCluster, LeaveCluster, ManageKeys, ManageTrust, ReleaseReservations
-from appswitch.linux.timers import Timer
-from appswitch.model import draining, states
-from appswitch.model.failover import grace_seconds
-from appswitch.model.node import LocalNode
-from appswitch.switch import address_range, identity_files, membership, trust_file
+from appswitch.features.secure.files import identity_files, trust_file
+from appswitch.linux.events.timers import Timer
+from appswitch.model import states
+from appswitch.model.cluster.failover import grace_seconds
+from appswitch.model.cluster.node import LocalNode
+from appswitch.model.serving import draining
+from appswitch.switch import address_range, membership
 from appswitch.switch.membership import Membership
 from appswitch.switch.settings.spec import ClusterSpec
-from appswitch.switch.supervisor.child import Child
+from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.membership_file import MembershipFile
+from appswitch.table.cluster.trust import CLONED, DEPARTURE, REQUESTED, RETURNED
 from appswitch.table.store import Table
-from appswitch.table.trust import CLONED, DEPARTURE, REQUESTED, RETURNED
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from appswitch.control.paths import RunDir
+from appswitch.switch.features import Features
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.registry import Registry
-from appswitch.switch.supervisor.children import Children
+from appswitch.switch.supervisor.children.children import Children
+from appswitch.switch.supervisor.children.forks import Forks
+from appswitch.switch.supervisor.children.roles import Roles
 from appswitch.switch.supervisor.control import ControlServer
-from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.keeper_link import KeeperLink
-from appswitch.switch.supervisor.roles import Roles
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,6 +20,7 @@ class SupervisorContext:
     """These objects never call a component directly: they report events to `Supervisor`, which passes them on."""
 
     run_dir: RunDir
+    features: Features
     registry: Registry
     loop: SupervisorLoop
     forks: Forks

@@ -12,12 +12,12 @@ from functools import partial
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
-from appswitch.linux.acceptor import Acceptor
+from appswitch.linux.events.acceptor import Acceptor
 from appswitch.model.identity import Refusal
 from appswitch.switch import other_hosts
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.registry import ProgramEntry
-from appswitch.switch.supervisor import descriptors
+from appswitch.switch.supervisor.programs import descriptors
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -12,22 +12,24 @@ from appswitch import __version__
 from appswitch.control import capabilities, requests
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
-from appswitch.linux import priority
+from appswitch.features.apps.supervisor import app_query
+from appswitch.features.containers.supervisor import containers
+from appswitch.features.kubernetes.agent_requests import NodeAgent
+from appswitch.features.secure.supervisor import reservations_query
+from appswitch.linux.process import priority
 from appswitch.switch import membership, other_hosts
-from appswitch.switch.queries import apps, history, queries, reservations, traffic
+from appswitch.switch.queries import history, queries, traffic
 from appswitch.switch.queries.view import View
 from appswitch.switch.settings.effective import Settings, actual_socket
-from appswitch.switch.supervisor import containers
-from appswitch.switch.supervisor.api_sockets import ApiSockets
+from appswitch.switch.supervisor.children.api_sockets import ApiSockets
+from appswitch.switch.supervisor.children.query_processes import QueryProcesses
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
-from appswitch.switch.supervisor.draining import Draining
-from appswitch.switch.supervisor.launch_requests import LaunchRequests
-from appswitch.switch.supervisor.node_agent import NodeAgent
 from appswitch.switch.supervisor.policy import PolicyUpdates
-from appswitch.switch.supervisor.programs import Programs
-from appswitch.switch.supervisor.query_processes import QueryProcesses
+from appswitch.switch.supervisor.programs.draining import Draining
+from appswitch.switch.supervisor.programs.launch_requests import LaunchRequests
+from appswitch.switch.supervisor.programs.programs import Programs
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.upgrade import Upgrader
 from appswitch.table.store import Table
@@ -71,7 +73,7 @@ def handler_table(
     on(requests.CheckLaunch, launches.check)
     on(requests.DescribeVeth, launches.describe_veth)
     on(requests.Launch, launches.register)
-    on(requests.ServeContainer, partial(containers.serve_runtime, context, programs.sandboxes))
+    on(requests.ServeContainer, partial(containers.serve_runtime, context, programs.engine_namespaces))
     on(requests.ReportKubernetes, node_agent.handle)
     on(requests.Drain, draining.handle)
     on(requests.ChangeTags, programs.tagging.handle)
@@ -92,11 +94,11 @@ def handler_table(
     # These may be slow, so each runs in a process of its own, and returns its result.
     forked(requests.ManagePolicy, policy.answer)
     forked(requests.GetTrustStatus, lambda view, _: _trust_status(view, cluster.membership_path))
-    forked(requests.ForgetPorts, apps.forget_ports)
+    forked(requests.ForgetPorts, app_query.forget_ports)
     listing(requests.GetStatus, queries.status)
     listing(requests.ListServices, queries.services)
     listing(requests.ListMembers, queries.members)
-    listing(requests.ListReservations, reservations.reservations)
+    listing(requests.ListReservations, reservations_query.reservations)
     listing(requests.ListDenials, queries.denials)
     listing(requests.GetFlowTotals, traffic.flow_totals)
     query(requests.ListPrograms, queries.ps)
@@ -105,7 +107,7 @@ def handler_table(
     query(requests.ListFlows, history.flows)
     query(requests.ListEvents, history.events)
     query(requests.GetTraffic, traffic.traffic)
-    query(requests.GetApp, apps.application)
+    query(requests.GetApp, app_query.application)
     query(
         requests.AskHosts,
         lambda view, table, request: other_hosts.forward(view.run_dir, table, view.caller_uid, request),
@@ -149,6 +151,8 @@ def _sync_settings(
 
 
 def _trust_status(view: View, membership_path: str) -> object:
-    from appswitch.switch.router.secure import status  # imported in the query's process, because it loads X.509
+    from appswitch.features.secure.supervisor import (
+        trust_query,  # imported in the query's process, because it loads X.509
+    )
 
-    return status.status(view.run_dir, membership_path, view.cluster)
+    return trust_query.status(view.run_dir, membership_path, view.cluster)

@@ -22,13 +22,13 @@ from typing import Any
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
 from appswitch.installation import contents, pinning
-from appswitch.linux.timers import Timer
+from appswitch.linux.events.timers import Timer
 from appswitch.switch import keeper
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
 from appswitch.switch.fd_store import FdStore, ProcessLink, StoredItem, descriptors
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.processes import Exit, kill
-from appswitch.switch.supervisor.forks import Forks
+from appswitch.switch.supervisor.children.forks import Forks
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -11,7 +11,7 @@ import os
 from dataclasses import replace
 
 from appswitch.control.errors import SwitchError
-from appswitch.linux.timers import Timer
+from appswitch.linux.events.timers import Timer
 from appswitch.switch import membership
 from appswitch.switch.membership import Membership
 

@@ -14,14 +14,14 @@ from typing import Any
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManagePolicy
-from appswitch.linux.timers import Timer
+from appswitch.features.secure.files.trust_file import path_beside
+from appswitch.linux.events.timers import Timer
 from appswitch.switch.policy import exchange, requests, users
 from appswitch.switch.policy.store import Store
 from appswitch.switch.processes import Exit, kill, reap
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.trust_file import path_beside
 from appswitch.table.changes import Watcher
 from appswitch.table.store import Table
 

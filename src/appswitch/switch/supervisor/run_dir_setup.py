@@ -12,10 +12,10 @@ from contextlib import suppress
 from appswitch.control import paths
 from appswitch.linux import libc
 from appswitch.model.identity import DOMAIN
-from appswitch.relay.resolver_file import ResolverFile
+from appswitch.relay.dns.resolver_file import ResolverFile
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.table import store
-from appswitch.table.counters import Counters
+from appswitch.table.telemetry.counters import Counters
 from appswitch.trap import loop as trap_loop
 
 log = logging.getLogger("appswitch.supervisor")

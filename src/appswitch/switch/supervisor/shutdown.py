@@ -11,12 +11,12 @@ import lmdb
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import StopSwitch
-from appswitch.linux.timers import Timer
+from appswitch.linux.events.timers import Timer
 from appswitch.switch.fd_store import STOPPING_KEY, UPGRADING_KEY
-from appswitch.switch.supervisor.children import KILL_TIMEOUT
+from appswitch.switch.supervisor.children.children import KILL_TIMEOUT
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
-from appswitch.table.records import STANDBY
+from appswitch.table.cluster.records import STANDBY
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")

@@ -21,35 +21,38 @@ from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.control import validation, wire
 from appswitch.control.errors import SwitchError
+from appswitch.features.containers.supervisor import lost_containers
+from appswitch.features.kubernetes.agent_requests import NodeAgent
 from appswitch.installation import pinning
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import UPGRADING_KEY, FdStore, ProcessLink
+from appswitch.switch.features import Features
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings.effective import Settings
-from appswitch.switch.supervisor import adoption, confinement, control, lost_containers, run_dir_setup
-from appswitch.switch.supervisor.api_sockets import ApiSockets
-from appswitch.switch.supervisor.child import Child
-from appswitch.switch.supervisor.child_sockets import ChildSockets
-from appswitch.switch.supervisor.children import Children
+from appswitch.switch.supervisor import adoption, control, run_dir_setup
+from appswitch.switch.supervisor.children.api_sockets import ApiSockets
+from appswitch.switch.supervisor.children.child import Child
+from appswitch.switch.supervisor.children.child_sockets import ChildSockets
+from appswitch.switch.supervisor.children.children import Children
+from appswitch.switch.supervisor.children.forks import Forks
+from appswitch.switch.supervisor.children.gateway import GatewayLink
+from appswitch.switch.supervisor.children.roles import Roles
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient, ControlServer
-from appswitch.switch.supervisor.draining import Draining
-from appswitch.switch.supervisor.forks import Forks
-from appswitch.switch.supervisor.gateway import GatewayLink
 from appswitch.switch.supervisor.handlers import handler_table
-from appswitch.switch.supervisor.host_files_watch import HostFiles
-from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.keeper_link import KeeperLink
-from appswitch.switch.supervisor.node_agent import NodeAgent
 from appswitch.switch.supervisor.policy import PolicyUpdates
-from appswitch.switch.supervisor.programs import Programs
-from appswitch.switch.supervisor.roles import Roles
+from appswitch.switch.supervisor.programs import confinement
+from appswitch.switch.supervisor.programs.draining import Draining
+from appswitch.switch.supervisor.programs.host_files_watch import HostFiles
+from appswitch.switch.supervisor.programs.programs import Programs
 from appswitch.switch.supervisor.shutdown import Shutdown
-from appswitch.switch.supervisor.watchdog import Watchdog
-from appswitch.switch.supervisor.worker_pool import WorkerPool
+from appswitch.switch.supervisor.workers.isolation import Isolation
+from appswitch.switch.supervisor.workers.watchdog import Watchdog
+from appswitch.switch.supervisor.workers.worker_pool import WorkerPool
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -71,6 +74,7 @@ class Supervisor:
     def __init__(
         self,
         settings: Settings,
+        features: Features,
         fd_store: FdStore,
         link: ProcessLink,
         run_keeper: Callable[[FdStore, ProcessLink], None],
@@ -83,10 +87,10 @@ class Supervisor:
         self._children = Children(
             loop, self._on_child_start, self._on_child_message, self._on_child_exit, forks, self._keeper
         )
-        self._roles = Roles(settings)
+        self._roles = Roles(settings, features)
         clients = ControlServer(loop, self._on_request, self._on_client_timeout, self._on_client_close)
         context = SupervisorContext(
-            settings.run_dir, registry, loop, forks, self._keeper, self._children, self._roles, clients
+            settings.run_dir, features, registry, loop, forks, self._keeper, self._children, self._roles, clients
         )
         self._context = context
         self._shutdown = Shutdown(context)
@@ -100,7 +104,7 @@ class Supervisor:
         self._isolation = Isolation(self._roles.workers, self._add_worker, registry, self._children)
         pool = WorkerPool(context, settings)
         self._programs = Programs(context, self._cluster, pool, self._isolation, self._shutdown)
-        self._node_agent = NodeAgent(context, self._programs.sandboxes.set_pods)
+        self._node_agent = NodeAgent(context, self._programs.engine_namespaces.set_pods)
         self._watchdog = Watchdog(context, self._programs.on_stall)
         self._draining = Draining(context, self._view, self._cluster.save_host_state, self._programs.takeovers.on_drain)
         self._handlers = handler_table(

@@ -8,7 +8,7 @@ like the original. `or_nested` adds a second handler for sockets of namespaces t
 
 from __future__ import annotations
 
-from appswitch.linux.seccomp import Call
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.calls import accept, bind, connect, ioctl, listen, names, nested, options
 from appswitch.trap.calls.nested import or_nested
 from appswitch.trap.program import TrappedProgram

@@ -16,22 +16,24 @@ from functools import partial
 from socket import SOL_SOCKET
 
 from appswitch.linux.arch import NR
-from appswitch.linux.seccomp import Call
-from appswitch.linux.view import release, view
+from appswitch.linux.sockets.view import release, view
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import END_AT_CLOSE
-from appswitch.table.ends import INGRESS, TCP, UNIX, End, Options
-from appswitch.trap import answers, foreign_listeners, new_descriptors, sigpipe
-from appswitch.trap.bound_ports import allow_rebinding
+from appswitch.table.connections.ends import INGRESS, TCP, UNIX, End, Options
+from appswitch.trap.addresses.bound_ports import allow_rebinding
+from appswitch.trap.addresses.link_local import encode_name
+from appswitch.trap.answering import answers, new_descriptors
+from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.calls.listen import MIN_TIMEOUT, adopt
-from appswitch.trap.link_local import encode_name
-from appswitch.trap.listeners import is_replacement
-from appswitch.trap.namespaces import NestedNamespace, is_nested
+from appswitch.trap.inspection import sigpipe
+from appswitch.trap.inspection.namespaces import NestedNamespace, is_nested
+from appswitch.trap.listeners import foreign_listeners
+from appswitch.trap.listeners.listeners import is_replacement
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import Listener, apply_options
 from appswitch.trap.transports import full_queue
-from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
 VALID_FLAGS = int(socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)

@@ -1,9 +1,9 @@
 """Handles a program's trapped bind(2), which takes effect in its own network namespace, whose `lo` has its virtual IP.
 
 For TCP, an ephemeral port must be one that no other program of the same virtual IP serves, or the two would become
-instances of one service. Any other port is left to the kernel, unless connections use it (`trap.bound_ports`) or it is
-exclusive (`trap.port_claims`). UDP has no listen(), so its bind() creates the service, and is reported to the relay,
-the process that forwards datagrams. Sockets are identified by `cookie` (SO_COOKIE).
+instances of one service. Any other port is left to the kernel, unless connections use it (`trap.addresses.bound_ports`)
+or it is exclusive (`trap.addresses.port_claims`). UDP has no listen(), so its bind() creates the service, and is
+reported to the relay, the process that forwards datagrams. Sockets are identified by `cookie` (SO_COOKIE).
 """
 
 from __future__ import annotations
@@ -27,16 +27,18 @@ from socket import (
     SOL_SOCKET,
 )
 
-from appswitch.linux import capabilities, libc, sockaddr
-from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import SO_PROTOCOL
-from appswitch.model.port_conflicts import PortBinding
-from appswitch.trap import bound_ports, own_addresses, port_range
+from appswitch.linux import libc
+from appswitch.linux.process import capabilities
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.sockopt import SO_PROTOCOL
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.serving.port_conflicts import PortBinding
+from appswitch.trap.addresses import bound_ports, own_addresses, port_range
+from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.calls import host_loopback, restarts
-from appswitch.trap.interruptions import remember_for_thread
-from appswitch.trap.namespaces import is_nested, is_of_host
-from appswitch.trap.port_claims import binding_for
+from appswitch.trap.inspection.namespaces import is_nested, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
+from appswitch.trap.signals.interruptions import remember_for_thread
 from appswitch.trap.sockets import name_of, temporary_option
 from appswitch.trap.worker import Worker
 

@@ -18,27 +18,31 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SO_REUSEADDR, SOL_SOCKET
 
-from appswitch.linux import procfs, sock_diag, sockaddr
-from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import SO_ERROR
+from appswitch.features.containers.worker import fallback
+from appswitch.linux.process import procfs
+from appswitch.linux.sockets import sock_diag, sockaddr
+from appswitch.linux.sockets.sockopt import SO_ERROR
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
-from appswitch.model.flow import NO_LISTENER
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.resolve import resolve, source_address, vip_and_destination
 from appswitch.model.routing.results import ByGateway, Decision, Deny, DirectFirst, GoOutside, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, Service
+from appswitch.model.telemetry.flow import NO_LISTENER
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import state_of
-from appswitch.table.ends import HIDDEN_REUSE, REMOTE, TCP, UNIX, End
-from appswitch.trap import answers, bound_ports, link_local, memory, options
+from appswitch.table.connections.ends import HIDDEN_REUSE, REMOTE, TCP, UNIX, End
+from appswitch.trap import memory, options
+from appswitch.trap.addresses import bound_ports, link_local
+from appswitch.trap.answering import answers
 from appswitch.trap.calls import detached_route, host_loopback, restarts, unknown_port, waiting
 from appswitch.trap.calls.accept import deliver_established
-from appswitch.trap.listener_options import RECEIVE_BUFFER, read_window
+from appswitch.trap.listeners.listener_options import RECEIVE_BUFFER, read_window
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, remember
 from appswitch.trap.sockets import Listener
-from appswitch.trap.transports import egress, fallback, full_queue, remote, tcp, unix
+from appswitch.trap.transports import egress, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt, loopback_address, raw_connect
 from appswitch.trap.transports.background import BackgroundConnect
 from appswitch.trap.transports.gateway import GatewayConnect
@@ -317,8 +321,12 @@ def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
     engine = attempt.program.engine
     if engine is None or not engine.container.owns_port_53 or destination == _DOCKER_DNS:
         return False
-    sandbox = attempt.worker.table.sandboxes.of(engine.container)  # its addresses on the engine's networks
-    return is_loopback(destination) or (sandbox is not None and sandbox.attachment(destination) is not None)
+    engine_namespace = attempt.worker.table.engine_namespaces.of(
+        engine.container
+    )  # its addresses on the engine's networks
+    return is_loopback(destination) or (
+        engine_namespace is not None and engine_namespace.attachment(destination) is not None
+    )
 
 
 def _engine_listens(program: TrappedProgram, destination: bytes, port: int) -> bool:

@@ -12,19 +12,21 @@ from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from functools import partial
 
-from appswitch.linux import clock, namespace, placeholder, sock_diag
+from appswitch.features.containers.worker.fallback import FallbackConnect
+from appswitch.linux.events import clock
+from appswitch.linux.isolation import namespace
+from appswitch.linux.sockets import placeholder, sock_diag
 from appswitch.model.address import pack
-from appswitch.model.flow import NO_LISTENER, Flow
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.results import ByEngine, ByGateway, Deny, GoOutside, Reach, Refuse
-from appswitch.table.ends import REMOTE, End
+from appswitch.model.telemetry.flow import NO_LISTENER, Flow
+from appswitch.table.connections.ends import REMOTE, End
 from appswitch.trap.calls import host_loopback, unknown_port
+from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.program import TrappedProgram, read_options
-from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.transports import detached_egress, remote
 from appswitch.trap.transports.attempt import flow_of
 from appswitch.trap.transports.background import BackgroundConnect, DetachedConnect
-from appswitch.trap.transports.fallback import FallbackConnect
 from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.worker import Worker
 

@@ -12,8 +12,8 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.launch import check_runner
-from appswitch.model import app_tags
-from appswitch.model.health import COMMAND
+from appswitch.model.apps import app_tags
+from appswitch.model.options.health import COMMAND
 from appswitch.model.routing import host_loopback
 from appswitch.model.routing.host_loopback import NOBODY, SWITCH, MachinePort
 from appswitch.model.routing.results import Deny, Direct, Refuse

@@ -11,9 +11,9 @@ import errno
 import fcntl
 import struct
 
-from appswitch.linux import capabilities
-from appswitch.linux.seccomp import Call
-from appswitch.trap.namespaces import is_nested
+from appswitch.linux.process import capabilities
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.trap.inspection.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.worker import Worker
 

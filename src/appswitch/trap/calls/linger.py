@@ -13,15 +13,19 @@ import struct
 from dataclasses import replace
 from socket import SO_LINGER, SO_OOBINLINE, SOL_SOCKET
 
-from appswitch.linux import namespace, namespace_processes, procfs, sock_diag
-from appswitch.linux.seccomp import Call
-from appswitch.linux.view import release, view
+from appswitch.linux.isolation import namespace
+from appswitch.linux.process import namespace_processes, procfs
+from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets.view import release, view
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import unix_reset
 from appswitch.peer.tcp import RESET_AT_CLOSE
-from appswitch.table.ends import UNIX, End
-from appswitch.trap import listener_options, options, sigpipe
+from appswitch.table.connections.ends import UNIX, End
+from appswitch.trap import options
+from appswitch.trap.inspection import sigpipe
+from appswitch.trap.inspection.socket_finder import SocketFinder
+from appswitch.trap.listeners import listener_options
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
-from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 

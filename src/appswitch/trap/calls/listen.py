@@ -17,27 +17,23 @@ import time
 from contextlib import closing
 from socket import AF_INET, AF_INET6, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
-from appswitch.linux import credentials, pidfd, sockaddr
-from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import SO_PRIORITY
-from appswitch.linux.view import release, view
+from appswitch.features.containers.worker import visible_listeners
+from appswitch.linux.process import credentials, pidfd
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.sockopt import SO_PRIORITY
+from appswitch.linux.sockets.view import release, view
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.tcp import RESET_AT_CLOSE
-from appswitch.trap import (
-    listen_barrier,
-    listener_options,
-    shared_listeners,
-    sigpipe,
-    socket_holders,
-    visible_listeners,
-)
+from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
-from appswitch.trap.namespaces import is_of_host
+from appswitch.trap.inspection import sigpipe, socket_holders
+from appswitch.trap.inspection.namespaces import is_of_host
+from appswitch.trap.inspection.socket_holders import Descriptor
+from appswitch.trap.listeners import listen_barrier, listener_options, shared_listeners
 from appswitch.trap.options import TCP
-from appswitch.trap.port_claims import binding_for
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
-from appswitch.trap.socket_holders import Descriptor
 from appswitch.trap.sockets import Listener, name_of
 from appswitch.trap.worker import Worker
 

@@ -10,15 +10,15 @@ import errno
 import select
 import socket
 
-from appswitch.linux.seccomp import Call
-from appswitch.linux.view import release, view
+from appswitch.linux.sockets.view import release, view
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_v4, pack
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Peers
 from appswitch.peer.tcp import is_connecting
-from appswitch.table.ends import TCP, UNIX, End
-from appswitch.trap.link_local import encode_name
-from appswitch.trap.namespaces import NestedNamespace, is_of_host
+from appswitch.table.connections.ends import TCP, UNIX, End
+from appswitch.trap.addresses.link_local import encode_name
+from appswitch.trap.inspection.namespaces import NestedNamespace, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
 from appswitch.trap.transports.acceptors import is_acceptor_connection
 from appswitch.trap.worker import Worker

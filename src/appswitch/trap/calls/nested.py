@@ -19,21 +19,23 @@ from socket import AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SO_
 from typing import NamedTuple
 
 from appswitch.launch.filter import MSG_FASTOPEN
-from appswitch.linux import capabilities, libc, pidfd, sockaddr
-from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import SO_ACCEPTCONN, SO_PROTOCOL, SO_RCVBUFFORCE, SO_SNDBUFFORCE
+from appswitch.linux import libc
+from appswitch.linux.process import capabilities, pidfd
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.sockopt import SO_ACCEPTCONN, SO_PROTOCOL, SO_RCVBUFFORCE, SO_SNDBUFFORCE
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff
-from appswitch.trap import new_descriptors
+from appswitch.trap.answering import new_descriptors
+from appswitch.trap.answering.waiting_calls import deadline_of
 from appswitch.trap.calls import restarts
 from appswitch.trap.calls.accept import VALID_FLAGS, flags_of
 from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.options import REUSEPORT, is_netfilter
-from appswitch.trap.namespaces import NestedNamespace, is_nested
+from appswitch.trap.inspection.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE, acting_as
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import name_of
 from appswitch.trap.transports.attempt import raw_connect
-from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Handler, Worker
 
 NestedHandler = Callable[[Worker, TrappedProgram, Call, Borrowed], None]

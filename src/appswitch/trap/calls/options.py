@@ -14,22 +14,22 @@ from functools import partial
 from socket import AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.launch.namespace_setup import DEVICE
-from appswitch.linux import sockopt
-from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import SO_PRIORITY, SO_RCVTIMEO
-from appswitch.linux.view import release
+from appswitch.linux.sockets import sockopt
+from appswitch.linux.sockets.sockopt import SO_PRIORITY, SO_RCVTIMEO
+from appswitch.linux.sockets.view import release
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff
-from appswitch.table.ends import HIDDEN_REUSE, HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
-from appswitch.trap import listener_options
+from appswitch.table.connections.ends import HIDDEN_REUSE, HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
+from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.calls import restarts
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.linger import set_linger
 from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.names import end_or_blank
-from appswitch.trap.interruptions import TakenError, remember_for_thread
-from appswitch.trap.link_local import encode_name
+from appswitch.trap.listeners import listener_options
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
+from appswitch.trap.signals.interruptions import TakenError, remember_for_thread
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX
 from appswitch.trap.transports import remote
 from appswitch.trap.transports.attempt import Attempt
@@ -247,7 +247,7 @@ def _repeat_error(worker: Worker, program: TrappedProgram, call: Call) -> bool:
 
 
 def _reuses_address(worker: Worker, program: TrappedProgram, call: Call) -> None:
-    """Answer SO_REUSEADDR, with the kernel's value unless the worker has set it (`trap.bound_ports`)."""
+    """Answer SO_REUSEADDR, with the kernel's value unless the worker has set it (`trap.addresses.bound_ports`)."""
     with program.socket_of(call) as sock:
         end = worker.end_of(cookie_of(sock), sock)
     if end is not None and end.binding & HIDDEN_REUSE:

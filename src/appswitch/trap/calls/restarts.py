@@ -1,4 +1,4 @@
-"""Tells a restarted call from a deliberate second one, when the first answer seemed to arrive (`trap.interruptions`).
+"""Tells a restarted call from a deliberate second one, when the first answer seemed to arrive.
 
 Both have the same registers, so the thread's stack decides. That is examined only where a second call would get another
 result than the first, such as EISCONN.
@@ -11,11 +11,12 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from appswitch.linux import restarted_call, sockaddr
-from appswitch.linux.seccomp import Call
-from appswitch.trap.interruptions import remember_for_thread
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.syscalls import restarted_call
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.options import PTRACE
 from appswitch.trap.program import TrappedProgram, remember
+from appswitch.trap.signals.interruptions import remember_for_thread
 from appswitch.trap.worker import Worker
 
 #: Seconds until a thread is examined again that the worker has preempted on its way to sleep.

@@ -8,7 +8,7 @@ import sys
 from collections import deque
 
 from appswitch.launch.filter_32_bits import TABLE
-from appswitch.linux.seccomp import Call
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap import notices
 from appswitch.trap.program import Failure, TrappedProgram
 from appswitch.trap.worker import Worker

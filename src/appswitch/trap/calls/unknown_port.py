@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 
-from appswitch.linux.timers import Timer
+from appswitch.linux.events.timers import Timer
 from appswitch.model.address import is_link_local6, is_loopback
 from appswitch.model.routing.cluster_ip import Translate, found_service
 from appswitch.model.routing.redirect import ToHost

@@ -10,14 +10,14 @@ import time
 from socket import SO_SNDTIMEO
 
 from appswitch.model.address import is_v4
-from appswitch.model.containers.sandbox import direct_source
+from appswitch.model.containers.engine_namespace import direct_source
 from appswitch.model.routing.cluster_ip import found_service
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Refuse
 from appswitch.table import instances, names, redirects
+from appswitch.trap.answering.waiting_calls import deadline_of
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.attempt import Attempt
-from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Handler, Worker
 
 
@@ -91,10 +91,11 @@ def _is_awaited(attempt: Attempt, destination: bytes, port: int) -> bool:
     if (instance := redirects.to_instance(attempt.worker.table, destination)) is not None:
         vip = instance.vip
     if (engine := attempt.program.engine) is not None:
-        # The engine's resolver may have returned the address of a container (sandbox) that is not listening yet.
-        sandboxes = attempt.worker.table.sandboxes
-        target = sandboxes.at(destination, own_sandbox := sandboxes.of(engine.container))
-        if target is not None and direct_source(identity, own_sandbox, target, destination) is not None:
+        # The engine's resolver may have returned the address of a container (engine namespace) that is not listening
+        # yet.
+        engine_namespaces = attempt.worker.table.engine_namespaces
+        target = engine_namespaces.at(destination, own_namespace := engine_namespaces.of(engine.container))
+        if target is not None and direct_source(identity, own_namespace, target, destination) is not None:
             vip = target.vip
     for name, awaited_port, expected in attempt.program.options.wait_for:
         if awaited_port not in (0, port):

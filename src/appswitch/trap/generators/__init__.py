@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from appswitch.linux.seccomp import Call
+from appswitch.linux.syscalls.seccomp import Call
 
 
 class Generator(Protocol):

@@ -17,11 +17,11 @@ from collections import deque
 from collections.abc import Sequence
 
 from appswitch.channel import tracer_protocol as protocol
-from appswitch.linux import procmem
-from appswitch.linux.fd_passing import send_with_fds
-from appswitch.linux.seccomp import Call
-from appswitch.linux.timers import Timer, Timers
-from appswitch.model.wait_budget import WaitBudget
+from appswitch.linux.events.timers import Timer, Timers
+from appswitch.linux.process import procmem
+from appswitch.linux.sockets.fd_passing import send_with_fds
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.serving.wait_budget import WaitBudget
 
 #: The result of `install` and `hand_over` after a timeout.
 UNKNOWN_NUMBER = -1

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import os
 
-from appswitch.linux import procmem, seccomp
-from appswitch.linux.seccomp import Call
+from appswitch.linux.process import procmem
+from appswitch.linux.syscalls import seccomp
+from appswitch.linux.syscalls.seccomp import Call
 
 
 class SeccompGenerator:
@@ -21,7 +22,7 @@ class SeccompGenerator:
         seccomp.prefer_sync_wake_up(listener)
 
     def set_synchronous(self, enabled: bool) -> None:
-        """Set whether answers wake the program's threads on the worker's processor (`trap.wake_ups`)."""
+        """Set whether answers wake the program's threads on the worker's processor (`trap.answering.wake_ups`)."""
         if enabled != self.is_synchronous:
             self.is_synchronous = enabled
             seccomp.prefer_sync_wake_up(self.fd, enabled)

@@ -9,7 +9,7 @@ import logging
 import os
 import time
 
-from appswitch.model.health import COMMAND, Check, HealthState
+from appswitch.model.options.health import COMMAND, Check, HealthState
 from appswitch.model.service import TCP
 from appswitch.model.states import CHECK, DRAIN, STARTING, STOPPING, UNHEALTHY, UP, Mark
 from appswitch.table.changes import Watcher

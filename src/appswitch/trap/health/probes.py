@@ -12,12 +12,12 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
 from appswitch.launch.check_runner import REQUEST, RESULT
-from appswitch.linux.view import view
+from appswitch.linux.sockets.view import view
 from appswitch.model.address import is_any, loopback_like
-from appswitch.model.health import FALLBACK_HOST, HOST_REFUSALS, HTTP, Check, http_failure, http_request
+from appswitch.model.options.health import FALLBACK_HOST, HOST_REFUSALS, HTTP, Check, http_failure, http_request
 from appswitch.model.service import TCP, Service
 from appswitch.peer import handoff, tcp
-from appswitch.table.ends import INGRESS, UNIX
+from appswitch.table.connections.ends import INGRESS, UNIX
 from appswitch.trap import options
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker

@@ -1,7 +1,7 @@
 """Samples the accept queues of a worker's listeners, and marks slow or stalled ones in the service table.
 
-`model.accept_queue` decides the state. The first sample is taken about a second after a trapped call, when the worker
-sweeps its listeners. More follow only while a state can change just because time passes.
+`model.serving.accept_queue` decides the state. The first sample is taken about a second after a trapped call, when the
+worker sweeps its listeners. More follow only while a state can change just because time passes.
 """
 
 from __future__ import annotations
@@ -9,10 +9,10 @@ from __future__ import annotations
 import logging
 import time
 
-from appswitch.linux import sock_diag
-from appswitch.model.accept_queue import REASONS, SAMPLE_INTERVAL, AcceptQueue
+from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import unpack
 from appswitch.model.service import TCP, Service
+from appswitch.model.serving.accept_queue import REASONS, SAMPLE_INTERVAL, AcceptQueue
 from appswitch.model.states import STALLED, UP, Mark, queue_cause
 from appswitch.table import changes
 from appswitch.trap.program import TrappedProgram

@@ -21,18 +21,18 @@ from appswitch.header import proxy2
 from appswitch.header.connection import Header, pattern, verify
 from appswitch.header.keys import KeyRing
 from appswitch.header.refused import HeaderRefused, Truncated
-from appswitch.linux.acceptor import Acceptor
+from appswitch.linux.events.acceptor import Acceptor
 from appswitch.model.address import pack, show
-from appswitch.model.flow import to_instance
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import remote_client
 from appswitch.model.service import TCP
 from appswitch.model.states import DOWN
+from appswitch.model.telemetry.flow import to_instance
 from appswitch.peer.handoff import Note
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
 from appswitch.peer.source_check import check_source
 from appswitch.peer.tcp import reset, socket_of
-from appswitch.table.ends import INGRESS, REMOTE
+from appswitch.table.connections.ends import INGRESS, REMOTE
 from appswitch.trap import core, memory
 from appswitch.trap.calls import accept
 from appswitch.trap.inbound import successors
@@ -160,8 +160,12 @@ def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tup
     if ring is None or (listener.row.state == DOWN and listener.real_port_fd < 0):  # its replay windows are gone
         return size, None
     program = worker.programs.get(listener.row.program)
-    sandbox = None if program is None or program.engine is None else worker.table.sandboxes.of(program.engine.container)
-    header = verify(data[:size], ring, listener.row, listener.windows, sandbox)
+    engine_namespace = (
+        None
+        if program is None or program.engine is None
+        else worker.table.engine_namespaces.of(program.engine.container)
+    )
+    header = verify(data[:size], ring, listener.row, listener.windows, engine_namespace)
     check_source(worker.table, source, header.party)
     return size, header
 

@@ -10,11 +10,11 @@ import os
 from collections.abc import Callable, Sequence
 
 from appswitch.model.address import unpack
-from appswitch.model.flow import to_instance
 from appswitch.model.service import Service
+from appswitch.model.telemetry.flow import to_instance
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
-from appswitch.trap import answers
+from appswitch.trap.answering import answers
 from appswitch.trap.calls import accept
 from appswitch.trap.transports.local_failover import offer
 from appswitch.trap.worker import Worker

@@ -10,8 +10,8 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from appswitch.linux.timers import Timer
-from appswitch.model.routing.succession import successors
+from appswitch.linux.events.timers import Timer
+from appswitch.model.routing.successors import successors
 from appswitch.model.service import Service
 from appswitch.table.store import Table
 from appswitch.trap.events import Events

@@ -24,18 +24,23 @@ from dataclasses import dataclass, field
 from functools import partial
 from socket import SO_REUSEADDR, SOL_SOCKET
 
-from appswitch.linux.acceptor import Acceptor
-from appswitch.linux.sockopt import SO_ACCEPTCONN
-from appswitch.linux.view import View, release, view
+from appswitch.features.containers.worker import engine_ports
+from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.sockets.sockopt import SO_ACCEPTCONN
+from appswitch.linux.sockets.view import View, release, view
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Container
-from appswitch.model.exposure import LISTEN_WARNING_DELAY, PublishedSocket, server_address, unserved_port_warning
+from appswitch.model.options.exposure import (
+    LISTEN_WARNING_DELAY,
+    PublishedSocket,
+    server_address,
+    unserved_port_warning,
+)
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import reset, reset_on_close, socket_of
-from appswitch.table.ends import INGRESS
-from appswitch.trap.inbound import engine_ports
+from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.inbound.ingress_delivery import deliver
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.program import TrappedProgram
@@ -155,7 +160,7 @@ class PublishedPorts:
         if program is None or program.engine is None:
             return
         for endpoint in engine_ports.addresses_to_bind(
-            program.engine.container, program.engine.sandbox(worker.table), row
+            program.engine.container, program.engine.engine_namespace(worker.table), row
         ):
             if (row.vip, endpoint, row.program) in self._ports:
                 continue
@@ -306,7 +311,8 @@ def _is_backend(worker: Worker, row: Service, published: PublishedPort) -> bool:
         container is not None
         and row.program == published.engine_program
         and (row.state in OPEN or container.in_pod)  # Kubernetes decides when a pod gets connections
-        and published.endpoint in engine_ports.addresses_to_bind(container, worker.table.sandboxes.of(container), row)
+        and published.endpoint
+        in engine_ports.addresses_to_bind(container, worker.table.engine_namespaces.of(container), row)
     )
 
 

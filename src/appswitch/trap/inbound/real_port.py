@@ -17,9 +17,9 @@ from dataclasses import dataclass, field, replace
 
 from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import Windows
-from appswitch.linux.acceptor import Acceptor
-from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX
-from appswitch.linux.view import view
+from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.sockets.sockopt import NO_DEVICE, SO_BINDTOIFINDEX
+from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
 from appswitch.model.service import Service
 from appswitch.peer.hosts import Hosts

@@ -13,11 +13,11 @@ import _socket
 
 from appswitch.model.address import is_loopback
 from appswitch.model.policy.party import Party, outsider
-from appswitch.model.routing import succession
+from appswitch.model.routing import successors
 from appswitch.model.service import TCP, Service
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import reset
-from appswitch.table.ends import INGRESS
+from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.inbound.ingress_delivery import deliver_to
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.sockets import Listener
@@ -35,7 +35,7 @@ def pass_on(
     """
     if client is None and note.kind == INGRESS:
         client = outsider(note.client)
-    rows = succession.successors(closed.row, worker.table.lookup(closed.row.vip, closed.row.port)[0])
+    rows = successors.successors(closed.row, worker.table.lookup(closed.row.vip, closed.row.port)[0])
     rows = _allowed(worker, closed.row, [row for row in rows if _is_reachable(worker, closed, row, note)], note, client)
     taken, full, _ = offer(worker, rows, lambda row: deliver_to(worker, row, sock, note))
     if taken is not None:
@@ -50,12 +50,14 @@ def pass_on(
 
 def _is_reachable(worker: Worker, closed: Listener, row: Service, note: Note) -> bool:
     """Return whether the way by which the connection came also leads to `row`."""
-    outside, sandboxes = note.kind == INGRESS, worker.table.sandboxes
-    if not succession.takes_addresses(row, closed.row, note.client, note.server, outside=outside):
+    outside, engine_namespaces = note.kind == INGRESS, worker.table.engine_namespaces
+    if not successors.takes_addresses(row, closed.row, note.client, note.server, outside=outside):
         return False
     if row.program == closed.program:
         return True
-    if is_loopback(note.server) and any(box.private and sandboxes.owns(box, row) for box in sandboxes.under(row.vip)):
+    if is_loopback(note.server) and any(
+        namespace.private and engine_namespaces.owns(namespace, row) for namespace in engine_namespaces.under(row.vip)
+    ):
         return False
     if not outside:
         return True

@@ -18,13 +18,14 @@ from contextlib import AbstractContextManager, suppress
 from socket import SO_RCVTIMEO, SO_SNDTIMEO, SOL_SOCKET
 from typing import NamedTuple
 
-from appswitch.linux import libc, pidfd, procmem
+from appswitch.linux import libc
 from appswitch.linux.arch import NR, NUMBERS
-from appswitch.linux.registers import Registers
-from appswitch.linux.view import view
+from appswitch.linux.process import pidfd, procmem
+from appswitch.linux.sockets.view import view
+from appswitch.linux.syscalls.registers import Registers
+from appswitch.trap.answering.waiting_calls import deadline_of
 from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.program import as_int
-from appswitch.trap.waiting_calls import deadline_of
 
 #: Results that only the kernel sees. After a handler, it restarts the call if that has SA_RESTART, or in any case.
 ERESTARTSYS, ERESTARTNOINTR = 512, 513

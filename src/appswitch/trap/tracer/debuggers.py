@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from appswitch.linux import program_processes
-from appswitch.linux.timers import Timer, Timers
+from appswitch.linux.events.timers import Timer, Timers
+from appswitch.linux.process import program_processes
 
 #: Seconds between checks. This also limits how often short-lived debuggers, such as LeakSanitizer, cause a search.
 _CHECK_INTERVAL = 0.25

@@ -9,9 +9,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from appswitch.launch.ptrace_filter import PROCEED_MARK
-from appswitch.linux import procfs, ptrace, registers
 from appswitch.linux.arch import NR
-from appswitch.linux.registers import Registers
+from appswitch.linux.process import procfs
+from appswitch.linux.syscalls import ptrace, registers
+from appswitch.linux.syscalls.registers import Registers
 from appswitch.trap.tracer.blocking_calls import ERESTARTNOINTR
 from appswitch.trap.tracer.stops import Stops
 

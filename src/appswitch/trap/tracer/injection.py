@@ -10,9 +10,9 @@ import struct
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from appswitch.linux import pidfd, procmem
 from appswitch.linux.arch import NR
-from appswitch.linux.view import view
+from appswitch.linux.process import pidfd, procmem
+from appswitch.linux.sockets.view import view
 from appswitch.trap.tracer.held_call import HeldCall
 
 # The thread's calls use this much of its stack: a struct msghdr, space for one SCM_RIGHTS message, and an int[2].

@@ -16,11 +16,11 @@ from typing import NamedTuple
 from appswitch.channel import signal_tracer_protocol as protocol
 from appswitch.channel.signal_tracer_protocol import TracerPacket
 from appswitch.launch import filter
-from appswitch.linux import ptrace, signal_frame
 from appswitch.linux.arch import NR, NUMBERS
-from appswitch.linux.registers import Registers
-from appswitch.linux.signal_frame import SignalFrame
-from appswitch.linux.timers import Timers
+from appswitch.linux.events.timers import Timers
+from appswitch.linux.syscalls import ptrace, signal_frame
+from appswitch.linux.syscalls.registers import Registers
+from appswitch.linux.syscalls.signal_frame import SignalFrame
 from appswitch.trap.program import as_int
 from appswitch.trap.tracer.blocking_calls import ERESTARTNOINTR, interruption_of
 

@@ -18,9 +18,11 @@ from functools import partial
 
 from appswitch.channel import tracer_protocol as protocol
 from appswitch.launch.ptrace_filter import SIGNAL_DATA
-from appswitch.linux import arch, libc, ptrace, registers, signalfd
-from appswitch.linux.fd_passing import receive_with_fds
-from appswitch.linux.timers import Timers
+from appswitch.linux import arch, libc
+from appswitch.linux.events import signalfd
+from appswitch.linux.events.timers import Timers
+from appswitch.linux.sockets.fd_passing import receive_with_fds
+from appswitch.linux.syscalls import ptrace, registers
 from appswitch.trap.tracer import injection
 from appswitch.trap.tracer.blocking_calls import ERESTARTNOINTR, interruption_of
 from appswitch.trap.tracer.held_call import HeldCall

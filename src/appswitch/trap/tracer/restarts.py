@@ -16,9 +16,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from appswitch.linux import procfs, ptrace, registers
-from appswitch.linux.registers import LeftCalls, Registers
-from appswitch.linux.timers import Timers
+from appswitch.linux.events.timers import Timers
+from appswitch.linux.process import procfs
+from appswitch.linux.syscalls import ptrace, registers
+from appswitch.linux.syscalls.registers import LeftCalls, Registers
 from appswitch.trap.tracer import blocking_calls
 from appswitch.trap.tracer.blocking_calls import CallTimeout, Transfer
 

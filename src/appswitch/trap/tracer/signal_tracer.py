@@ -15,8 +15,10 @@ from contextlib import suppress
 
 from appswitch.channel import signal_tracer_protocol as protocol
 from appswitch.channel.signal_tracer_protocol import TracerPacket
-from appswitch.linux import continue_timer, procfs, ptrace, registers, signalfd
-from appswitch.linux.timers import Timers
+from appswitch.linux.events import continue_timer, signalfd
+from appswitch.linux.events.timers import Timers
+from appswitch.linux.process import procfs
+from appswitch.linux.syscalls import ptrace, registers
 from appswitch.trap.tracer.debuggers import Debuggers
 from appswitch.trap.tracer.interrupted_calls import InterruptedCalls, may_be_trapped
 from appswitch.trap.tracer.restarts import Restarts

@@ -8,7 +8,7 @@ import signal
 from collections import deque
 from collections.abc import Callable
 
-from appswitch.linux import ptrace
+from appswitch.linux.syscalls import ptrace
 
 _PEEK = os.WEXITED | os.WSTOPPED | os.WNOWAIT | ptrace.WALL
 

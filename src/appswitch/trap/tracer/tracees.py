@@ -12,8 +12,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.linux import pidfd, procfs, program_cgroup, program_processes, ptrace
-from appswitch.linux.program_processes import status_numbers
+from appswitch.linux.isolation import program_cgroup
+from appswitch.linux.process import pidfd, procfs, program_processes
+from appswitch.linux.process.program_processes import status_numbers
+from appswitch.linux.syscalls import ptrace
 
 # Without EXITKILL, the kernel resumes all threads when the tracer dies.
 _OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEFORK | ptrace.O_TRACEVFORK | ptrace.O_TRACECLONE | ptrace.O_TRACEEXEC

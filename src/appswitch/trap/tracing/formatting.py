@@ -8,9 +8,9 @@ import os
 import socket
 from collections.abc import Callable
 
-from appswitch.linux import sockaddr
 from appswitch.linux.arch import NUMBERS
-from appswitch.linux.seccomp import Call
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import show
 from appswitch.trap.calls import ioctl
 from appswitch.trap.program import as_int

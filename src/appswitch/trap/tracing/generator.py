@@ -8,17 +8,18 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 
-from appswitch.linux import procmem, sockaddr
 from appswitch.linux.arch import NR
-from appswitch.linux.seccomp import Call
-from appswitch.linux.sink import Sink
-from appswitch.linux.view import view
+from appswitch.linux.process import procmem
+from appswitch.linux.process.sink import Sink
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.view import view
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_loopback, show
 from appswitch.model.identity import vip_behind
 from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.routing.route import EGRESS_DENIED
-from appswitch.table.ends import EGRESS, KINDS, REMOTE, End
-from appswitch.trap.namespaces import is_nested
+from appswitch.table.connections.ends import EGRESS, KINDS, REMOTE, End
+from appswitch.trap.inspection.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.tracing import formatting
 from appswitch.trap.worker import Worker

@@ -26,13 +26,14 @@ from socket import (
 )
 
 from appswitch.launch.namespace_setup import ACCEPTOR_PORT
-from appswitch.linux import other_namespace, sockaddr
-from appswitch.linux.sockopt import IP_MINTTL, LOOPBACK_INDEX, SO_BINDTOIFINDEX, SO_BUF_LOCK
-from appswitch.linux.view import View
+from appswitch.linux.isolation import other_namespace
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.sockopt import IP_MINTTL, LOOPBACK_INDEX, SO_BINDTOIFINDEX, SO_BUF_LOCK
+from appswitch.linux.sockets.view import View
 from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
-from appswitch.trap.link_local import interface_of
+from appswitch.trap.addresses.link_local import interface_of
 from appswitch.trap.program import Borrowed, Failure
 from appswitch.trap.sockets import DEVICE_OPTIONS, name_of
 from appswitch.trap.transports.attempt import Attempt, loopback_address

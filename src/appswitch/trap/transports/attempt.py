@@ -17,20 +17,23 @@ from functools import partial
 from socket import IPPROTO_TCP, SOL_SOCKET, TCP_INFO
 
 from appswitch.launch.namespace_setup import MAPPED_LOOPBACK
-from appswitch.linux import clock, epoll, libc, procfs, sockaddr
-from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import SO_PROTOCOL
-from appswitch.linux.view import release, view
+from appswitch.linux import libc
+from appswitch.linux.events import clock
+from appswitch.linux.process import epoll, procfs
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.sockopt import SO_PROTOCOL
+from appswitch.linux.sockets.view import release, view
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import ANY, LOOPBACK4, LOOPBACK6, is_any, is_link_local6, is_loopback, pack, unpack
-from appswitch.model.flow import Flow
 from appswitch.model.routing.cluster_ip import Address, Choice
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
+from appswitch.model.telemetry.flow import Flow
 from appswitch.peer.handoff import Note
 from appswitch.table import redirects
-from appswitch.table.ends import BOUND, SHARES_PORT, TCP, End, Options
-from appswitch.trap import bound_ports
-from appswitch.trap.epolls import release_items
+from appswitch.table.connections.ends import BOUND, SHARES_PORT, TCP, End, Options
+from appswitch.trap.addresses import bound_ports
+from appswitch.trap.inspection.epolls import release_items
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.transports import dups
 from appswitch.trap.worker import Worker

@@ -25,18 +25,19 @@ from enum import Enum, auto
 from functools import partial
 
 from appswitch.channel import messages
-from appswitch.linux import credentials, placeholder
-from appswitch.linux.seccomp import Call
-from appswitch.linux.timers import Timer
+from appswitch.linux.events.timers import Timer
+from appswitch.linux.process import credentials
+from appswitch.linux.sockets import placeholder
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff, tcp
 from appswitch.peer.handoff import Note
-from appswitch.table.ends import REMOTE, End
+from appswitch.table.connections.ends import REMOTE, End
+from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
+from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
-from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.sockets import copy_to_remote
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.egress import CONNECTED, confirm
-from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
 #: Seconds between checks that the program still has the placeholder, because close() is not trapped.

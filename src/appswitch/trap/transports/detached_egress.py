@@ -8,10 +8,10 @@ import socket
 from collections.abc import Callable
 
 from appswitch.model.address import is_v4, unpack
-from appswitch.model.flow import Flow
+from appswitch.model.telemetry.flow import Flow
 from appswitch.peer import tcp
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
-from appswitch.table.ends import EGRESS
+from appswitch.table.connections.ends import EGRESS
 from appswitch.trap.transports.background import DetachedConnect
 
 

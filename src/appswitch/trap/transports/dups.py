@@ -9,8 +9,8 @@ from __future__ import annotations
 import errno
 import os
 
-from appswitch.linux import epoll, pidfd, procfs
-from appswitch.linux.seccomp import Call
+from appswitch.linux.process import epoll, pidfd, procfs
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.program import TrappedProgram, as_int
 
 _CANCELLED = (errno.ENOENT, errno.ESRCH)

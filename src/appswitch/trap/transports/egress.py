@@ -17,16 +17,19 @@ from contextlib import closing, nullcontext
 from functools import partial
 from socket import SOCK_STREAM, SOL_SOCKET
 
-from appswitch.linux import credentials, firewall_copy, routes, sockaddr
-from appswitch.linux.seccomp import Call
+from appswitch.linux.firewall import firewall_copy
+from appswitch.linux.network import routes
+from appswitch.linux.process import credentials
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_loopback
-from appswitch.model.flow import Flow
+from appswitch.model.telemetry.flow import Flow
 from appswitch.peer.handoff import Note
-from appswitch.table.ends import EGRESS
+from appswitch.table.connections.ends import EGRESS
+from appswitch.trap.answering.waiting_calls import deadline_of
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.sockets import apply_options, name_of
 from appswitch.trap.transports.attempt import Attempt, loopback_address, raw_connect
-from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Worker
 
 #: The events of a socket whose connect() has finished.

@@ -10,14 +10,14 @@ import errno
 import os
 from functools import partial
 
-from appswitch.linux.seccomp import Call
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_link_local6
-from appswitch.model.flow import ALLOWED
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.results import ByEngine, Decision, Direct
+from appswitch.model.telemetry.flow import ALLOWED
 from appswitch.trap.decisions import EgressPlan
-from appswitch.trap.handshakes import Handshake
+from appswitch.trap.other_hosts.handshakes import Handshake
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports import egress
 from appswitch.trap.transports.attempt import flow_of

@@ -16,20 +16,20 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from socket import SOL_SOCKET
 
-from appswitch.linux.seccomp import Call
-from appswitch.linux.view import view
+from appswitch.linux.sockets.view import view
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import reset_on_close
-from appswitch.table.ends import TCP, UNIX, End
-from appswitch.trap import answers
+from appswitch.table.connections.ends import TCP, UNIX, End
+from appswitch.trap.answering import answers
+from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
+from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.program import Borrowed, TrappedProgram, cookie_of
-from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.transports import tcp, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.local_failover import CLOSED, replacement
-from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
 

@@ -15,16 +15,16 @@ from contextlib import suppress
 from dataclasses import replace
 
 from appswitch.header import egress
-from appswitch.linux.timers import Timer
-from appswitch.model.flow import Flow
+from appswitch.linux.events.timers import Timer
 from appswitch.model.policy.party import outsider
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.results import ByGateway
 from appswitch.model.service import TCP
+from appswitch.model.telemetry.flow import Flow
 from appswitch.peer import tcp
 from appswitch.peer.dialer import State
 from appswitch.peer.gateway_dialer import Declined, GatewayDialer
-from appswitch.trap.remote_connect import host_family
+from appswitch.trap.other_hosts.remote_connect import host_family
 from appswitch.trap.transports.background import DetachedConnect
 
 _EVENTS = select.EPOLLOUT | select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET

@@ -13,8 +13,8 @@ import struct
 from contextlib import ExitStack, suppress
 from socket import IPPROTO_TCP, SO_SNDTIMEO, SOL_SOCKET, TCP_DEFER_ACCEPT
 
-from appswitch.linux import sockaddr
-from appswitch.linux.view import View, view
+from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.view import View, view
 from appswitch.peer import tcp
 from appswitch.peer.handoff import Note
 from appswitch.trap.program import Failure

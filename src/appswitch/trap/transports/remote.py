@@ -21,10 +21,11 @@ from functools import partial
 from itertools import chain, islice
 from socket import IPPROTO_TCP, SOCK_STREAM
 
-from appswitch.linux import namespace, procfs
-from appswitch.linux.seccomp import Call
-from appswitch.linux.timers import Timer
-from appswitch.linux.view import view
+from appswitch.linux.events.timers import Timer
+from appswitch.linux.isolation import namespace
+from appswitch.linux.process import procfs
+from appswitch.linux.sockets.view import view
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.cluster_ip import Choice, Translation, later_choices
 from appswitch.model.routing.results import Reach
@@ -32,18 +33,18 @@ from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, State
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import has_failed, is_connecting
-from appswitch.table.ends import REMOTE, End
+from appswitch.table.connections.ends import REMOTE, End
+from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.decisions import EgressPlan
-from appswitch.trap.handshakes import Handshake
+from appswitch.trap.inspection.socket_finder import SocketFinder
+from appswitch.trap.other_hosts.handshakes import Handshake
+from appswitch.trap.other_hosts.remote_connect import Address, RemoteConnect, host_family
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
-from appswitch.trap.remote_connect import Address, RemoteConnect, host_family
-from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.sockets import copy_to_remote
 from appswitch.trap.transports import egress_plans
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import BackgroundConnect, DetachedConnect
 from appswitch.trap.transports.egress import CONNECTED, confirm
-from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
 _FASTOPEN_NO_COOKIE = 34  # linux/tcp.h

@@ -13,8 +13,8 @@ from collections.abc import Callable
 
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import loopback_pair
-from appswitch.table.ends import REMOTE, TCP
-from appswitch.trap.bound_ports import allow_rebinding
+from appswitch.table.connections.ends import REMOTE, TCP
+from appswitch.trap.addresses.bound_ports import allow_rebinding
 from appswitch.trap.program import cookie_of
 from appswitch.trap.sockets import name_of
 from appswitch.trap.transports import acceptors, own_port

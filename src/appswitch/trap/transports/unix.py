@@ -38,12 +38,13 @@ import socket
 from collections.abc import Callable
 from socket import IPPROTO_TCP, SOCK_STREAM, SOL_SOCKET
 
-from appswitch.linux.sockopt import SO_RCVLOWAT, SO_TIMESTAMPS, SO_ZEROCOPY, TCP_INQ, TCP_MD5SIG, TCP_ULP
+from appswitch.linux.sockets.sockopt import SO_RCVLOWAT, SO_TIMESTAMPS, SO_ZEROCOPY, TCP_INQ, TCP_MD5SIG, TCP_ULP
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import RESET_AT_CLOSE
-from appswitch.table.ends import UNIX, End, Options
-from appswitch.trap import options, sigpipe
+from appswitch.table.connections.ends import UNIX, End, Options
+from appswitch.trap import options
+from appswitch.trap.inspection import sigpipe
 from appswitch.trap.program import cookie_of
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, apply_options
 from appswitch.trap.transports import tcp

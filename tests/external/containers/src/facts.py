@@ -5,7 +5,8 @@ import json
 import sys
 from pathlib import Path
 
-from appswitch.container import bolt, docker, engine_networks, engines
+from appswitch.features.containers.engines import bolt, detection, docker
+from appswitch.features.containers.engines import networks as engine_networks
 from appswitch.model.containers.container import Attachment
 
 source, bundle, container, pid, *addresses = sys.argv[1:]
@@ -13,7 +14,7 @@ if source == "api":
     del bolt.read
 elif source == "database":
     docker.SOCKET = "/run/absent.sock"
-facts = engines.facts(container, Path(bundle), json.loads(Path(bundle, "config.json").read_bytes()))
+facts = detection.facts(container, Path(bundle), json.loads(Path(bundle, "config.json").read_bytes()))
 found = [Attachment(address, int(prefix)) for address, prefix in (each.split("/") for each in addresses)]
 networks = sorted(each[2:] for each in engine_networks.describe(facts, int(pid), found))
 print(json.dumps(dataclasses.asdict(facts) | {"networks": networks}))

@@ -1,4 +1,4 @@
-/* In place of native/core/seccomp/notify.c, for the fuzzer: asks appswitch.linux.seccomp, where
+/* In place of native/core/seccomp/notify.c, for the fuzzer: asks appswitch.linux.syscalls.seccomp, where
  * tests/system/hostile/fuzz.py plays the kernel.
  */
 #include "seccomp/seccomp.h"
@@ -6,7 +6,7 @@
 /* What the function returns, or the negative errno that it raises. */
 static long ask(const struct call *call, const char *function, Object rest)
 {
-    Object seccomp = FINAL(keep(PyImport_ImportModule("appswitch.linux.seccomp")));
+    Object seccomp = FINAL(keep(PyImport_ImportModule("appswitch.linux.syscalls.seccomp")));
     Object arguments = keep(PySequence_Concat(TUPLE(integer(call->listener), unsigned_integer(call->raw.id)), rest));
     Object result = PyObject_CallObject(keep(PyObject_GetAttrString(seccomp, function)), arguments);
     if (result || !PyErr_ExceptionMatches(PyExc_OSError))

@@ -12,8 +12,8 @@ import sys
 from appswitch.channel import messages
 from appswitch.cli.main import main
 from appswitch.header import window
-from appswitch.model.node import LocalNode
-from appswitch.switch.supervisor.child import Child
+from appswitch.model.cluster.node import LocalNode
+from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.supervisor import Supervisor
 
 node = json.loads(sys.argv.pop(1))

@@ -21,7 +21,7 @@ def _start():
     if memory := sys.modules.get("appswitch.trap.memory"):
         memory._CHECK_INTERVAL = float("inf")
     # Each process that anybody starts on this machine is examined once. The measured programs start none.
-    if processes := sys.modules.get("appswitch.linux.namespace_processes"):
+    if processes := sys.modules.get("appswitch.linux.process.namespace_processes"):
         processes._progress = lambda: (1, 1)
     sys.settrace(count)
 

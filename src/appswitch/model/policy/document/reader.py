@@ -12,7 +12,8 @@ from ipaddress import IPv4Network
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
-from appswitch.model import app_tags, capabilities, domains
+from appswitch.model import capabilities, domains
+from appswitch.model.apps import app_tags
 from appswitch.model.policy.document import values
 from appswitch.model.policy.document.positions import KeyPath, Positions
 from appswitch.model.policy.groups import GROUP, is_group_typo

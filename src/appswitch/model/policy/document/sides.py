@@ -10,8 +10,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from appswitch.model import app_tags
 from appswitch.model.address import is_link_local, pack, unpack
+from appswitch.model.apps import app_tags
 from appswitch.model.containers.engine_tags import LABEL, NAMESPACE, SERVICE_ACCOUNT, is_reserved
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.policy.party import Party

@@ -18,10 +18,10 @@ from typing import NamedTuple
 
 from appswitch.model import domains
 from appswitch.model.address import pack, unpack
-from appswitch.model.flow import DENIED, PASSED
 from appswitch.model.policy.document.sides import Side, SideChooser
 from appswitch.model.policy.document.values import PROTOCOLS
 from appswitch.model.policy.party import Party
+from appswitch.model.telemetry.flow import DENIED, PASSED
 
 #: A port with more outside clients than this is taken to be public.
 MAX_OUTSIDE_CLIENTS = 32

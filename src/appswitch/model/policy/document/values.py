@@ -8,9 +8,11 @@ import re
 from collections.abc import Sequence
 from contextlib import suppress
 
-from appswitch.model import allow_list, app_tags, domains
+from appswitch.model import domains
 from appswitch.model.address import MAPPED, pack
+from appswitch.model.apps import app_tags
 from appswitch.model.identity import Refusal, check_name, check_tags
+from appswitch.model.options import allow_list
 from appswitch.model.service import TCP, UDP
 
 PROTOCOLS = {"tcp": TCP, "udp": UDP}

@@ -1,0 +1,341 @@
+"""Finds an application's file and its default name, and reads it with its .env and its includes for the planner."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from appswitch.control.errors import SwitchError
+from appswitch.features.apps.file import allow_lists, app_toml, copy_variables, env_files, foreman_options, procfile
+from appswitch.features.apps.file.document import (
+    INCLUDE,
+    MAX_PARTS,
+    ONCE,
+    RUN,
+    AppEntry,
+    AppFile,
+    FileError,
+    format_value,
+)
+from appswitch.features.apps.file.foreman_options import ForemanOptions
+from appswitch.features.apps.file.planner import Planner, Source
+from appswitch.features.apps.file.reading import display_path, read_text
+from appswitch.features.apps.plan import APP_VARIABLE, URL_VARIABLE, Plan
+from appswitch.launch import allow_list_file
+from appswitch.model.containers.engine_tags import as_label
+from appswitch.model.identity import Refusal, check_name
+from appswitch.text.system_text import encodable
+
+MAX_DEPTH = 16
+FILE_NAMES, DEVELOPMENT_FILE = ("app.toml", "Procfile"), "Procfile.dev"
+_COMPOSE_NAMES = [
+    f"{prefix}compose.{suffix}" for prefix in ("", "docker-", "podman-", "container-") for suffix in ("yaml", "yml")
+]
+_COMPOSE_ADVICE = (
+    "`appswitch app` does not run containers: run it with `docker compose up` on AppSwitch's runtime "
+    "(docs/containers.md), or write an app.toml (see `appswitch app --help`)"
+)
+
+
+class Checkout(NamedTuple):
+    """The names that a folder implies: the application's default `name`, and a label if it is a linked git worktree."""
+
+    name: str
+    worktree: str = ""
+
+
+class LoadOptions(NamedTuple):
+    """`env_files` replaces those of the outermost file. `warn` gets warnings, and `on_wait` explains a delay."""
+
+    env_files: Sequence[Path] | None = None
+    warn: Callable[[str], object] = lambda _: None
+    on_wait: Callable[[str], object] = lambda _: None
+
+
+def load(path: Path, name: str | None, environment: Mapping[str, str], options: LoadOptions | None = None) -> Plan:
+    """Return the plan of the application at `path`, under `name` if given. Raises SwitchError, such as FileError."""
+    path = canonical(path)
+    name = name or default_name(path)
+    return Planner(_Loader(environment, options or LoadOptions()).read(path, name, ()), str(path), name).plan()
+
+
+def default_name(path: Path) -> str:
+    """Return the name of a file's copy, without reading its env files or includes. Raises SwitchError."""
+    name, worktree = checkout(path.parent)
+    if not is_procfile(path):
+        name = _parse_toml(path).name or name
+    return f"{worktree}.{name}" if worktree else name
+
+
+def canonical(path: Path) -> Path:
+    """Resolve the folder but not the file: worktrees that link to one file are still different applications."""
+    return Path(os.path.realpath(path.parent)) / path.name
+
+
+def locate(path: Path) -> Path | None:
+    """Return the application file at `path`, or in it if it is a folder. Return None if there is none."""
+    if os.path.isdir(path):
+        return _standard_file(path) or development_file(path)
+    return path if os.path.lexists(path) else None
+
+
+def find_file(start: Path) -> Path | None:
+    """Return the file in `start` or above it. A Procfile.dev counts only if there is no app.toml and no Procfile."""
+    return _nearest(start, _standard_file) or _nearest(start, development_file)
+
+
+def development_file(folder: Path) -> Path | None:
+    """Return the Procfile that the folder's .foreman names, or else its Procfile.dev, if that exists."""
+    path = folder / DEVELOPMENT_FILE
+    return _foremans_file(folder) or (path if os.path.isfile(path) else None)
+
+
+def _foremans_file(folder: Path) -> Path | None:
+    """Return the Procfile of this folder that its .foreman names, if that exists."""
+    with suppress(SwitchError):  # reported when a Procfile is loaded
+        name = encodable(_foreman_options(folder, lambda _: None).procfile or "")
+        if "/" not in name.removeprefix("./") and name and is_procfile(folder / name) and os.path.isfile(folder / name):
+            return folder / name
+    return None
+
+
+def unused_file_message(path: Path, start: Path) -> str | None:
+    """Return a notice if the search from `start` has found a Procfile although one for development exists."""
+    other = development_file(start) or development_file(path.parent)
+    if other is None or other == path or path.name != "Procfile":
+        return None
+    return f"using {display_path(path)}; for {other.name}, add --file {shlex.quote(display_path(other))}"
+
+
+def missing_file_message(folder: Path) -> str:
+    """Explain that a folder has no application file. If it has a Compose file, say how to run that."""
+    if compose := _nearest(folder, lambda place: _first_existing(place, _COMPOSE_NAMES)):
+        return f"{folder} has no app.toml or Procfile, only {display_path(compose)}, and {_COMPOSE_ADVICE}"
+    return f"{folder} has no app.toml or Procfile: write one (see `appswitch app --help`), or give --file"
+
+
+def _standard_file(folder: Path) -> Path | None:
+    path = _first_existing(folder, FILE_NAMES)
+    return (_foremans_file(folder) or path) if path and is_procfile(path) else path
+
+
+def _first_existing(folder: Path, names: Sequence[str]) -> Path | None:
+    return next((folder / name for name in names if os.path.lexists(folder / name)), None)
+
+
+def _nearest(start: Path, file_in: Callable[[Path], Path | None]) -> Path | None:
+    """Return the file in `start`, or the nearest one above it in the same git checkout unless another user owns it."""
+    path = file_in(start)
+    root = next((folder for folder in (start, *start.parents) if os.path.lexists(folder / ".git")), None)
+    if path or root is None:
+        return path
+    for folder in start.parents:
+        if folder.is_relative_to(root) and (path := file_in(folder)):
+            return path if path.lstat().st_uid in (0, os.geteuid(), start.stat().st_uid) else None
+    return None
+
+
+def checkout(folder: Path) -> Checkout:
+    """Derive a folder's names from git's own files (gitrepository-layout(5)), so that git need not be installed."""
+    if (worktree := _linked_worktree(folder)) is None:
+        return Checkout(_application_name(folder.name))
+    root, git_dir, common_dir = worktree
+    is_bare = not common_dir.name.startswith(".")
+    repository = common_dir.name.removesuffix(".git") if is_bare else common_dir.parent.name
+    # Git appends a number when several worktrees have the same folder name.
+    numbered = re.fullmatch(rf"{re.escape(root.name)}\d+", git_dir.name)
+    name = _application_name(repository if root == folder else folder.name)
+    return Checkout(name, _dns_label(git_dir if numbered else root))
+
+
+def _linked_worktree(folder: Path) -> tuple[Path, Path, Path] | None:
+    """Return the root, the git directory and the repository's git directory of the worktree around `folder`, if any."""
+    for root in (folder, *folder.parents):
+        if os.path.isdir(root / ".git"):
+            break
+        with suppress(OSError, ValueError):  # no checkout here, or a submodule, which may lie in a worktree
+            git_dir = root / _first_line(root / ".git").removeprefix("gitdir:").strip()
+            return root, git_dir, (git_dir / _first_line(git_dir / "commondir")).resolve()
+    return None
+
+
+def _worktree_warning(folder: Path) -> str | None:
+    """Return a warning if `folder` is in a linked worktree that lacks env files of the main checkout."""
+    if (worktree := _linked_worktree(folder)) is None or worktree[2].name != ".git":
+        return None
+    return env_files.missing_in_worktree(folder, worktree[2].parent / folder.relative_to(worktree[0]))
+
+
+def repository(folder: Path) -> Path:
+    """Return the git directory that all worktrees of the folder's repository share, or else the folder."""
+    if worktree := _linked_worktree(folder):
+        return worktree[2]
+    git_dirs = (root / ".git" for root in (folder, *folder.parents))
+    return next((git_dir.resolve() for git_dir in git_dirs if os.path.isdir(git_dir)), folder)
+
+
+def _first_line(path: Path) -> str:
+    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+        return os.fsdecode(file.readline(8192)).strip()
+
+
+def _dns_label(path: Path) -> str:
+    return as_label(re.sub(r"[. ]+", "-", path.name).strip("-"))
+
+
+def _application_name(folder: str) -> str:
+    label = _dns_label(Path(folder or "app"))
+    try:
+        return check_name(label)
+    except Refusal:  # such as "2024" or "localhost"
+        return f"app-{label}"[:63]
+
+
+def is_procfile(path: Path) -> bool:
+    return "procfile" in path.name.lower() and path.suffix != ".toml"
+
+
+def _parse_toml(path: Path) -> AppFile:
+    text = read_text(path)
+    try:
+        return app_toml.parse(display_path(path), text)
+    except FileError:
+        is_yaml = path.suffix.lower() in (".yaml", ".yml")
+        if (is_yaml and "compose" in path.name.lower()) or re.search(r"^services:", text, re.MULTILINE):
+            raise SwitchError(f"{display_path(path)} is a Compose file, and {_COMPOSE_ADVICE}") from None
+        raise
+
+
+def _read_allow_lists(document: AppFile, folder: Path) -> None:
+    """Replace each `egress-allow` by its normalized list, with the entries of each @FILE."""
+    tables: list[AppFile | AppEntry] = [document, *document.entries.values()]
+    for table in tables:
+        if (values := table.options.get(allow_lists.ALLOW)) is not None:
+            try:
+                table.options[allow_lists.ALLOW] = [allow_list_file.expand(map(encodable, values), str(folder))]
+            except ValueError as error:
+                reason = f"{allow_lists.ALLOW} {error}".replace(" --", " ")
+                raise FileError(document.path, table.lines[allow_lists.ALLOW], reason) from None
+
+
+def _foreman_options(folder: Path, warn: Callable[[str], object]) -> ForemanOptions:
+    path = folder / foreman_options.FILE_NAME
+    return (
+        foreman_options.parse(display_path(path), read_text(path), warn) if os.path.isfile(path) else ForemanOptions()
+    )
+
+
+class _Loader:
+    """Reads files recursively, limits their total number of entries, and gives each warning only once."""
+
+    def __init__(self, environment: Mapping[str, str], options: LoadOptions) -> None:
+        self._environment, self._options = environment, options
+        self._env_files = env_files.EnvFiles(environment, self._warn, options.on_wait)
+        self._warnings: set[str] = set()
+        self._entry_count = 0
+
+    def read(self, path: Path, host: str, includers: tuple[Path, ...]) -> Source:
+        """Load the file at `path`, which runs under the name `host`."""
+        folder, chosen = path.parent, None if includers else self._options.env_files
+        chosen = chosen and [each for each in chosen if os.path.lexists(each) or not env_files.is_optional(each)]
+        if is_procfile(path):
+            document, paths = self._read_procfile(path, host, chosen)
+        else:
+            document = _parse_toml(path)
+            line = document.lines.get("env-file", 1)
+            paths = self._env_paths(folder, document.env_files, document.path, line) if chosen is None else chosen
+        _read_allow_lists(document, folder)
+        own = copy_variables.of(document, host)
+        copy_variables.expand_tables(document, own)
+        name = document.name or checkout(folder).name
+        source = Source(document, name, str(folder), self._variables(paths, own), {}, included={}, part_dotenv={})
+        for entry in document.entries.values():
+            self._entry_count += 1
+            if self._entry_count > MAX_PARTS:
+                reason = f"an application has at most {MAX_PARTS} parts, with those that it includes"
+                raise FileError(document.path, entry.line, reason)
+            if entry.kind == INCLUDE:
+                chain = (*includers, path)
+                included = _included_file(document, entry, chain)
+                source.included[entry.name] = self.read(included, entry.host_below(host), chain)
+            elif entry.kind in (RUN, ONCE):
+                working_folder = source.folders[entry.name] = _working_folder(document, entry, folder, own)
+                part_paths = paths
+                if entry.env_files is not None and chosen is None:
+                    part_paths = self._env_paths(folder, entry.env_files, document.path, entry.line_of("env-file"))
+                    source.part_dotenv[entry.name] = self._variables(part_paths, own)
+                self._env_files.warn_of_hidden(part_paths, Path(working_folder), own, [*document.env, *entry.env])
+        return source
+
+    def _read_procfile(self, path: Path, host: str, paths: Sequence[Path] | None) -> tuple[AppFile, Sequence[Path]]:
+        """Return the parsed Procfile and its env files, which are `paths` if those are given."""
+        folder = path.parent
+        options = _foreman_options(folder, self._warn)
+        if paths is None:
+            options_path = display_path(folder / foreman_options.FILE_NAME)
+            paths = self._env_paths(folder, options.env_files, options_path, options.env_line)
+        variables = self._env_files.variables(paths, {APP_VARIABLE: host}, quiet=True)  # the link depends on the port
+        port = options.port or variables.get("PORT", self._environment.get("PORT"))
+        if not port and path.name == DEVELOPMENT_FILE and os.path.isfile(script := folder / "bin/dev"):
+            with suppress(SwitchError):
+                if other := procfile.port_of_script(read_text(script)):
+                    advice = f"set PORT={other}, or write port: {other} into {foreman_options.FILE_NAME}"
+                    self._warn(f"{display_path(script)} starts at port {other}, but this does not run it: {advice}")
+        return procfile.parse(display_path(path), read_text(path), port, options.formation, self._warn), paths
+
+    def _env_paths(self, folder: Path, names: Sequence[str] | None, file: str, line: int) -> list[Path]:
+        """Return the env files that this line of `file` names, or the default one if `names` is None."""
+        warning = None if names == [] else _worktree_warning(folder)
+        if warning:
+            self._warn(warning)
+        if names is None:
+            return env_files.default_files(folder)
+        paths = [folder / os.path.expanduser(encodable(name)) for name in names]
+        for path in paths:
+            if not os.path.lexists(path) and not env_files.is_optional(path):
+                reason = f"the env file {path} does not exist: create it, or choose others with --env-file"
+                raise FileError(file, line, reason)
+        return [path for path in paths if os.path.lexists(path)]
+
+    def _variables(self, paths: Sequence[Path], own: Mapping[str, str]) -> dict[str, str]:
+        """Return the variables of env files, and the copy's link unless they set that themselves."""
+        return {URL_VARIABLE: own[URL_VARIABLE]} | self._env_files.variables(paths, own)
+
+    def _warn(self, message: str) -> None:
+        if message not in self._warnings:
+            self._warnings.add(message)
+            self._options.warn(message)
+
+
+def _included_file(document: AppFile, entry: AppEntry, chain: tuple[Path, ...]) -> Path:
+    """Return the path of the file that `entry` includes. `chain` has the including files, outermost first."""
+
+    def error(text: str) -> FileError:
+        return FileError(document.path, entry.line_of(INCLUDE), text)
+
+    target = chain[-1].parent / os.path.expanduser(encodable(entry.target))
+    if (located := locate(target)) is None:
+        problem = "has no app.toml or Procfile" if os.path.isdir(target) else "does not exist"
+        raise error(f"app: {os.path.realpath(target)} {problem}; the path is relative to this file")
+    path = canonical(located)
+    if path in chain:
+        cycle = " → ".join(map(display_path, (*chain[chain.index(path) :], path)))
+        raise error(f"the includes form a cycle ({cycle}): remove one")
+    if len(chain) >= MAX_DEPTH:
+        raise error(f"applications nest at most {MAX_DEPTH} deep")
+    return path
+
+
+def _working_folder(document: AppFile, entry: AppEntry, folder: Path, own: Mapping[str, str]) -> str:
+    """Return the real path of a part's folder. One that is named after the copy is created when the part starts."""
+    expanded = copy_variables.expand(entry.dir, own)
+    path = folder / os.path.expanduser(encodable(expanded))
+    if not os.path.isdir(path) and (expanded == entry.dir or os.path.lexists(path)):
+        reason = f"dir: {format_value(expanded)} is not a folder; it is relative to {folder}"
+        raise FileError(document.path, entry.line_of("dir"), reason)
+    return os.path.realpath(path)

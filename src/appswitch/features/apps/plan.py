@@ -1,0 +1,167 @@
+"""The plan of an application: all its parts, with includes flattened. `file.planner` builds it for the runner process.
+
+A plan describes one *copy*, which is an application file run under one name, such as that of a git worktree.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from appswitch.control.errors import SwitchError
+from appswitch.features.apps.file.document import EXTERNAL, LISTEN, ONCE
+from appswitch.model.apps import app_tags
+from appswitch.text import system_text
+from appswitch.text.similar import similar_names
+
+#: Parts connect by TCP, so that they behave on one host as they do across hosts.
+TRANSPORT_OPTION = "--transport=tcp"
+MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
+#: The environment variables that every part gets.
+APP_VARIABLE, PART_VARIABLE, INSTANCE_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PART", "APPSWITCH_INSTANCE"
+URL_VARIABLE = "APPSWITCH_URL"
+#: foreman's variable for a process's name and number, such as `web.1`.
+PROCESS_VARIABLE = "PS"
+
+
+class Part(NamedTuple):
+    """One entry of an application file, ready to start. It is sent to the runner as a JSON list of its fields."""
+
+    key: str  # its name in commands, such as `api` or `pay/api`
+    kind: str  # RUN, ONCE (a step that ends) or EXTERNAL (an application that runs already)
+    host: str  # the name of its virtual host
+    command: list[str]
+    folder: str
+    env: dict[str, str]
+    options: list[str]  # for `appswitch run`, as are `links`
+    links: dict[str, str]  # aliases, and the names that they stand for
+    needs: list[str]  # the keys of its dependencies
+    instances: int
+    restart: str
+    stop_signal: int
+    ready: str  # when it counts as ready: LISTEN, START or AUTO
+    ports: list[int]  # listening on one of these makes it ready; if there are none, any port does
+    health: str  # the kind of its health check, such as "cmd", or ""
+    opens: list[int]  # the host's ports that are opened for it
+    opens_any: bool  # every port that it listens on is opened too
+    is_needed: bool  # another part depends on it
+
+    @property
+    def has_exclusive_ports(self) -> bool:
+        return "--exclusive-ports" in self.options
+
+    @property
+    def label(self) -> str:
+        """The part's name in the switch's listings."""
+        return self.host if self.kind == EXTERNAL else f"{self.host}/{self.key.rpartition('/')[2]}"
+
+    @property
+    def instance_names(self) -> list[str]:
+        return [self.key] if self.instances == 1 else [f"{self.key}.{n}" for n in range(1, self.instances + 1)]
+
+    @property
+    def marker(self) -> str | None:
+        """The name that is registered to tell other hosts that the part is ready, or None if its listener does that."""
+        listener_shows_readiness = self.kind != ONCE and (self.ready == LISTEN or self.health) and self.health != "cmd"
+        if not self.is_needed or self.kind == EXTERNAL or listener_shows_readiness:
+            return None
+        return f"{self.key.rpartition('/')[2]}.ready.{self.host}"
+
+    def runs_like(self, other: Part) -> bool:
+        """Return whether a process that was started for this part can also serve as `other`.
+
+        Added links are ignored: a new part gives all others a new link, which alone must not restart them. Nor must
+        another part's `open`, which changes APPSWITCH_URL.
+        """
+        fields = ("kind", "command", "folder", "options", "needs")
+        same_links = all(other.links.get(alias, name) == name for alias, name in self.links.items())
+        same_env = self.env | {URL_VARIABLE: ""} == other.env | {URL_VARIABLE: ""}
+        return same_links and same_env and all(getattr(self, field) == getattr(other, field) for field in fields)
+
+    def arguments(self) -> list[str]:
+        """Return the options of `appswitch run`. The default transport is not in `options`, so it restarts no part."""
+        has_transport = any(option.startswith("--transport=") for option in self.options)
+        return [*self.options, *link_options(self.links), *([] if has_transport else [TRANSPORT_OPTION])]
+
+    def environment(self, base: Mapping[str, str], instance: int) -> dict[str, str]:
+        variables = {APP_VARIABLE: self.host, PART_VARIABLE: self.key, INSTANCE_VARIABLE: str(instance)}
+        if self.env.get(PROCESS_VARIABLE) == f"{(name := self.key.rpartition('/')[2])}.1":
+            variables[PROCESS_VARIABLE] = f"{name}.{instance}"
+        return system_text.environment({**base, "PWD": self.folder, **self.env, **variables})
+
+
+class Plan(NamedTuple):
+    """All parts of one copy. `parts` maps keys to parts in dependency order. `env` and `options` are for `app run`."""
+
+    name: str
+    file: str
+    parts: dict[str, Part]
+    env: dict[str, str]
+    options: list[str]
+
+    @classmethod
+    def from_json(cls, fields: Sequence[Any]) -> Plan:
+        name, file, parts, env, options = fields
+        return cls(name, file, {key: Part(*part) for key, part in parts.items()}, env, options)
+
+    @property
+    def digest(self) -> str:
+        return digest(self.file, self.name)
+
+    @property
+    def hosts(self) -> list[str]:
+        """The names of the copy's own virtual hosts."""
+        return list(dict.fromkeys([self.name, *(part.host for part in self.parts.values() if part.kind != EXTERNAL)]))
+
+    @property
+    def graph(self) -> dict[str, list[str]]:
+        """The keys that each part depends on, by key."""
+        return {key: part.needs for key, part in self.parts.items()}
+
+    def select(self, selectors: Sequence[str], *, with_needs: bool = False) -> list[str]:
+        """Return the keys of the parts to start, or all without `selectors`. Raises SwitchError for an unknown one."""
+        keys = select({key: part.label for key, part in self.parts.items()}, selectors)
+        chosen = {*keys, *(needed(self.graph, keys) if with_needs else ())}
+        return [key for key, part in self.parts.items() if key in chosen and part.kind != EXTERNAL]
+
+
+def digest(file: str, name: str) -> str:
+    """Return the digest that identifies a copy on its host. It is the value of the tag `app.file`."""
+    return hashlib.sha256(f"{file}\0{name}".encode(errors="backslashreplace")).hexdigest()[:12]
+
+
+def identity_options(host: str, copy_digest: str) -> list[str]:
+    return [f"--name={host}", f"--tag={app_tags.FILE}={copy_digest}"]
+
+
+def link_options(links: Mapping[str, str]) -> list[str]:
+    return [f"--link={alias}={name}" for alias, name in links.items()]
+
+
+def needed(graph: Mapping[str, Sequence[str]], keys: Iterable[str]) -> set[str]:
+    """Return the keys of all direct and indirect dependencies of these parts."""
+    dependencies: set[str] = set()
+    pending = list(keys)
+    while pending:
+        new = set(graph.get(pending.pop(), ())) - dependencies
+        dependencies |= new
+        pending += new
+    return dependencies
+
+
+def select(labels: Mapping[str, str], selectors: Sequence[str]) -> list[str]:
+    """Return the keys that `selectors` name, each by key, label or included application. `labels` maps keys to labels.
+
+    Raises SwitchError if a selector matches nothing.
+    """
+    selected = set() if selectors else set(labels)
+    for given in selectors:
+        selector = given.strip().lower().rstrip("/")
+        keys = [key for key, label in labels.items() if selector in (key, label) or key.startswith(f"{selector}/")]
+        if not keys:
+            similar = similar_names(selector[:80], labels)
+            hint = f"did you mean {similar[0]}?" if similar else f"the parts are {', '.join(list(labels)[:30])}"
+            raise SwitchError(f"the application has no part {given[:80]!r}: {hint}")
+        selected.update(keys)
+    return [key for key in labels if key in selected]

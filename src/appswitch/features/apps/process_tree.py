@@ -1,0 +1,96 @@
+"""Finds and stops all processes of one part of an application.
+
+Processes are found by their network namespace, which also finds a daemon that has left its session and its parent.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterable
+from contextlib import suppress
+
+from appswitch.linux.isolation import program_cgroup
+from appswitch.linux.process import program_processes
+from appswitch.linux.process.program_processes import ProcessInfo
+from appswitch.switch.supervisor.programs.stop_order import next_targets
+
+#: Seconds from SIGTERM to SIGKILL (the default), and from SIGKILL to giving up.
+STOP_TIMEOUT, _KILL_TIMEOUT = 10.0, 5.0
+#: Seconds between calls of `ProcessTree.stop_step`.
+STEP_INTERVAL = 0.02
+
+
+class ProcessTree:
+    """The processes of one program. `root_pid` is the pid that `appswitch run` had."""
+
+    def __init__(self, root_pid: int, *, is_child: bool) -> None:
+        self.root_pid = root_pid
+        self._is_child = is_child  # that process is a child of this one, leads a session, and has not been reaped
+        #: The kernel reuses the inode number of a freed namespace immediately, so a descriptor keeps it alive.
+        self.namespace, self._namespace_fd = 0, -1
+        #: These sets hold values of `ProcessInfo.key`, which unlike pids are never reused.
+        self._known_keys: set[str] = set()  # the members at the last scan
+        self._initial_keys: set[str] | None = None  # the members when the stop began
+        self._signalled: set[str] = set()
+        self._stop_started_at, self._timeout = 0.0, STOP_TIMEOUT
+        self.was_killed = False
+        self.survivors: list[int] = []
+
+    def pin(self, namespace: int, pids: Iterable[int]) -> bool:
+        """Open the namespace through one of `pids` and keep it open. Return False if none of them is in it."""
+        for pid in pids:
+            with suppress(OSError):
+                # With --generator kernel, a cgroup identifies the program, and its mount namespace is held.
+                by_cgroup = program_cgroup.of_group(pid) == namespace
+                fd = os.open(f"/proc/{pid}/ns/{'mnt' if by_cgroup else 'net'}", os.O_RDONLY)
+                if (program_cgroup.namespace_of(pid) if by_cgroup else os.fstat(fd).st_ino) == namespace:
+                    self.close()
+                    self.namespace, self._namespace_fd = namespace, fd
+                    return True
+                os.close(fd)
+        return False
+
+    def close(self) -> None:
+        if self._namespace_fd >= 0:
+            os.close(self._namespace_fd)
+        self.namespace, self._namespace_fd = 0, -1
+
+    def members(self, processes: list[ProcessInfo]) -> list[ProcessInfo]:
+        """Return the program's processes among `processes`, a result of `program_processes.scan`."""
+        if self._is_child:
+            self._known_keys |= {process.key for process in processes if _session_id(process.pid) == self.root_pid}
+        members = program_processes.select(processes, [self.namespace], self._known_keys)
+        if self._is_child and all(process.pid != self.root_pid for process in members):
+            members += filter(None, [program_processes.find(self.root_pid)])  # it has no namespace of its own yet
+        self._known_keys = {process.key for process in members}
+        return members
+
+    def stop_step(self, processes: list[ProcessInfo], now: float, timeout: float, signum: int) -> bool:
+        """Signal the processes that are next in order. Return True when none is left, or SIGKILL has had no effect."""
+        tree = self.members(processes)
+        if self._initial_keys is None:
+            self._initial_keys, self._stop_started_at, self._timeout = {process.key for process in tree}, now, timeout
+        elapsed = now - self._stop_started_at
+        self._timeout = min(self._timeout, max(timeout, elapsed))  # a later call may shorten it, but not into the past
+        if tree and elapsed >= self._timeout:
+            self.was_killed = True
+            for process in tree:
+                program_processes.terminate(process, os.geteuid(), signal.SIGKILL)
+            if elapsed >= self._timeout + _KILL_TIMEOUT:
+                self.survivors = [process.pid for process in tree]
+                return True
+            return False
+        # A shell exits on SIGTERM, after which its child is signalled. It may survive any other signal.
+        overdue = elapsed >= self._timeout / 2 or signum != signal.SIGTERM
+        for process in next_targets(tree, self.root_pid, self._initial_keys, self._signalled, overdue=overdue):
+            self._signalled.add(process.key)
+            program_processes.terminate(process, os.geteuid(), signum)
+        return not tree
+
+
+def _session_id(pid: int) -> int:
+    try:
+        return os.getsid(pid)
+    except OSError:
+        return 0

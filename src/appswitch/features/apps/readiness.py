@@ -1,0 +1,179 @@
+"""Asks the switch about an application, and decides which of its parts are ready and whether its names are free.
+
+A *part* is one entry of app.toml. A *copy* is one running application, identified by `plan.digest`; its *runner* is the
+process that starts the parts. A *marker* is a name that is registered only to announce that a part is ready.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+from appswitch.control import client
+from appswitch.control.paths import RunDir
+from appswitch.control.requests import GetApp
+from appswitch.features.apps.file.document import AUTO, EXTERNAL, LISTEN, ONCE, RUN, START
+from appswitch.features.apps.plan import Part, Plan
+from appswitch.model.apps.link_names import SUFFIX, with_host
+from appswitch.model.states import HEALTHY, UP
+
+#: The kernel may have chosen any port from this one up.
+FIRST_EPHEMERAL_PORT = 32768
+
+
+class ObservedProgram(NamedTuple):
+    """A program of this host. The field names are keys of the switch's reply."""
+
+    number: int
+    pid: int  # the pid that `appswitch run` had
+    namespace: int
+    uid: int
+    name: str | None
+    label: str | None
+    file: str | None  # its tag `app.file`, which is its copy's digest
+    managed: bool  # a runner started it
+    health: str | None
+    health_reason: str | None
+    denial: str | None = None  # says which of its claims the policy reserves for others
+    # Older switches send none of these.
+    link_host: str | None = None
+    localhost: tuple[int, ...] | None = None  # the ports of the host that lead to it without a link's name
+    port_warnings: tuple[str, ...] | None = None  # about its ports of `expose` that other copies have
+    opens: tuple[int, ...] | None = None  # the host's ports that are opened for it
+
+    def link(self, url: str) -> str:
+        """Correct one of its links: it has the full name if another program has the label, or the switch is older."""
+        return with_host(url, self.link_host or f"{self.name}{SUFFIX}")
+
+
+class ObservedListener(NamedTuple):
+    """A listener on any host. `host` is "" for this host. The field names are keys of the switch's reply."""
+
+    name: str | None
+    label: str | None
+    host: str
+    program: int
+    port: int
+    protocol: str
+    state: str
+    loopback: bool
+
+
+class Observation(NamedTuple):
+    """A snapshot of what the switch knows about an application."""
+
+    cluster: bool = False  # this host is in a cluster
+    programs: tuple[ObservedProgram, ...] = ()
+    listeners: tuple[ObservedListener, ...] = ()
+    hosts: dict[str, list[str]] = {}  # the hosts that run each name, where "" is this host
+    stopped: tuple[int, ...] = ()  # the numbers of the programs that `appswitch stop` has ended
+    focused: bool = False
+    taken: tuple[tuple[int, str], ...] = ()  # the ports of the host that the focus could not give it, and why
+
+    def listeners_of(self, program: ObservedProgram) -> list[ObservedListener]:
+        return [listener for listener in self.listeners if not listener.host and listener.program == program.number]
+
+    def own_programs(self, copy_digest: str) -> list[ObservedProgram]:
+        return [program for program in self.programs if program.file == copy_digest and program.uid == os.geteuid()]
+
+
+def observe(run_dir: RunDir, copy_digest: str, names: Iterable[str] = ()) -> Observation:
+    """Ask the switch about a copy and about `names`. Raises SwitchError if it does not answer."""
+    reply = client.request(run_dir, GetApp(file=copy_digest, names=sorted(set(names))))["result"]
+    focus = reply.get("focus", {})
+    return Observation(
+        reply["cluster"],
+        tuple(map(_program, reply["programs"])),
+        tuple(ObservedListener(*map(row.get, ObservedListener._fields)) for row in reply["services"]),
+        reply["hosts"],
+        tuple(reply["stopped"]),
+        focus.get("focused", False),
+        tuple((port, why) for port, why in focus.get("taken", ())),
+    )
+
+
+def _program(row: Mapping[str, Any]) -> ObservedProgram:
+    """Convert a row of the switch's reply. Its lists become tuples, because programs are used as keys."""
+    values: list[Any] = [row.get(field) for field in ObservedProgram._fields]
+    return ObservedProgram._make(tuple(value) if isinstance(value, list) else value for value in values)
+
+
+def names_of(plan: Plan) -> list[str]:
+    """Return all names that must be observed for a plan."""
+    return [plan.name, *(name for part in plan.parts.values() for name in (part.host, part.marker) if name)]
+
+
+def serves(part: Part, listener: ObservedListener) -> bool:
+    """Return whether a listener counts towards the part's readiness."""
+    if part.ports:
+        return listener.port in part.ports
+    return listener.protocol == "tcp" or listener.port < FIRST_EPHEMERAL_PORT
+
+
+def unmet_condition(part: Part, program: ObservedProgram, observation: Observation) -> str | None:
+    """Describe what a local program must still do, such as "to listen". Return None if it is ready."""
+    if part.health and program.health != UP:
+        return "to pass its health check" + (f" ({program.health_reason})" if program.health_reason else "")
+    if part.ready == START or (part.health and not part.ports):
+        return None
+    listeners = observation.listeners_of(program)
+    if any(serves(part, listener) for listener in listeners):
+        return None
+    other_ports = ", ".join(map(str, sorted({listener.port for listener in listeners if listener.protocol == "tcp"})))
+    return ready_condition(part._replace(health="")) + (f" (it listens on {other_ports})" if other_ports else "")
+
+
+def ready_condition(part: Part) -> str:
+    """Describe what makes a part ready, such as "to listen"."""
+    if part.kind == ONCE:
+        return "to finish"
+    if part.health:
+        return "to pass its health check"
+    if part.kind != EXTERNAL and part.ready != LISTEN:
+        return "to start"
+    return "to listen" + (f" on port {' or '.join(map(str, dict.fromkeys(part.ports)))}" if part.ports else "")
+
+
+def is_ready_here(part: Part, observation: Observation) -> bool:
+    """Return whether a part that systemd or `app exec` runs here is ready. By default it needs no listener."""
+    part = part._replace(ready=START) if part.ready == AUTO else part
+    programs = [each for each in observation.programs if each.label == part.label and not each.managed]
+    return part.kind == RUN and any(unmet_condition(part, program, observation) is None for program in programs)
+
+
+def is_ready_anywhere(part: Part, observation: Observation) -> bool:
+    """Return whether a part that this runner does not run is ready: on another host, under systemd, or external."""
+    if part.marker in observation.hosts or is_ready_here(part, observation):
+        return True
+    healthy = [listener for listener in observation.listeners if listener.state in HEALTHY and serves(part, listener)]
+    if part.kind == EXTERNAL:
+        return any(listener.name == part.host and not listener.loopback for listener in healthy)
+    return part.kind == RUN and any(listener.label == part.label for listener in healthy)
+
+
+def name_conflict(plan: Plan, observation: Observation) -> str | None:
+    """Return an error message if another program on this host uses one of the copy's names, or else None."""
+    rename = "give this copy another name with --as NAME"
+    for program in observation.programs:
+        is_ours = program.file == plan.digest and program.uid == os.geteuid()
+        if program.name not in plan.hosts or is_ours or program.denial:
+            continue
+        if program.uid != os.geteuid():
+            return f"the name {program.name} is in use by user {program.uid}: {rename}"
+        if program.file is not None:
+            return f"the name {program.name} is in use by another folder's application (pid {program.pid}): {rename}"
+        if observation.listeners_of(program):
+            return f"the name {program.name} is in use by a server (pid {program.pid}): stop it, or {rename}"
+    return None
+
+
+def names_on_other_hosts(plan: Plan, observation: Observation) -> dict[str, list[str]]:
+    """Map each of the copy's names that other hosts also use to those hosts."""
+    return {name: hosts for name in plan.hosts if (hosts := list(filter(None, observation.hosts.get(name, ()))))}
+
+
+def other_hosts(part: Part, observation: Observation) -> list[str]:
+    """Return the other hosts on which a part is known to run."""
+    hosts = {listener.host for listener in observation.listeners if listener.label == part.label}
+    return sorted({*hosts, *observation.hosts.get(part.marker or "", ())} - {""})

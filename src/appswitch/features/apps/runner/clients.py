@@ -1,0 +1,102 @@
+"""One connection from an `appswitch app` command to an application's background process (the *runner*).
+
+Output is queued, so a command that does not read blocks nothing. `server.py` describes the protocol.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+
+from appswitch.control import wire
+from appswitch.features.apps.logs import LogLine
+from appswitch.linux.events.event_loop import EventLoop
+
+#: Bytes in one message, and of output queued for a command. Lines beyond the backlog are dropped and counted.
+MAX_MESSAGE, _MAX_BACKLOG = 256 << 20, 8 << 20
+_FLUSH_TIMEOUT = 5.0
+
+
+class CommandConnection:
+    def __init__(
+        self,
+        loop: EventLoop,
+        sock: socket.socket,
+        on_request: Callable[[CommandConnection, wire.Message], None],
+        on_close: Callable[[CommandConnection], None],
+    ) -> None:
+        self._loop, self._sock, self._on_request, self._on_close = loop, sock, on_request, on_close
+        self._incoming, self._backlog = wire.MessageReader(MAX_MESSAGE), bytearray()
+        self._status: wire.Message | None = None
+        self._sent_status: wire.Message | None = None
+        self._dropped = 0
+        self.holds = False  # the command keeps the application running
+        self.answered = 0  # the number of its completed requests
+        self.follows: Collection[str] | None = ()  # the keys of the parts whose output it receives, or None for all
+        sock.setblocking(False)
+        loop.watch(sock.fileno(), select.EPOLLIN, self._on_ready)
+
+    def send_lines(self, key: str, lines: list[LogLine]) -> None:
+        """Send a part's output, if the command follows it. The runner's own messages go to every command."""
+        if not self.answered or not (lines[0].is_note or self.follows is None or key in self.follows):
+            return
+        if len(self._backlog) > _MAX_BACKLOG:
+            self._dropped += len(lines)
+        else:
+            self._send({"event": "lines", "key": key, "lines": lines})
+
+    def send_status(self, status: wire.Message) -> None:
+        """Send the status if it has changed. While the backlog is full, only the newest status is kept."""
+        self._status = status | {"answered": self.answered}
+        if self.answered and self._status != self._sent_status and len(self._backlog) <= _MAX_BACKLOG:
+            self._sent_status = self._status
+            self._send(self._status)
+
+    def finish(self) -> None:
+        """Flush the backlog before the runner exits. This blocks for a limited time."""
+        with suppress(OSError):
+            self._sock.settimeout(_FLUSH_TIMEOUT)
+            self._sock.sendall(self._backlog, socket.MSG_NOSIGNAL)
+
+    def _send(self, message: wire.Message) -> None:
+        if not self._backlog:
+            self._loop.change(self._sock.fileno(), select.EPOLLIN | select.EPOLLOUT)
+        self._backlog += wire.encode(message, MAX_MESSAGE)
+
+    def _on_ready(self, events: int) -> None:
+        try:
+            if events & select.EPOLLOUT and self._backlog:
+                self._write()
+            if events & ~select.EPOLLOUT:
+                self._incoming.receive(self._sock)
+        except BlockingIOError:
+            pass
+        except (OSError, wire.MalformedMessage):
+            self._close()
+            return
+        try:
+            while received := self._incoming.take():
+                self._on_request(self, received[0])
+        except wire.MalformedMessage:
+            self._close()
+
+    def _write(self) -> None:
+        del self._backlog[: self._sock.send(self._backlog, socket.MSG_NOSIGNAL)]
+        if self._backlog:
+            return
+        self._loop.change(self._sock.fileno(), select.EPOLLIN)
+        if self._dropped:
+            note = LogLine(time.time(), "", f"{self._dropped} lines were not shown, because they came too fast", True)
+            self._dropped = 0
+            self._send({"event": "lines", "key": "", "lines": [note]})
+        if self._status is not None:
+            self.send_status(self._status)
+
+    def _close(self) -> None:
+        self._loop.forget(self._sock.fileno())
+        self._sock.close()
+        self._incoming.close()
+        self._on_close(self)

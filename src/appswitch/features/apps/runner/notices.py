@@ -1,0 +1,24 @@
+"""Receives the switch's *notices* for an application's runner: sentences about a part, such as why it was refused."""
+
+from __future__ import annotations
+
+import select
+from collections.abc import Callable
+
+from appswitch.channel import notices
+from appswitch.control.paths import RunDir
+from appswitch.linux.events.event_loop import EventLoop
+
+
+def watch(loop: EventLoop, run_dir: RunDir, copy_digest: str, on_notice: Callable[[int, str], None]) -> None:
+    """Call `on_notice` with the pid of a part's process and a sentence, for as long as the loop runs."""
+    try:
+        sock = notices.listen(run_dir.path, copy_digest)
+    except OSError:
+        return  # the switch then writes to the part's stderr
+
+    def receive(_: int) -> None:
+        for pid, text in notices.receive(sock):
+            on_notice(pid, text)
+
+    loop.watch(sock.fileno(), select.EPOLLIN, receive)

@@ -1,0 +1,424 @@
+"""Keeps the parts of one running application (the entries of its app.toml) in the requested state.
+
+`apply` and `stop` record what is wanted. `reconcile`, which `server.py` calls after events, then starts and stops
+processes, and polls the switch to learn which parts are ready. A *marker* is an idle program that holds a name, to tell
+other hosts that a part is ready. A *distributed* application runs only some of its parts on this host.
+"""
+
+from __future__ import annotations
+
+import resource
+import time
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from functools import partial
+
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.control.requests import OpenPort
+from appswitch.features.apps import readiness, servers, status
+from appswitch.features.apps.command import run_arguments
+from appswitch.features.apps.file.document import AUTO, ONCE, format_names
+from appswitch.features.apps.logs import LogLine
+from appswitch.features.apps.plan import MANAGED_OPTION, Plan
+from appswitch.features.apps.process_tree import STEP_INTERVAL, STOP_TIMEOUT
+from appswitch.features.apps.readiness import FIRST_EPHEMERAL_PORT, Observation, ObservedProgram
+from appswitch.features.apps.runner import notices, rules
+from appswitch.features.apps.runner.instance import PartInstance, PartProcess
+from appswitch.features.apps.runner.markers import Markers
+from appswitch.features.apps.runner.stopper import Stopper, StopRequest
+from appswitch.features.apps.runner.typed_input import InputCandidate
+from appswitch.features.apps.status import InstanceStatus
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.process import program_processes
+
+#: The maximum number of programs that register with the switch at the same time.
+_MAX_LAUNCHING = 16
+#: Seconds after a start until a part that is not ready is reported, and for which its ports are watched.
+_SLOW_START_TIME, _PORT_WATCH_TIME = 5.0, 30.0
+#: Seconds between polls after that time, which go on for a Procfile's servers.
+_LATE_PORT_INTERVAL = 3.0
+_UPGRADE_ADVICE = "run `appswitch up --upgrade`, and restart this part"
+_FILES_PER_INSTANCE = 5
+#: The number of the switch's notices that a failure report repeats.
+_MAX_HINTS = 4
+
+
+class Runner:
+    """Manages the instances of all parts. `log` is called with a part's key and its output lines."""
+
+    def __init__(self, loop: EventLoop, run_dir: RunDir, plan: Plan, log: Callable[[str, list[LogLine]], None]) -> None:
+        self._loop, self._run_dir, self.plan, self._log = loop, run_dir, plan, log
+        self._environment: Mapping[str, str] = {}
+        self.distributed = False
+        self._instances: dict[str, list[PartInstance]] = {}
+        self.stopper = Stopper(run_dir, plan.digest, self._report)
+        self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._report, self._mark_dirty)
+        self._observation = Observation()
+        self._changed_at = self._observe_at = 0.0
+        self._waits_for_switch = self._is_switch_down = False
+        self._warned: set[object] = set()
+        self._input_receiver: PartInstance | None = None
+        #: True if `reconcile` must be called now, regardless of its deadline.
+        self.is_dirty = False
+        notices.watch(loop, run_dir, plan.digest, self._on_notice)
+
+    # requests ---------------------------------------------------------------------------------------
+
+    def apply(self, plan: Plan, start: Collection[str], restart: Collection[str], env: Mapping[str, str]) -> None:
+        """Adopt `plan` and start the parts in `start`, unless they already run unchanged. Stop the removed parts."""
+        self._environment = env
+        for key, instances in list(self._instances.items()):
+            part, old = plan.parts.get(key), instances[0].part
+            if part is None or key in restart or (key in start and not old.runs_like(part)):
+                self.stop([key], STOP_TIMEOUT)
+            if part is None:
+                del self._instances[key]
+        for key in start:
+            part, instances = plan.parts[key], self._instances.get(key, [])
+            for instance in instances[part.instances :]:
+                self._stop(instance, STOP_TIMEOUT)
+            reused = {inst.number: inst for inst in instances if inst.child or inst.state == status.DONE}
+            self._instances[key] = [
+                reused.get(number) or PartInstance(part, number) for number in range(1, part.instances + 1)
+            ]
+            for instance in self._instances[key]:
+                instance.part = part
+        self.plan = plan
+        self._instances = {key: self._instances[key] for key in plan.parts if key in self._instances}
+        self._warned = set()
+        self._warn_of_changed_variables(start)
+        self._observe()
+        self._markers.retry([program.pid for program in self._observation.programs])
+        self._raise_file_limit()
+        self._mark_dirty()
+
+    def stop(self, keys: Collection[str] | None, timeout: float) -> None:
+        """Stop the parts in `keys`, or all parts if it is None."""
+        for instance in self._all_instances():
+            if keys is None or instance.part.key in keys:
+                self._stop(instance, timeout)
+        self.stopper.limit_timeouts(timeout)
+        self._mark_dirty()
+
+    def pass_input(self, keys: Collection[str] | None, data: bytes) -> None:
+        """Give a typed line to one process of the parts in `keys`, or of all parts if it is None."""
+        ranks = {
+            instance: InputCandidate(instance.part.key, child.unfinished, child.wrote_at).rank
+            for instance in self._all_instances()
+            if (child := instance.child) and child.takes_input and (keys is None or instance.part.key in keys)
+        }
+        if not ranks:
+            return
+        instance = max(ranks, key=ranks.__getitem__)
+        assert instance.child is not None
+        if not instance.child.write_input(data):
+            self._report(instance.part.key, instance.name, "warning: it does not read its input, so a line was dropped")
+        elif data.strip() and len(ranks) > 1 and instance is not self._input_receiver:
+            self._input_receiver = instance
+            self._report(instance.part.key, instance.name, "gets what you type")
+
+    def finish(self) -> None:
+        """Stop the markers and wait for them. Call this after all parts have stopped."""
+        self._markers.update({}, {})
+        while self.stopper.stops:
+            self.stopper.step({})
+            time.sleep(STEP_INTERVAL)
+
+    def rows(self) -> list[InstanceStatus]:
+        stopping = {stop.name: child for child, stop in self.stopper.stops.items()}
+        return [instance.status(stopping.get(instance.name)) for instance in self._all_instances()]
+
+    @property
+    def is_active(self) -> bool:
+        pending = any(inst.child or inst.state in (status.WAITING, status.RESTARTING) for inst in self._all_instances())
+        return pending or bool(self.stopper.stops) or (self.distributed and bool(self._markers.running))
+
+    # reconciliation ---------------------------------------------------------------------------------
+
+    def reconcile(self) -> float | None:
+        """Handle exits, and start or stop what is due. Return the seconds until the next call is due, if any is."""
+        self.is_dirty = False
+        exited = [inst for inst in self._all_instances() if inst.child and inst.child.exit_code is not None]
+        if exited or (self._must_observe() and time.monotonic() >= self._observe_at):
+            self._observe()
+        for instance in exited:
+            self._after_exit(instance)
+        self.stopper.step(self.plan.graph)
+        self._start_due()
+        self._markers.update(self._wanted_markers(), self._environment)
+        deadlines = [inst.restart_at for inst in self._all_instances() if inst.state == status.RESTARTING]
+        deadlines += [self._observe_at] if self._must_observe() else []
+        deadlines += [time.monotonic() + STEP_INTERVAL] if self.stopper.stops else []
+        return max(0.0, min(deadlines) - time.monotonic()) if deadlines else None
+
+    def _all_instances(self) -> list[PartInstance]:
+        return [instance for instances in self._instances.values() for instance in instances]
+
+    def _mark_dirty(self) -> None:
+        self.is_dirty, self._changed_at = True, time.monotonic()
+        self._observe_at = min(self._observe_at, self._changed_at + rules.poll_interval(0))
+
+    def _must_observe(self) -> bool:
+        instances = self._all_instances()
+        return self._has_recent_start() or any(inst.child and servers.opens_ports(inst.part) for inst in instances)
+
+    def _has_recent_start(self) -> bool:
+        now = time.monotonic()
+        return self._waits_for_switch or any(
+            inst.child and (inst.state == status.STARTING or now - inst.child.started_at < _PORT_WATCH_TIME)
+            for inst in self._all_instances()
+        )
+
+    def _observe(self) -> None:
+        """Poll the switch, update the instances from its answer, and schedule the next poll."""
+        try:
+            self._observation = readiness.observe(self._run_dir, self.plan.digest, readiness.names_of(self.plan))
+        except SwitchError as error:  # the switch may be restarting
+            self._observation, self._is_switch_down = Observation(self._observation.cluster), True
+            self._observe_at = time.monotonic() + rules.poll_interval(_PORT_WATCH_TIME)
+            for instance in self._all_instances():
+                if instance.state == status.STARTING:
+                    instance.detail = f"waiting for the switch ({error})"
+            return
+        self._is_switch_down = False
+        programs = {program.pid: program for program in self._observation.own_programs(self.plan.digest)}
+        for instance in self._all_instances():
+            if (child := instance.child) and (program := programs.get(child.pid)):
+                child.program, instance.observed = program.number, program
+                if not child.tree.namespace:
+                    child.tree.pin(program.namespace, [child.pid])
+                if child.exit_code is None:
+                    self._update_readiness(instance, child, program)
+        self._warn_of_shared_ports()
+        is_urgent = self._waits_for_switch or any(inst.state == status.STARTING for inst in self._all_instances())
+        now = time.monotonic()
+        interval = 1.0 if self._has_recent_start() else _LATE_PORT_INTERVAL
+        self._observe_at = now + (rules.poll_interval(now - self._changed_at) if is_urgent else interval)
+
+    def _update_readiness(self, instance: PartInstance, child: PartProcess, program: ObservedProgram) -> None:
+        """Open an instance's new ports, and mark it ready or report what it is waiting for."""
+        part = instance.part
+        if servers.opens_ports(part):
+            self._open_ports(instance, program)
+        if instance.state != status.STARTING or part.kind == ONCE:
+            return
+        pending = readiness.unmet_condition(part, program, self._observation)
+        if pending is None or (part.ready == AUTO and not part.health and self._has_settled(instance, child)):
+            listeners = self._observation.listeners_of(program)
+            ports = sorted({listener.port for listener in listeners if readiness.serves(part, listener)})
+            where = ", ".join(instance.status().urls)
+            if ports and not where:
+                where = f"port {', '.join(map(str, ports))}"
+            self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
+            self._warn_of_udp(instance, program)
+            for warning in program.port_warnings or ():
+                self._report(part.key, instance.name, f"warning: {warning}")
+            if wrong_link := servers.wrong_link_warning(part, instance.opened):
+                self._report(part.key, instance.name, f"warning: {wrong_link}")
+            return
+        instance.detail = f"waiting for it {pending}"
+        if not instance.slow_start_reported and time.monotonic() - child.started_at > _SLOW_START_TIME:
+            instance.slow_start_reported = True
+            hint = '; if it never does, set ready = "start"' if pending == "to listen" and part.is_needed else ""
+            self._report(part.key, instance.name, f"still {instance.detail}{hint}")
+
+    def _has_settled(self, instance: PartInstance, child: PartProcess) -> bool:
+        now = time.monotonic()
+        activity = instance.activity or rules.CpuActivity(now, now, now)
+        if now - activity.sampled_at >= rules.SAMPLE_INTERVAL:
+            tree = child.tree.members(program_processes.scan())
+            activity = activity.with_sample(now, sum(program_processes.cpu_ticks(process.pid) for process in tree))
+        instance.activity = activity
+        return activity.has_settled
+
+    def _open_ports(self, instance: PartInstance, program: ObservedProgram) -> None:
+        """Open the TCP ports that the part listens on, because a Procfile does not say whether it uses $PORT."""
+        part = instance.part
+        for port in servers.web_ports(part, self._ports_of(program, "tcp")):
+            if port in instance.opened:
+                continue
+            if servers.is_private(part) and program.link_host is None:  # an older switch would admit every user
+                instance.opened[port] = False
+                text = f"warning: port {port} is not open to browsers, because the switch is older: {_UPGRADE_ADVICE}"
+                self._report(part.key, instance.name, text)
+                continue
+            try:
+                client.request(self._run_dir, OpenPort(program=program.number, port=port))
+            except client.Refused as refusal:
+                instance.opened[port] = False
+                cause = str(refusal).partition(": ")[0]  # the switch's advice does not fit a Procfile
+                advice = f"free it or use another port, then run `appswitch app restart {part.key}`"
+                text = f"warning: port {port} is not open to browsers, because {cause}: {advice}"
+                self._report(part.key, instance.name, text)
+            except SwitchError:
+                return  # retried at the next poll
+            else:
+                instance.opened[port] = True
+                if instance.state == status.READY:
+                    self._report(part.key, instance.name, f"also at {instance.status().urls[-1]}")
+
+    def _ports_of(self, program: ObservedProgram, protocol: str) -> list[int]:
+        return sorted({each.port for each in self._observation.listeners_of(program) if each.protocol == protocol})
+
+    def _warn_of_changed_variables(self, keys: Collection[str]) -> None:
+        """Report the parts that keep running although they would start with other variables now."""
+        changes = {
+            instance: names
+            for instance in self._all_instances()
+            if instance.child and instance.part.key in keys
+            if (names := rules.changed_variables(instance.child.env, self._environment_of(instance)))
+        }
+        if first := next(iter(changes), None):
+            variables = format_names(name for names in changes.values() for name in names)
+            parts = format_names(instance.part.key for instance in changes)
+            text = f"warning: {variables} changed after the start of {parts}: `appswitch app restart` applies that"
+            self._report(first.part.key, first.name, text)
+
+    def _warn_of_shared_ports(self) -> None:
+        for port, labels in rules.shared_ports(self._observation) - self._warned:
+            self._warned.add((port, labels))
+            if instance := next((inst for inst in self._all_instances() if inst.part.label in labels), None):
+                text = f"warning: {' and '.join(labels)} listen on port {port}, so they share its connections"
+                if not instance.part.has_exclusive_ports:
+                    text += ": to refuse the second, set exclusive-ports = true"
+                self._report(instance.part.key, instance.name, text)
+
+    def _warn_of_udp(self, instance: PartInstance, program: ObservedProgram) -> None:
+        part = instance.part
+        is_shared = sum(other.host == part.host for other in self.plan.parts.values()) > 1
+        ports = self._ports_of(program, "udp")
+        if self.distributed and is_shared and ports and min(ports) < FIRST_EPHEMERAL_PORT:
+            text = f"warning: parts on other hosts cannot reach its UDP port {min(ports)}: give it a name of its own"
+            self._report(part.key, instance.name, text)
+
+    # starting and stopping --------------------------------------------------------------------------
+
+    def _start_due(self) -> None:
+        """Start the waiting instances whose dependencies are ready and whose restart delay has passed."""
+        now, self._waits_for_switch = time.monotonic(), False
+        stopping_keys = {stop.key for stop in self.stopper.stops.values()}
+        launching = sum(bool(inst.child and inst.child.program is None) for inst in self._all_instances())
+        local: dict[str, list[InstanceStatus]] = {}
+        for key, instances in self._instances.items():  # in dependency order
+            for instance in instances:
+                if instance.state == status.RESTARTING and now >= instance.restart_at:
+                    instance.state = status.WAITING
+                if instance.state not in (status.WAITING, status.BLOCKED):
+                    continue
+                part = instance.part._replace(needs=[need for need in instance.part.needs if need in self.plan.parts])
+                if key in stopping_keys:
+                    instance.state = status.WAITING
+                elif wait := rules.wait_for_needs(part, self.plan.parts, local, self._observation):
+                    self._waits_for_switch |= wait.is_remote
+                    text = f"waiting {wait.detail}" if wait.state == status.WAITING else f"not started: {wait.detail}"
+                    self._set_state(instance, wait.state, wait.detail, text)
+                elif self._is_switch_down:
+                    self._waits_for_switch = True
+                    text = "waiting for the switch: run `appswitch up`"
+                    self._set_state(instance, status.WAITING, "for the switch", text)
+                elif launching >= _MAX_LAUNCHING:
+                    instance.state = status.WAITING
+                else:
+                    launching += 1
+                    self._start(instance)
+            local[key] = [instance.status() for instance in instances]
+
+    def _start(self, instance: PartInstance) -> None:
+        part = instance.part
+        instance.activity, instance.slow_start_reported, instance.opened = None, False, {}
+        instance.notices.clear()
+        try:
+            instance.child = PartProcess(
+                self._loop,
+                run_arguments(self._run_dir, [*part.arguments(), MANAGED_OPTION], part.command),
+                part.folder,
+                self._environment_of(instance),
+                open_stdin=part.kind != ONCE,
+                on_lines=partial(self._on_lines, instance),
+                on_exit=self._mark_dirty,
+            )
+        except OSError as error:
+            detail = f"it cannot be started in {part.folder}: {error.strerror}"
+            self._set_state(instance, status.FAILED, detail, f"failed: {detail}")
+        else:
+            self._set_state(instance, status.STARTING, "", f"started, pid {instance.child.pid}")
+
+    def _environment_of(self, instance: PartInstance) -> dict[str, str]:
+        return instance.part.environment({**self._environment, "PAGER": "cat", "GIT_PAGER": "cat"}, instance.number)
+
+    def _after_exit(self, instance: PartInstance) -> None:
+        part, child = instance.part, instance.child
+        assert child is not None
+        assert child.exit_code is not None
+        was_ready, was_stopped = instance.state == status.READY, child.program in self._observation.stopped
+        state, detail = rules.after_exit(part, child.exit_code, was_ready=was_ready, was_stopped=was_stopped)
+        instance.child = None
+        self.stopper.stops[child] = StopRequest(part.key, instance.name, part.needs, STOP_TIMEOUT, is_cleanup=True)
+        if was_ready and time.monotonic() - child.started_at >= rules.STABLE_AFTER:
+            instance.failures = 0
+        text = f"{state}: {detail}" if detail else state
+        if state in (status.FAILED, status.RESTARTING):
+            instance.last_lines, instance.hints = child.screen.last_lines(), tuple(instance.notices)
+            instance.failures += 1
+        if state == status.RESTARTING:
+            delay = rules.restart_delay(instance.failures)
+            instance.restart_at, text = time.monotonic() + delay, f"{detail}; restarting in {delay:g}s"
+        self._set_state(instance, state, detail, text)
+        if state == status.DONE:
+            for need in (inst for key in part.needs for inst in self._instances.get(key, ())):
+                if need.state == status.FAILED and rules.is_optional(part, need.part):
+                    need.failures = 0
+                    self._set_state(need, status.WAITING, "", f"starting again, now that {part.key} is done")
+
+    def _stop(self, instance: PartInstance, timeout: float) -> None:
+        if instance.child:
+            part = instance.part
+            request = StopRequest(part.key, instance.name, part.needs, timeout, part.stop_signal)
+            self.stopper.stops[instance.child] = request
+            instance.child.leave_prompt()
+        if instance.state != status.FAILED:
+            instance.child, instance.state, instance.detail = None, status.STOPPED, ""
+
+    def _wanted_markers(self) -> dict[str, str]:
+        """Map the name of each marker that should run to the key under which its problems are logged."""
+        if not self._observation.cluster:
+            return {}
+        wanted = {
+            marker: key
+            for key, instances in self._instances.items()
+            if (marker := instances[0].part.marker)
+            and rules.is_satisfied(instances[0].part, [instance.status() for instance in instances])
+        }
+        waiting = [inst.part.key for inst in self._all_instances() if inst.state == status.WAITING]
+        if self.distributed and waiting and not any(inst.child for inst in self._all_instances()):
+            wanted[self.plan.name] = waiting[0]  # reserves the name, so that no other host's copy takes it
+        return wanted
+
+    def _raise_file_limit(self) -> None:
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if (needed := 256 + 2 * _FILES_PER_INSTANCE * len(self._all_instances())) > soft:
+            with suppress(OSError, ValueError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (min(needed, hard), hard))
+
+    # output -----------------------------------------------------------------------------------------
+
+    def _set_state(self, instance: PartInstance, state: str, detail: str, message: str) -> None:
+        if (instance.state, instance.detail) != (state, detail):
+            instance.state, instance.detail = state, detail
+            self._report(instance.part.key, instance.name, message)
+            self._mark_dirty()
+
+    def _report(self, key: str, name: str, text: str) -> None:
+        self._log(key, [LogLine(time.time(), name, text, is_note=True)])
+
+    def _on_notice(self, pid: int, text: str) -> None:
+        for instance in self._all_instances():
+            if instance.child and instance.child.pid == pid:
+                instance.notices = [*instance.notices, text][-_MAX_HINTS:]
+                self._report(instance.part.key, instance.name, text)
+
+    def _on_lines(self, instance: PartInstance, texts: list[str]) -> None:
+        now = time.time()
+        self._log(instance.part.key, [LogLine(now, instance.name, text) for text in texts])

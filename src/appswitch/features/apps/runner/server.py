@@ -1,0 +1,197 @@
+"""The main loop of an application's runner process: serves its socket, and decides when to exit.
+
+The application stops when no command *holds* it any more. Requests are messages of `control.wire`:
+    up       {plan, start, restart, env, distributed, follow}; applies the plan and holds the application
+    hold     holds the application without changing it
+    keep     keeps the application up even when no command holds it
+    release  ends the command's hold; so does closing the connection
+    down     {keys, timeout}; if keys is null, all parts stop and the runner exits
+    input    {text}; a typed line, one character for each byte, for one of the parts that the command follows
+    watch    {follow}; only subscribes to events
+Each command gets `lines` events, and a `status` event after every request and change.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import socket
+import time
+from contextlib import suppress
+
+from appswitch.control import wire
+from appswitch.features.apps import leftovers, logs
+from appswitch.features.apps.logs import LogLine
+from appswitch.features.apps.plan import Plan
+from appswitch.features.apps.process_tree import STOP_TIMEOUT
+from appswitch.features.apps.runner.clients import CommandConnection
+from appswitch.features.apps.runner.runner import Runner
+from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.installation import contents, pinning
+from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.model.apps import app_tags
+from appswitch.switch import processes
+
+
+def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
+    """Start a runner as a daemon, by a double fork, and return a connection to it. Raises OSError if that fails."""
+    client_end, runner_end = socket.socketpair()
+    with runner_end, state.listen() as listener, open(state.runner_log, "wb") as log:
+        state.write(CopyRecord(plan.name, plan.file))
+
+        def serve() -> None:
+            pinning.pin(contents.RUN_MODULES)
+            _Server(state, plan, listener, runner_end).run()
+
+        def detach() -> None:
+            os.setsid()
+            os.chdir("/")
+            with open(os.devnull, "r+b") as null:
+                for source, target in ((null, 0), (null, 1), (log, 2)):
+                    os.dup2(source.fileno(), target)
+            processes.fork(app_tags.RUNNER, serve, inherited_fds, lambda: None)
+
+        inherited_fds = [lock, listener.fileno(), runner_end.fileno(), log.fileno()]
+        intermediate_pid = processes.fork(app_tags.RUNNER, detach, inherited_fds, client_end.close)
+        with suppress(ChildProcessError):  # the caller ignores SIGCHLD
+            os.waitpid(intermediate_pid, 0)
+    return client_end
+
+
+class _Server:
+    """Connects a `Runner` to commands, signals and the state directory."""
+
+    def __init__(self, state: StateDir, plan: Plan, listener: socket.socket, first_client: socket.socket) -> None:
+        self._state, self._listener, self._loop = state, listener, EventLoop()
+        self._runner = Runner(self._loop, state.run_dir, plan, self._log)
+        self._clients = [CommandConnection(self._loop, first_client, self._on_request, self._on_close)]
+        self._clients[0].holds = True
+        self._is_started = self._is_kept = self._is_ending = False
+        self._warning = ""
+        self._saved: CopyRecord | None = None
+        listener.setblocking(False)
+        Acceptor(self._loop, listener.fileno(), self._on_accept).start()
+        self._handle_signals()
+
+    def run(self) -> None:
+        runner, deadline = self._runner, None
+        try:
+            while runner.is_active or not (self._is_started or self._is_ending) or runner.is_dirty:
+                timeout = None if deadline is None else max(0.0, deadline - time.monotonic())
+                self._loop.turn(0 if runner.is_dirty else timeout)
+                if runner.is_dirty or (deadline and time.monotonic() >= deadline):
+                    delay = runner.reconcile()
+                    deadline = None if delay is None else time.monotonic() + delay
+                    self._publish()
+            self._listener.close()
+            self._is_ending = True
+            runner.finish()
+            leftovers.wait_until_removed(self._state.run_dir, runner.plan.digest)
+            self._publish(ended=True)
+        finally:
+            for client in self._clients:
+                client.finish()
+
+    def _handle_signals(self) -> None:
+        """Shut down on termination signals. Also reset ignored and blocked signals, which parts must not inherit."""
+        reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
+            signal.signal(signum, lambda *_: None)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+
+        def on_signal(_: int) -> None:
+            os.read(reader, 64)
+            self._shut_down(STOP_TIMEOUT)
+
+        self._loop.watch(reader, select.EPOLLIN, on_signal)
+
+    def _on_accept(self, fd: int, _address: object) -> None:
+        with suppress(OSError):
+            sock = socket.socket(fileno=fd)
+            _, uid = wire.peer_credentials(sock)
+            if uid in (0, os.geteuid()):
+                self._clients.append(CommandConnection(self._loop, sock, self._on_request, self._on_close))
+            else:
+                sock.close()
+
+    def _on_request(self, client: CommandConnection, message: wire.Message) -> None:
+        runner = self._runner
+        client.answered += 1
+        client.follows = message.get("follow", client.follows)
+        match message:
+            case {"op": "up", "plan": fields, "start": start, "restart": restart, "env": env}:
+                plan = Plan.from_json(fields)
+                if not self._is_ending and plan.digest == runner.plan.digest:
+                    self._is_started = client.holds = True
+                    runner.distributed = bool(message.get("distributed"))
+                    runner.apply(plan, start, restart, env)
+            case {"op": "input", "text": text}:
+                runner.pass_input(client.follows, text.encode("latin-1"))
+            case {"op": "hold"}:
+                client.holds = True
+            case {"op": "keep"}:
+                self._is_kept = True
+            case {"op": "release"}:
+                self._release(client)
+            case {"op": "down", "keys": None, "timeout": timeout}:
+                self._shut_down(timeout)
+            case {"op": "down", "keys": keys, "timeout": timeout}:
+                runner.stop(keys, timeout)
+        runner.is_dirty = True
+
+    def _on_close(self, client: CommandConnection) -> None:
+        self._clients.remove(client)
+        self._release(client)
+
+    def _release(self, client: CommandConnection) -> None:
+        held, client.holds = client.holds, False
+        if held and not self._is_kept and not any(other.holds for other in self._clients):
+            self._shut_down(STOP_TIMEOUT)
+
+    def _shut_down(self, timeout: float) -> None:
+        self._is_ending = True
+        self._runner.stop(None, timeout)
+
+    def _publish(self, *, ended: bool = False) -> None:
+        """Save the status if it has changed, and send it to all commands."""
+        runner, rows = self._runner, self._runner.rows()
+        record = CopyRecord(runner.plan.name, runner.plan.file, runner.distributed, ended, parts=rows)
+        if record != self._saved:
+            try:
+                self._state.write(record)
+                self._saved = record
+            except OSError as error:  # not fatal: commands ask the runner, and `down` asks the switch
+                self._warn(error)
+        event = {
+            "event": "status",
+            "file": record.file,
+            "distributed": record.distributed,
+            "warning": self._warning,
+            "parts": [row._asdict() for row in rows],
+            "kept": self._is_kept,
+            "ending": self._is_ending or (self._is_started and not (runner.is_active or runner.is_dirty)),
+            "ended": ended,
+            "input": True,
+            "survivors": runner.stopper.survivors[:],
+        }
+        for client in self._clients:
+            client.send_status(event)
+
+    def _log(self, key: str, lines: list[LogLine]) -> None:
+        if lines[0].is_note:  # the runner's own message may quote a path or an error
+            lines = [line._replace(text=logs.clean(line.text)) for line in lines]
+        for client in self._clients:
+            client.send_lines(key, lines)
+        try:
+            logs.append(self._state.logs, key, lines)
+        except OSError as error:
+            self._warn(error)
+
+    def _warn(self, error: OSError) -> None:
+        warning = f"some output was not saved in {self._state.logs}: {error.strerror}"
+        self._runner.is_dirty |= warning != self._warning
+        self._warning = warning

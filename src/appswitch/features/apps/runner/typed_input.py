@@ -1,0 +1,34 @@
+"""Decides which process gets a line that is typed into `appswitch app up`. This module does no I/O.
+
+Each process has a pipe of its own. With a shared one, watchers such as esbuild would take a debugger's commands.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from appswitch.features.apps import logs
+
+#: The bytes of an unfinished line that are kept to recognize a prompt.
+MAX_PROMPT = 512
+_PROMPT_END = re.compile(r"[>?]\Z|[>?:)\]*] +\Z")
+
+
+class InputCandidate(NamedTuple):
+    """A process whose stdin is open. `unfinished` is its output since the last newline."""
+
+    key: str
+    unfinished: bytes
+    wrote_at: float
+
+    @property
+    def rank(self) -> tuple[bool, bool, float]:
+        """The highest gets the input: the latest prompt, or else `web`, or else the latest output."""
+        has_prompt = is_prompt(self.unfinished)
+        return has_prompt, not has_prompt and self.key == "web", self.wrote_at
+
+
+def is_prompt(unfinished: bytes) -> bool:
+    """Return whether an unfinished line asks for input, as `(Pdb) ` does and a progress bar does not."""
+    return bool(_PROMPT_END.search(logs.COLOR.sub("", logs.clean(unfinished.decode(errors="replace")))))

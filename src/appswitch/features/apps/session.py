@@ -1,0 +1,122 @@
+"""An `appswitch app` command's connection to an application's background process (*runner*). See `runner.server`."""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
+from appswitch.features.apps.keyboard import POLL_INTERVAL, Keyboard
+from appswitch.features.apps.logs import LogLine
+from appswitch.features.apps.runner.clients import MAX_MESSAGE
+from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.features.apps.status import InstanceStatus
+
+_RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
+
+
+class Session:
+    """A connection to a runner. `on_lines` is called with a part's key and its output lines.
+
+    The public attributes hold the last status event. `is_closed` means that the runner has exited; unless `has_ended`
+    is also set, it was killed. `is_kept` means that the application stays up after all commands have disconnected.
+    """
+
+    def __init__(self, state: StateDir, sock: socket.socket, on_lines: Callable[[str, list[LogLine]], None]) -> None:
+        self.state, self._sock, self._on_lines = state, sock, on_lines
+        self._incoming = wire.MessageReader(MAX_MESSAGE)
+        self._sent = self._answered = 0
+        self.rows: list[InstanceStatus] = []
+        self.file = self.warning = ""
+        self.survivors: list[int] = []
+        self.is_distributed = self.is_kept = self.is_ending = self.has_ended = self.is_closed = False
+        self.takes_input = False  # released runners do not
+        self.keyboard: Keyboard | None = None  # is read during `wait`
+
+    def send(self, op: str, **fields: object) -> None:
+        """Send a request. This is safe to call from a signal handler."""
+        self._sent += 1
+        with suppress(OSError):  # `wait` will notice the closed connection
+            wire.send(self._sock, {"op": op, **fields}, limit=MAX_MESSAGE)
+
+    def wait(self, is_done: Callable[[], bool] = lambda: False, timeout: float | None = None) -> bool:
+        """Handle events until all requests are answered and `is_done()`, or the runner exits. False means a timeout."""
+        deadline = None if timeout is None else time.monotonic() + timeout
+        while not self.is_closed and not (self._answered >= self._sent and is_done()):
+            if received := self._incoming.take():
+                self._on_event(received[0])
+                continue
+            remaining = None if deadline is None else deadline - time.monotonic()
+            if remaining is not None and remaining <= 0:
+                return False
+            if not self._await_data(remaining):
+                continue
+            try:
+                self._incoming.receive(self._sock)
+            except OSError:
+                self._on_closed()
+        return True
+
+    def close(self) -> None:
+        self._sock.close()
+
+    def _await_data(self, timeout: float | None) -> bool:
+        """Return whether the runner has sent something. This may return early, such as after reading the keyboard."""
+        if (keyboard := self.keyboard) is None or keyboard.fd is None:
+            return bool(select.select([self._sock], [], [], timeout)[0])
+        fds = [self._sock.fileno()]
+        if keyboard.is_ours:
+            fds.append(keyboard.fd)
+        else:
+            timeout = min(timeout or POLL_INTERVAL, POLL_INTERVAL)
+        readable = select.select(fds, [], [], timeout)[0]
+        if keyboard.fd in readable:
+            keyboard.read()
+        return self._sock.fileno() in readable
+
+    def _on_event(self, event: wire.Message) -> None:
+        if event["event"] == "lines":
+            self._on_lines(event["key"], [LogLine(*line) for line in event["lines"]])
+        elif event["event"] == "status":
+            self.rows = [InstanceStatus.from_json(row) for row in event["parts"]]
+            self.file, self.survivors, self._answered = event["file"], event["survivors"], event["answered"]
+            self.is_distributed, self.warning = event["distributed"], event["warning"]
+            self.is_kept, self.is_ending, self.has_ended = event["kept"], event["ending"], event["ended"]
+            self.takes_input = event.get("input", False)
+
+    def _on_closed(self) -> None:
+        self.is_closed = True
+        if not self.has_ended and (record := self.state.read()) and record.ended:  # the last event was missed
+            self.rows, self.has_ended = list(record.parts), True
+
+
+def current_status(state: StateDir, saved: CopyRecord) -> tuple[CopyRecord, str]:
+    """Return the runner's live status and its warning, if any. Fall back to `saved` if it does not answer."""
+    if (sock := state.connect()) is None:
+        return saved, ""
+    with closing(Session(state, sock, lambda *_: None)) as session:
+        session.send("watch")
+        session.wait(lambda: True, _STATUS_TIMEOUT)
+    if session.file != saved.file:
+        return saved, ""
+    return saved._replace(distributed=session.is_distributed, parts=session.rows), session.warning
+
+
+def connect_or_lock(state: StateDir) -> socket.socket | int:
+    """Return a connection to the runner, or the lock's descriptor if none runs. Raises SwitchError on timeout."""
+    deadline = time.monotonic() + _LOCK_TIMEOUT
+    while time.monotonic() < deadline:
+        if (sock := state.connect()) is not None:
+            return sock
+        if (lock := state.lock()) is not None:
+            return lock
+        time.sleep(_RETRY_INTERVAL)
+    raise SwitchError(
+        f"another command is still starting or stopping {state.name}: let it finish, or end the process that has "
+        f"{os.path.join(state.path, 'lock')} open"
+    )

@@ -1,0 +1,166 @@
+"""The state directory of one running application (a *copy*): its runner's lock and socket, last status and logs.
+
+The *runner* is the process that supervises the application. The directory belongs to the user, so logs outlive both
+the runner and the switch.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import json
+import os
+import shutil
+import socket
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from appswitch.control import paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.features.apps import plan
+from appswitch.features.apps.status import InstanceStatus
+from appswitch.linux import libc, storage
+from appswitch.linux.process import procfs
+
+_BOOT_ID = "/proc/sys/kernel/random/boot_id"
+
+
+class CopyRecord(NamedTuple):
+    """The contents of status.json, whose keys are these field names."""
+
+    name: str
+    file: str
+    distributed: bool = False  # the copy was started with --only
+    ended: bool = False  # its runner has stopped everything and exited
+    boot: str = ""  # the kernel's boot ID
+    parts: Sequence[InstanceStatus] = ()
+
+    @property
+    def digest(self) -> str:
+        return plan.digest(self.file, self.name)
+
+    @property
+    def is_of_this_boot(self) -> bool:
+        return self.boot == procfs.read_text(_BOOT_ID).strip()
+
+
+class StateDir:
+    def __init__(self, run_dir: RunDir, name: str, environ: Mapping[str, str]) -> None:
+        self.run_dir, self.name = run_dir, name
+        self.path = _base_dir(run_dir, environ) / name
+        self.logs = self.path / "logs"
+        self.runner_log = self.path / "runner.log"
+
+    def lock(self) -> int | None:
+        """Take the runner's lock and return its descriptor, or None if it is held. Raises SwitchError on I/O errors."""
+        try:
+            for folder in (*reversed(self.path.parents[:3]), self.path):
+                folder.mkdir(0o700, parents=True, exist_ok=True)
+            fd = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+        except OSError as error:
+            raise self.unusable_error(error) from None
+        with suppress(BlockingIOError):
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if paths.is_same_file(fd, str(self.path / "lock")):  # unless pruned meanwhile
+                return fd
+        os.close(fd)
+        return None
+
+    def unusable_error(self, error: OSError) -> SwitchError:
+        return SwitchError(
+            f"cannot keep the application's logs in {self.path} ({error.strerror}): fix that, or set "
+            "XDG_STATE_HOME to a folder that you can write to"
+        )
+
+    def listen(self) -> socket.socket:
+        """Delete the last run's logs and return the runner's listening socket. Needs the lock. Raises OSError."""
+        shutil.rmtree(self.logs, ignore_errors=True)
+        self.logs.mkdir(0o700)
+        (self.path / "runner.sock").unlink(missing_ok=True)
+        sock = socket.socket(socket.AF_UNIX)
+        with self._socket_address() as address:
+            sock.bind(address)
+        sock.listen(128)
+        return sock
+
+    def connect(self) -> socket.socket | None:
+        """Connect to the runner. Return None if none is running."""
+        sock = socket.socket(socket.AF_UNIX)
+        with suppress(OSError), self._socket_address() as address:
+            sock.connect(address)
+            return sock
+        sock.close()
+        return None
+
+    def has_runner(self) -> bool:
+        if (sock := self.connect()) is not None:
+            sock.close()
+        return sock is not None
+
+    def read(self) -> CopyRecord | None:
+        """Return the saved status, or None if it is missing or a power cut has damaged it."""
+        try:
+            document = json.loads((self.path / "status.json").read_bytes())
+            record = CopyRecord(*(document[field] for field in CopyRecord._fields))
+            return record._replace(parts=[InstanceStatus.from_json(row) for row in document["parts"]])
+        except (OSError, ValueError, LookupError, TypeError):
+            return None
+
+    def write(self, record: CopyRecord) -> None:
+        """Save the status, without fsync because the parts do not survive a crash. Needs the lock. Raises OSError."""
+        document = record._asdict() | {"parts": [row._asdict() for row in record.parts]}
+        document["boot"] = record.boot or procfs.read_text(_BOOT_ID).strip()
+        (self.path / "status.new").write_text(json.dumps(document))
+        os.replace(self.path / "status.new", self.path / "status.json")
+
+    def read_env_files(self) -> list[Path] | None:
+        """Return the files of --env-file with which the copy was started, or None if the option was not given."""
+        try:
+            return [Path(name) for name in json.loads((self.path / "env-files.json").read_bytes())]
+        except (OSError, ValueError, TypeError):
+            return None
+
+    def write_env_files(self, files: Sequence[Path] | None) -> None:
+        """Save what `read_env_files` returns. Raises SwitchError."""
+        path = self.path / "env-files.json"
+        try:
+            if files is None:
+                path.unlink(missing_ok=True)
+            else:
+                storage.write_atomically(str(path), json.dumps(list(map(str, files))).encode())
+        except OSError as error:
+            raise self.unusable_error(error) from None
+
+    @contextmanager
+    def _socket_address(self) -> Iterator[str]:
+        """Yield a short path to the socket, because the real path may be too long for a socket address."""
+        with libc.closing_fd(os.open(self.path, os.O_PATH | os.O_DIRECTORY)) as fd:
+            yield f"/proc/self/fd/{fd}/runner.sock"
+
+
+def copies(run_dir: RunDir, environ: Mapping[str, str]) -> list[tuple[StateDir, CopyRecord]]:
+    """Return this user's copies under a switch, whether running or not."""
+    try:
+        states = [StateDir(run_dir, name, environ) for name in sorted(os.listdir(_base_dir(run_dir, environ)))]
+    except OSError:
+        return []
+    return [(state, record) for state in states if (record := state.read())]
+
+
+def prune(run_dir: RunDir, environ: Mapping[str, str]) -> None:
+    """Remove the logs of copies that have ended and whose file is gone, such as those of deleted worktrees."""
+    for state, record in copies(run_dir, environ):
+        is_over = record.ended or not record.is_of_this_boot
+        if is_over and not os.path.lexists(record.file) and (lock := state.lock()) is not None:
+            shutil.rmtree(state.path, ignore_errors=True)
+            os.close(lock)
+
+
+def _base_dir(run_dir: RunDir, environ: Mapping[str, str]) -> Path:
+    """Return a directory unique to the host and switch: hosts may share a home, and a user may run several switches."""
+    machine = procfs.read_text("/etc/machine-id").strip() or socket.gethostname()
+    switch = hashlib.sha256(os.fsencode(f"{machine} {os.geteuid()} {os.path.realpath(run_dir.path)}")).hexdigest()
+    return Path(paths.user_state(environ)).absolute() / "apps" / switch[:12]

@@ -1,0 +1,108 @@
+"""Reports a running application to `appswitch app`: its local programs, and the services and hosts with its names.
+
+An application is a set of programs that one file describes. Each has the tag `app.file`, which identifies that file.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+
+from appswitch.control.requests import ForgetPorts, GetApp
+from appswitch.control.validation import malformed
+from appswitch.linux.isolation import namespace
+from appswitch.linux.sockets import sock_diag
+from appswitch.model.apps import app_tags
+from appswitch.model.apps.focus import FocusState
+from appswitch.model.apps.link_names import assigned_host
+from appswitch.model.service import PROTOCOLS, UDP
+from appswitch.model.states import CHECK
+from appswitch.switch import published_ports
+from appswitch.switch.policy import owners
+from appswitch.switch.queries.view import Row, View
+from appswitch.switch.registry import ProgramEntry
+from appswitch.table.store import Table
+
+_MAX_NAMES = 2000
+
+
+def application(view: View, table: Table, request: GetApp) -> Row:
+    """Describe local programs with a requested name or the tag `app.file=FILE`, and those names' services and hosts."""
+    if len(request.names) > _MAX_NAMES or not all(map(str.isascii, request.names)):
+        raise malformed(f"`names` must be at most {_MAX_NAMES} ASCII strings")
+    vips = {name: vip for name in request.names if (vip := table.vip_of(name)) is not None}
+    rows = [row for vip in set(vips.values()) for row in table.under(vip)]
+    with sock_diag.open_socket() as netlink:
+        listening = sock_diag.unix_listeners(netlink) if rows else {}
+    focus = FocusState.from_document(table.focus())
+    return {
+        "cluster": view.cluster is not None,
+        "programs": [
+            _program_row(table, entry, focus)
+            | {"port_warnings": list(published_ports.withheld(entry, focus, view.entries).values())}
+            for entry in view.entries
+            if entry.identity.name in vips or (app_tags.FILE, request.file) in entry.identity.tags
+        ],
+        "services": [
+            {
+                "name": row.name,
+                "label": app_tags.label(row.name, row.tags),
+                "host": row.host,
+                "program": row.program,
+                "port": row.port,
+                "protocol": PROTOCOLS[row.proto],
+                "state": row.state,
+                "loopback": row.own_only,
+            }
+            for row in rows
+            if row.remote or row.proto == UDP or listening.get(row.cookie)  # skip closed local listeners
+        ],
+        "hosts": {
+            name: sorted({claim.host for claim in table.claims(vip) if claim.name == name})
+            for name, vip in vips.items()
+        },
+        "stopped": list(view.stopped),
+        "focus": _focus_row(focus, view.caller_uid, request.file),
+    }
+
+
+def forget_ports(view: View, request: ForgetPorts) -> None:
+    """Let ports that the caller's application has bound lead to the machine's localhost again (`--host-port`)."""
+    with closing(Table(view.run_dir.table)) as table:
+        table.own_ports.forget(request.file, view.caller_uid, set(request.parts), set(request.ports))
+
+
+def _focus_row(focus: FocusState, uid: int, file: str) -> Row:
+    """Describe whether the caller's application is focused, and which ports of the host it could not get."""
+    copy = focus.find((uid, file))
+    return {"focused": bool(copy and focus.is_focused(copy)), "taken": sorted(copy.taken.items()) if copy else []}
+
+
+def _localhost_ports(entry: ProgramEntry, focus: FocusState) -> list[int]:
+    """Return the ports of the host that lead to a program without a link's name."""
+    if (key := entry.copy) is None:
+        return []
+    return sorted({place.host_port for place in entry.places if not place.by_host or not focus.rival(key, [place])})
+
+
+def _program_row(table: Table, entry: ProgramEntry, focus: FocusState) -> Row:
+    identity, tags, network_namespace = entry.identity, dict(entry.identity.tags), 0
+    with suppress(OSError):
+        network_namespace = namespace.of_socket(entry.diags.queries)
+    health = table.marks.of(entry.number).get(CHECK)
+    denial = owners.refusal(table, entry)
+    return {
+        "number": entry.number,
+        "pid": entry.pid,
+        "namespace": network_namespace,
+        "uid": identity.uid,
+        "name": identity.name,
+        "label": app_tags.label(identity.name, identity.tags),
+        "file": tags.get(app_tags.FILE),
+        "managed": app_tags.MANAGED in tags,
+        "health": health and health.state,
+        "health_reason": health and health.detail,
+        "denial": denial and denial.rule,
+        "link_host": identity.name and assigned_host(identity.name, focus.labels),
+        "localhost": _localhost_ports(entry, focus),
+        "opens": [opening.host_port for opening in entry.options.open],
+    }

@@ -1,0 +1,230 @@
+"""Keeps the focus (`model/apps/focus.py`) up to date, and serves `appswitch app focus`.
+
+A *copy* is one running application. It lives for as long as one of its programs or its *runner* does, which is the
+process that starts and restarts them. The state is in the service table, where workers read it and the next supervisor
+finds it.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import signal
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ReserveNames, SetFocus
+from appswitch.features.apps.supervisor import focus_ports, stale_connections
+from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
+from appswitch.linux.events.timers import Timer
+from appswitch.linux.process import procfs
+from appswitch.model.apps import app_tags, link_names
+from appswitch.model.apps.focus import MAX_REMEMBERED, CopyKey, FocusState, RankedCopy
+from appswitch.model.identity import check_name
+from appswitch.model.options.exposure import Exposure
+from appswitch.switch import published_ports
+from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlClient
+from appswitch.switch.supervisor.workers.worker_barrier import WorkerBarrier
+from appswitch.table import changes
+from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.supervisor")
+
+#: Seconds until a failed update is tried again.
+_RETRY_DELAY = 1.0
+
+
+class Focus:
+    """`save` stores a program's entry for the next supervisor."""
+
+    def __init__(self, context: SupervisorContext, save: Callable[[ProgramEntry], None]) -> None:
+        self._context, self._loop = context, context.loop
+        self._ports = FocusPorts(context, save)
+        self.barrier = WorkerBarrier(context)
+        self._state = FocusState()
+        self._stored = self._state.document()
+        self._timer = Timer(self._loop, self.update)
+        #: The pidfd of each copy's runner.
+        self._runners: dict[CopyKey, int] = {}
+        #: Reports new listeners, while a copy forwards its ports.
+        self._watcher: changes.Watcher | None = None
+        #: The number of changes that have not taken effect yet, and how many of them still block their ports.
+        self._unfinished = self._closing = 0
+        self._waiting: list[ControlClient] = []
+
+    def open(self) -> None:
+        """Continue with the previous supervisor's state, if there is any. The table must exist."""
+        with closing(Table(self._context.run_dir.table)) as table:
+            self._state = FocusState.from_document(table.focus())
+        self._stored = self._state.document()
+        for copy in self._state.copies:
+            if copy.runner:
+                self._watch_runner(copy, int(copy.runner.partition("@")[0]))
+        self.update()
+
+    # Requests and events
+
+    def handle(self, client: ControlClient, request: SetFocus) -> None:
+        """Focus one of the client's own copies, and reply when that has taken effect."""
+        if (copy := self._state.find((client.uid, request.file))) is None:
+            raise SwitchError("none of its parts is running: start it with `appswitch app up`")
+        self._state.choose(copy, forwards=request.forward)
+        client.busy = True
+        self._waiting.append(client)
+        self.update()
+
+    def reserve_names(self, client: ControlClient, request: ReserveNames) -> None:
+        self._state.remember(client.uid, [check_name(name) for name in request.names[:MAX_REMEMBERED]])
+        self.update()
+        self._context.control.reply(client, {"ok": True})
+
+    def withheld(self, entry: ProgramEntry) -> dict[Exposure, str]:
+        """Return the ports of `--expose` that a new program must start without, each with a warning."""
+        return published_ports.withheld(entry, self._state, self._context.registry.entries.values())
+
+    def on_change(self, entries: list[ProgramEntry]) -> None:
+        """Handle the start or exit of programs."""
+        if any(entry.copy or entry.declared_ports for entry in entries):
+            self.update()
+
+    # Updating
+
+    def update(self) -> None:
+        """Rank the running copies, move ports to where they belong, and write the result to the table."""
+        try:
+            with closing(Table(self._context.run_dir.table)) as table:
+                self._update(table)
+        except OSError as error:
+            log.error("cannot update the focus, will retry: %s", error)
+            self._timer.start(_RETRY_DELAY)
+            reason = f"the switch cannot record the focus ({error.strerror}): free space in {self._context.run_dir}"
+            self._answer({"ok": False, "error": reason})
+        if not self._unfinished:
+            self._answer({"ok": True})
+
+    def _update(self, table: Table) -> None:
+        state, members = self._state, self._update_copies()
+        self._watch_listeners(any(copy.forwards for copy in state.copies))
+        forwarding = (copy.key for copy in state.copies if copy.forwards)
+        wanted = {key: focus_ports.listening(table, members.get(key, [])) for key in forwarding}
+        if fds := self._ports.revoke(state, members, wanted):
+            self._closing += 1
+            self.barrier.wait(partial(self._close, fds, self._begin()))
+        if not self._closing and self._ports.grant(state, members, wanted):
+            self.barrier.wait(self._begin())
+        if (document := state.document()) != self._stored:
+            table.set_focus(document)
+            before, self._stored = FocusState.from_document(self._stored), document
+            self._close_stale_connections(before, members)
+
+    def _update_copies(self) -> Members:
+        """Add new copies and drop those that have ended. Return the programs of each."""
+        state = self._state
+        members: Members = {}
+        others = []
+        for entry in sorted(self._context.registry.attached(), key=lambda entry: entry.since):
+            if (name := entry.identity.name) is None:
+                continue
+            if entry.copy is not None:
+                members.setdefault(entry.copy, []).append(entry)
+            elif entry.options.open:
+                others.append(name)
+                state.remember(entry.identity.uid, [name])
+        state.copies = [copy for copy in state.copies if copy.key in members or copy.key in self._runners]
+        for key, entries in members.items():
+            if (copy := state.find(key)) is None:
+                state.copies.append(copy := RankedCopy(*key))
+            items = [item for entry in entries for item in entry.declared_ports]
+            names = [entry.identity.name or "" for entry in entries]
+            copy.remember(names, (place for item in items for place in item.places()))
+            state.remember(copy.uid, names)
+            managed = [entry for entry in entries if app_tags.MANAGED in dict(entry.identity.tags)]
+            if managed and key not in self._runners:
+                with suppress(OSError):  # it has exited
+                    self._watch_runner(copy, *procfs.stat_numbers(managed[-1].pid, procfs.STAT_PARENT))
+        names = [name for copy in state.copies for name in copy.names]
+        state.labels = link_names.assign_labels([*names, *others], state.labels)
+        return members
+
+    def _watch_runner(self, copy: RankedCopy, pid: int) -> None:
+        """Keep a copy for as long as this process runs, if that is its runner, and the recorded one if there is any."""
+        recorded, copy.runner = copy.runner, ""
+        with suppress(OSError):
+            runner = f"{pid}@{procfs.stat_numbers(pid, procfs.STAT_START_TIME)[0]}"
+            if procfs.read_text(f"/proc/{pid}/comm").strip() == app_tags.RUNNER and recorded in ("", runner):
+                self._runners[copy.key], copy.runner = os.pidfd_open(pid), runner
+                self._loop.watch(self._runners[copy.key], select.EPOLLIN, partial(self._on_runner_exit, copy))
+
+    def _on_runner_exit(self, copy: RankedCopy, _events: int) -> None:
+        self._loop.close_later([self._runners.pop(copy.key)])
+        copy.runner = ""
+        self.update()
+
+    def _watch_listeners(self, is_needed: bool) -> None:
+        if is_needed and self._watcher is None:
+            self._watcher = changes.Watcher(self._context.run_dir.table, changes.SERVICES)
+            self._loop.watch(self._watcher.fd, select.EPOLLIN, self._on_listeners)
+        elif not is_needed and self._watcher is not None:
+            self._loop.close_later([self._watcher.fd])  # the next change removes the FIFO
+            self._watcher = None
+
+    def _on_listeners(self, _events: int) -> None:
+        if self._watcher is not None:
+            self._watcher.clear()
+            self.update()
+
+    # Waiting for the effect
+
+    def _begin(self) -> Callable[[], None]:
+        """Count a change that takes time. Return the function to call when it is done."""
+
+        def finish() -> None:
+            self._unfinished -= 1
+            self._timer.start(0)
+
+        self._unfinished += 1
+        return finish
+
+    def _close(self, fds: list[int], finish: Callable[[], None]) -> None:
+        """Close sockets that the workers have closed. Their ports are free once the keeper has done so too."""
+
+        def on_closed() -> None:
+            self._closing -= 1
+            finish()
+
+        self._loop.close_later(fds)
+        self._context.keeper.sync(lambda: self._context.forks.after_children_closed(partial(self._soon, on_closed)))
+
+    def _soon(self, callback: Callable[[], None]) -> None:
+        self._loop.call_later(0, callback)
+
+    def _close_stale_connections(self, before: FocusState, members: Members) -> None:
+        """Make browsers reconnect at the ports that now lead to another copy. That is slow, so a child does it."""
+        winners = self._state.winners()
+        lost: dict[CopyKey, set[int]] = {}
+        for (uid, port), copy in before.winners().items():
+            if copy.key in members and ((uid, port) not in winners or winners[uid, port].key != copy.key):
+                lost.setdefault(copy.key, set()).add(port)
+        for key, ports in lost.items():
+            work, finish = partial(stale_connections.close, members[key], ports), self._begin()
+            fds = [entry.diags.queries for entry in members[key]]
+            try:
+                self._context.forks.spawn("appswitch-focus", work, fds, signal.SIGTERM, partial(_call, finish))
+            except OSError as error:
+                log.error("cannot close the connections to the copy that has lost the focus: %s", error)
+                finish()
+
+    def _answer(self, reply: dict[str, object]) -> None:
+        waiting, self._waiting = self._waiting, []
+        for client in waiting:
+            if client in self._context.control:  # it is still connected
+                self._context.control.finish(client, reply)
+
+
+def _call(function: Callable[[], None], _status: object) -> None:
+    function()

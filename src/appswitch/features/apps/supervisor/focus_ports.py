@@ -1,0 +1,122 @@
+"""Moves ports of the host between the programs of *copies* (running applications), as the focus demands.
+
+A port of `--expose` goes to the highest copy that wants it. A *forwarded* port is a socket like those of `--open`,
+which a program holds for as long as it listens on that port and its copy forwards. Both are among the program's
+`places`, so they survive restarts and upgrades with it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from appswitch.channel import messages
+from appswitch.model.apps.focus import MAX_PORTS_PER_PROGRAM, CopyKey, FocusState, RankedCopy
+from appswitch.model.apps.opening import Opening
+from appswitch.model.identity import Refusal
+from appswitch.model.options.exposure import PublishedSocket
+from appswitch.model.service import TCP
+from appswitch.switch import published_ports
+from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.supervisor")
+
+#: The programs of each copy.
+Members = dict[CopyKey, list[ProgramEntry]]
+#: The programs of a copy that listen on each port.
+Listening = dict[int, list[ProgramEntry]]
+
+
+def listening(table: Table, entries: list[ProgramEntry]) -> Listening:
+    """Return a copy's TCP ports. If several of its virtual hosts have a port, the outermost one gets it."""
+    ports: Listening = {}
+    for entry in sorted(entries, key=lambda entry: (len(entry.identity.name or ""), entry.identity.name or "")):
+        rows = table.services(entry.number, TCP)
+        for port in {row.port for row in rows if Opening(row.port, row.port).is_for(row)}:
+            holders = ports.setdefault(port, [])
+            if not holders or holders[0].identity.name == entry.identity.name:
+                holders.append(entry)
+    return ports
+
+
+@dataclass(eq=False, repr=False)
+class FocusPorts:
+    """`save` stores a program's entry for the next supervisor."""
+
+    _context: SupervisorContext
+    _save: Callable[[ProgramEntry], None]
+
+    def revoke(self, state: FocusState, members: Members, wanted: dict[CopyKey, Listening]) -> list[int]:
+        """Take ports from the programs that may no longer have them. Return their sockets, for the caller to close."""
+        fds: list[int] = []
+        demands: list[tuple[int, PublishedSocket]] = []  # of the higher copies, with their users
+        for copy in state.copies:
+            ports, entries = wanted.get(copy.key, {}), members.get(copy.key, [])
+            for entry in entries:
+                lost = [place for place in entry.forwarded_places if entry not in ports.get(place.host_port, ())]
+                for places in (item.places() for item in entry.options.expose):
+                    if any(uid == copy.uid and demand.overlaps(place) for uid, demand in demands for place in places):
+                        lost += [place for place in places if place in entry.places]
+                if lost:
+                    self._send(entry, messages.ClosePorts(entry.number, lost))
+                    fds += published_ports.release_some(entry, lost, self._context.registry.entries.values())
+                    self._save(entry)
+            for item in (item for entry in entries for item in entry.options.expose):
+                if state.rival(copy.key, item.places()) is None:
+                    demands += [(copy.uid, place) for place in item.places()]
+        return fds
+
+    def grant(self, state: FocusState, members: Members, wanted: dict[CopyKey, Listening]) -> bool:
+        """Give programs the ports that they lack, and record the outcome. Return whether any was given."""
+        granted = False
+        for copy in state.copies:
+            entries, ports = members.get(copy.key, []), wanted.get(copy.key, {})
+            # A taken port is not tried again, or it would be taken from a server of the host while that restarts.
+            copy.taken, copy.forwarded = {port: why for port, why in copy.taken.items() if port in ports}, {}
+            for entry in entries:
+                for item in published_ports.missing_exposures(entry):
+                    if state.rival(copy.key, item.places()) is None:
+                        granted |= self._add(copy, entry, item.places())
+            for port, holders in sorted(ports.items()):
+                if port not in copy.taken:
+                    granted |= self._forward(copy, entries, port, holders)
+        return granted
+
+    def _forward(self, copy: RankedCopy, entries: list[ProgramEntry], port: int, holders: list[ProgramEntry]) -> bool:
+        """Forward one port, unless the copy's own options already use it. Return whether a socket was added."""
+        places = Opening(port, port).places()
+        for entry in entries:
+            for item in entry.declared_ports:
+                if any(own.overlaps(place) for own in item.places() for place in places):
+                    if item.port != port:
+                        copy.taken[port] = f"it leads to port {item.port} of {entry.identity.label}"
+                    return False
+        added = [self._add(copy, entry, places) for entry in holders if places[0] not in entry.places]
+        if any(places[0] in entry.places for entry in holders):
+            copy.forwarded[port] = holders[0].identity.name or ""
+            copy.remember((), places)
+        return any(added)
+
+    def _add(self, copy: RankedCopy, entry: ProgramEntry, places: list[PublishedSocket]) -> bool:
+        """Bind one port for a program, and pass it to its worker. If that is impossible, record why."""
+        port, held_count = places[0].host_port, len(entry.places)
+        if held_count + len(places) > 2 * MAX_PORTS_PER_PROGRAM:
+            copy.taken[port] = f"a part can have at most {MAX_PORTS_PER_PROGRAM} ports of the host"
+            return False
+        entries = self._context.registry.entries.values()
+        try:
+            published_ports.add(entry, places, entries, entry.identity.uid)
+        except Refusal as refusal:
+            copy.taken[port] = published_ports.why_unavailable(entry, places, entries)
+            log.debug("%s does not get port %d: %s", entry.identity.label, port, refusal)
+            return False
+        copy.taken.pop(port, None)
+        self._save(entry)
+        self._send(entry, messages.OpenPorts(entry.number, entry.places[held_count:], entry.fds["ports"][held_count:]))
+        return True
+
+    def _send(self, entry: ProgramEntry, message: messages.OpenPorts | messages.ClosePorts) -> None:
+        self._context.children.send(self._context.roles.workers[entry.worker], message, entry.number)

@@ -1,0 +1,70 @@
+"""The `open` request: like `--open PORT`, it lets a browser on this host reach a program, but one that already runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass, replace
+
+from appswitch.channel import messages
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import OpenPort
+from appswitch.model.apps import opening
+from appswitch.model.apps.opening import Opening
+from appswitch.model.identity import Refusal
+from appswitch.switch import published_ports
+from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlClient
+from appswitch.table.store import Table
+
+
+@dataclass(eq=False, repr=False)
+class OpenRequests:
+    """`save` stores an entry for the next supervisor, `remove` removes exited programs, and `on_opened` comes last."""
+
+    _context: SupervisorContext
+    _save: Callable[[ProgramEntry], None]
+    _remove: Callable[[list[ProgramEntry]], None]
+    _on_opened: Callable[[], None]
+
+    def handle(self, client: ControlClient, request: OpenPort) -> None:
+        """Open the port. Raises SwitchError or Refusal, and changes nothing, if that is not possible."""
+        number, port = request.program, request.port
+        entry = self._context.registry.entries.get(number)
+        if entry is None or not entry.attached or published_ports.has_exited(entry):
+            raise SwitchError(f"no program {number} runs on this host: `appswitch ps` shows those that do")
+        if not client.is_owner_or_root and client.uid != entry.identity.uid:
+            raise SwitchError(
+                f"program {number} is user {entry.identity.uid}'s: only that user and root may open its ports"
+            )
+        if entry.identity.name is None:
+            raise SwitchError(opening.NEEDS_NAME)
+        self._open(entry, Opening(port, port), client.uid)  # the host's port is the same as the program's
+        # The port is already listening, so a client that is faster than the worker waits in its queue.
+        self._context.control.reply(client, {"ok": True})
+
+    def _open(self, entry: ProgramEntry, wanted: Opening, uid: int) -> None:
+        """Bind the port's host addresses (`places`), record them, and pass the sockets to the worker process."""
+        context, entries = self._context, self._context.registry.entries.values()
+        options = replace(entry.options, open=opening.check([*entry.options.open, wanted]))
+        is_held = not set(wanted.places()).isdisjoint(entry.places)  # it may have been forwarded so far
+        if is_held and options == entry.options:
+            return  # it is already open
+        conflicts = published_ports.conflicting_programs(replace(entry, options=options), entries)
+        if ended := [other for other in conflicts if other is not entry and published_ports.has_exited(other)]:
+            self._remove(ended)
+        held_count = len(entry.places)
+        if not is_held:
+            published_ports.add(entry, wanted.places(), entries, uid)
+        try:
+            with closing(Table(context.run_dir.table)) as table:
+                table.put_program(entry.number, replace(entry, options=options).record())
+        except OSError as error:
+            context.loop.close_later(published_ports.release(entry, entries, keep=held_count))
+            raise Refusal(f"cannot record the port ({error.strerror}): free space in the run directory") from None
+        entry.options = options
+        self._save(entry)
+        added = messages.OpenPorts(entry.number, entry.places[held_count:], entry.fds["ports"][held_count:])
+        context.children.send(context.roles.workers[entry.worker], added, entry.number)
+        self._on_opened()

@@ -1,0 +1,385 @@
+"""Accepts clients at opened and forwarded ports, peeks at their Host header, and hands each to the right program.
+
+A link's host, in HTTP or TLS, selects a program by name. Plain `localhost` and other protocols lead to the focused copy
+of the client's own user. The supervisor binds such a port and listens. Every worker with a program that holds it
+accepts there, for all names. No data is consumed, so the program reads the whole request. A client that cannot be
+delivered gets an HTTP error. A `row` describes a listener, and a `Note` has the addresses that its program will see.
+
+A silent client may wait for its server's greeting, or be a browser's spare connection that will name any host later. So
+the focused server first gets a *stand-in* connection, which the client is spliced to if the server speaks.
+
+The program sees a loopback client of its listener's family.
+"""
+
+from __future__ import annotations
+
+import _socket
+import os
+import select
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from socket import MSG_DONTWAIT, MSG_NOSIGNAL, MSG_PEEK, SHUT_WR, SO_LINGER, SOL_SOCKET
+from typing import NamedTuple
+
+from appswitch.channel import messages
+from appswitch.features.apps.worker import focus_mark
+from appswitch.features.apps.worker.opened_targets import OpenedService, OpenedTargets
+from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets.view import view
+from appswitch.model.address import pack
+from appswitch.model.apps import opening, opening_http, opening_tls
+from appswitch.model.apps.opening_http import MAX_HEAD, BadRequest, HttpError, NoHost, host_of
+from appswitch.model.options.exposure import PublishedSocket
+from appswitch.model.service import Service
+from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import END_AT_CLOSE, loopback_pair, reset_on_close, socket_of
+from appswitch.table.connections.ends import INGRESS
+from appswitch.trap.inbound.ingress_delivery import deliver
+from appswitch.trap.worker import Worker
+
+#: Seconds that a client may spend in each stage: sending its header, waiting for queue space, and reading an error.
+TIMEOUT = 10.0
+#: The maximum number of clients in each stage, for each worker.
+MAX_WAITING = 256
+#: Seconds until a silent client gets a stand-in, and until a few words without an end count as another protocol.
+_SILENCE, _PAUSE = 0.1, 0.5
+#: The maximum number of listeners whose protocol is remembered.
+_MAX_LEARNED = 4096
+#: Edge-triggered, because bytes that were only peeked at keep a socket readable.
+_MORE_DATA = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
+_HANGUP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
+
+
+@dataclass(slots=True, eq=False)
+class _Client:
+    sock: _socket.socket
+    address: bytes
+    port: int
+    host_port: int
+    host: str = ""  # stays empty unless HTTP or TLS names one
+    name: str = ""  # of the service that it is routed to
+    is_web: bool = False  # it speaks HTTP or TLS, so it may be a browser
+    is_tls: bool = False
+    wants_body: bool = True
+    uid: int | None = None
+    handle: int = 0  # of its watch in the event loop
+    timer: int = 0
+    pause_timer: int = 0
+    stand_in: _StandIn | None = None
+
+
+class _StandIn(NamedTuple):
+    """Our end of a stand-in connection, the handle of its watch, and the cookies of the service's listeners."""
+
+    sock: _socket.socket
+    handle: int
+    listeners: list[int]
+
+
+#: The clients in one stage, oldest first.
+_Stage = dict[_Client, None]
+
+
+class OpenedPorts:
+    """The ports that this worker's programs have opened, and the clients accepted there but not yet delivered."""
+
+    def __init__(self, worker: Worker) -> None:
+        self._worker, self._events = worker, worker.events
+        #: Each port's acceptor, and the programs that have opened it.
+        self._ports: dict[PublishedSocket, tuple[Acceptor, set[int]]] = {}
+        self._reading: _Stage = {}
+        self._queued: _Stage = {}
+        self._refused: _Stage = {}
+        self._targets = OpenedTargets(worker.table)
+        #: Whether a listener's server speaks first, by cookie. It probably does not if it has been sent HTTP or TLS.
+        self._speaks_first: dict[int, bool] = {}
+
+    def add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
+        """Take ownership of `fd` for program `number`. It replaces an earlier socket, which may have been shut down."""
+        acceptor = Acceptor(self._events, fd, lambda new, _: self.admit(new), self._worker.handle_fd_shortage)
+        earlier_programs = self._close_port(endpoint) if endpoint in self._ports else set()
+        self._ports[endpoint] = acceptor, earlier_programs | {number}
+        acceptor.start()
+
+    def forget(self, number: int, endpoints: Collection[PublishedSocket] | None = None) -> None:
+        """Remove a program from some ports, or all. Accepted clients stay, because they may be for another program."""
+        for endpoint, (_, programs) in list(self._ports.items()):
+            if endpoints is None or endpoint in endpoints:
+                programs.discard(number)
+            if not programs:
+                self._close_port(endpoint)
+
+    def program_at(self, host_port: int) -> int | None:
+        """Return any program of this worker that has opened the port."""
+        return next((min(programs) for at, (_, programs) in self._ports.items() if at.host_port == host_port), None)
+
+    def _close_port(self, endpoint: PublishedSocket) -> set[int]:
+        """Close a port, and return the programs that had opened it."""
+        acceptor, programs = self._ports.pop(endpoint)
+        acceptor.stop()
+        os.close(acceptor.fd)
+        return programs
+
+    def admit(self, fd: int) -> None:
+        """Take ownership of a connection from which nothing has been read."""
+        sock = socket_of(fd)
+        try:
+            address, port = view(fd).getpeername()[:2]  # `sock` would truncate an IPv6 address
+        except OSError:  # the client has reset it
+            sock.close()
+            return
+        client = _Client(sock, pack(address), port, view(fd).getsockname()[1])
+        if not self._peek(client, events=0):
+            self._enter(self._reading, client, self._close)
+            client.handle = self._events.watch(sock.fileno(), lambda events: self._peek(client, events), _MORE_DATA)
+            client.pause_timer = self._events.call_later(_SILENCE, lambda: self._on_pause(client))
+
+    def undelivered(self) -> list[tuple[int, int]]:
+        """Return the host port and the descriptor of each client that another worker could `admit`."""
+        return [(client.host_port, client.sock.fileno()) for client in (*self._queued, *self._reading)]
+
+    # stages -----------------------------------------------------------------------------------------
+
+    def _enter(self, stage: _Stage, client: _Client, on_timeout: Callable[[_Client], None]) -> None:
+        """Add a client to a stage. If that is full, its oldest client times out early, so idle ones block nobody."""
+        if len(stage) >= MAX_WAITING:
+            on_timeout(next(iter(stage)))
+        stage[client] = None
+        client.timer = self._events.call_later(TIMEOUT, lambda: on_timeout(client))
+
+    def _leave(self, client: _Client) -> None:
+        for stage in (self._reading, self._queued, self._refused):
+            stage.pop(client, None)
+        self._events.cancel(client.timer)
+        self._events.cancel(client.pause_timer)
+        self._events.unwatch(client.sock, client.handle)
+        self._drop_stand_in(client)
+
+    def _close(self, client: _Client) -> None:
+        self._leave(client)
+        client.sock.close()
+
+    # the header -------------------------------------------------------------------------------------
+
+    def _peek(self, client: _Client, events: int) -> bool:
+        """Route or refuse a client by the data so far. Returns False if more is needed."""
+        if (data := _unread(client.sock)) is None:
+            return False
+        if not data:
+            if events & _HANGUP == select.EPOLLRDHUP and not client.is_web and self._focused(client):
+                self._on_other_protocol(client)  # it may have closed only its own direction, and wait for a greeting
+            else:
+                self._close(client)
+            return True
+        client.wants_body = not data.startswith(b"HEAD ")
+        client.is_tls = opening_tls.begins_hello(data)
+        client.is_web = client.is_tls or opening_http.begins_request(data)
+        try:
+            host = opening_tls.host_of(data) if client.is_tls else host_of(data)
+        except BadRequest as error:
+            if isinstance(error, NoHost) and self._focused(client):
+                self._on_other_protocol(client)
+            else:
+                self._refuse(client, HttpError(error.status, str(error)))
+            return True
+        if host is not None:
+            client.host = host
+            self._leave(client)
+            self._route(client)
+        elif events & _HANGUP and not client.is_web and self._focused(client):
+            self._on_other_protocol(client)
+        elif events & _HANGUP:
+            self._refuse(client, HttpError(400, "The request ended before its Host header: send a complete one."))
+        elif events:
+            self._events.cancel(client.pause_timer)
+            client.pause_timer = self._events.call_later(_PAUSE, lambda: self._on_pause(client))
+        return host is not None or bool(events & _HANGUP)
+
+    # other protocols --------------------------------------------------------------------------------
+
+    def _user(self, client: _Client) -> int | None:
+        """Return the owner of the client's own socket, or None if that is closed or is not on this host."""
+        if client.uid is None:
+            with suppress(OSError):
+                server = pack(view(client.sock.fileno()).getsockname()[0]), client.host_port
+                client.uid = sock_diag.tcp_owner((client.address, client.port), server)
+        return client.uid
+
+    def _focused(self, client: _Client) -> OpenedService | None:
+        return self._targets.focused(client.host_port, self._user(client))
+
+    def _on_pause(self, client: _Client, *, is_long: bool = False) -> None:
+        """Handle a client that has sent nothing for a while, or only something that might still become a request."""
+        has_data = bool(_unread(client.sock))
+        if self._peek(client, events=0) or client.is_web or (service := self._focused(client)) is None:
+            return
+        rows = self._targets.listeners(service)
+        learned = {self._speaks_first.get(row.cookie) for row in rows}
+        if has_data or learned == {True}:
+            self._on_other_protocol(client)
+        elif not rows or (False in learned and not is_long):  # the server may be restarting, or the client a browser
+            client.pause_timer = self._events.call_later(_PAUSE, lambda: self._on_pause(client, is_long=True))
+        elif client.stand_in is None:
+            self._connect_stand_in(client, self._worker.flows.admit_outsider(client.address, rows))
+            if False in learned:  # try briefly anyway, because a browser may have strayed to a database
+                client.pause_timer = self._events.call_later(_PAUSE, lambda: self._withdraw_stand_in(client))
+
+    def _connect_stand_in(self, client: _Client, rows: list[Service]) -> None:
+        try:
+            ours, theirs = loopback_pair()
+        except OSError:  # the client still works if it speaks first
+            return
+        if self._deliver(client, rows, theirs) is not None:
+            ours.close()
+            theirs.close()
+            return
+        handle = self._events.watch(ours.fileno(), lambda _: self._on_greeting(client))
+        client.stand_in = _StandIn(ours, handle, [row.cookie for row in rows])
+        self._events.cancel(client.timer)  # the server decides how long an idle connection may last
+
+    def _drop_stand_in(self, client: _Client) -> None:
+        if client.stand_in is not None:
+            self._events.unwatch(client.stand_in.sock, client.stand_in.handle)
+            client.stand_in.sock.close()
+            client.stand_in = None
+
+    def _withdraw_stand_in(self, client: _Client) -> None:
+        """Close a stand-in, which would block a web server that handles one connection at a time. The client waits."""
+        if client.stand_in is not None:
+            self._drop_stand_in(client)
+            client.timer = self._events.call_later(TIMEOUT, lambda: self._close(client))
+
+    def _on_greeting(self, client: _Client) -> None:
+        """Handle data or the end of the connection at a client's stand-in."""
+        assert client.stand_in is not None
+        data, listeners = _unread(client.stand_in.sock), client.stand_in.listeners
+        if data is None or self._peek(client, events=0):
+            return
+        if not data or data.startswith(b"HTTP/") or client.is_web:  # the server has given up on an idle connection
+            self._close(client)
+        else:
+            self._learn(listeners, speaks_first=True)
+            self._on_other_protocol(client)
+
+    def _on_other_protocol(self, client: _Client) -> None:
+        """Connect a client to the focused server. If that has a stand-in, it must not see a second connection."""
+        if client.stand_in is not None and not client.is_web and self._worker.splices is not None:
+            self._worker.splices.send(messages.Splice(client.stand_in.sock.fileno(), client.sock.fileno()))
+            self._worker.counters.add("spliced")
+            self._close(client)
+        else:
+            self._leave(client)
+            self._route(client)
+
+    def _learn(self, listeners: list[int], *, speaks_first: bool) -> None:
+        if len(self._speaks_first) > _MAX_LEARNED:
+            self._speaks_first.clear()
+        self._speaks_first.update(dict.fromkeys(listeners, speaks_first))
+        if not speaks_first:
+            for other in self._reading:
+                if other.stand_in is not None and not set(listeners).isdisjoint(other.stand_in.listeners):
+                    self._withdraw_stand_in(other)
+
+    # delivery ---------------------------------------------------------------------------------------
+
+    def _route(self, client: _Client) -> None:
+        if not client.host or opening_http.is_plain(client.host):
+            service = self._focused(client)
+            if client.is_web:
+                focus_mark.put(client.sock.fileno())
+        elif client.is_tls:
+            service = self._targets.named_copy(client.host, client.host_port, self._user(client))
+        else:
+            service = self._targets.named(client.host, client.host_port, lambda: self._user(client))
+        if service is None:
+            urls = self._targets.urls(client.host_port, lambda: self._user(client))
+            self._refuse(client, opening_http.unknown_host(client.host, urls))
+            return
+        client.name, rows = service.name, self._targets.listeners(service)
+        allowed = self._worker.flows.admit_outsider(client.address, rows)
+        if rows and not allowed:
+            self._refuse_routed(client, opening_http.denied(service.name))
+            return
+        if client.is_web and (new := [row.cookie for row in allowed if row.cookie not in self._speaks_first]):
+            self._learn(new, speaks_first=False)
+        if (full := self._deliver(client, allowed, client.sock)) is None:  # delivered
+            self._leave(client)
+        elif not service.targets:
+            self._refuse_routed(client, opening_http.part_is_down(service.name))
+        elif not full:  # no listener is open
+            ports = (target.opening.port for target in service.targets)
+            self._refuse_routed(client, opening_http.not_listening(service.name, ports))
+        else:
+            if client not in self._queued:
+                self._enter(self._queued, client, self._refuse_overloaded)
+            self._worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry(client))
+
+    def _deliver(self, client: _Client, rows: list[Service], sock: _socket.socket) -> list[Service] | None:
+        """Return None if delivered, else the listeners with full queues. Tries the most specific listeners first."""
+
+        def note_for(row: Service) -> Note:
+            peer, local = opening.visible_addresses(row, client.address)
+            return Note(INGRESS, peer, client.port, local, row.port)
+
+        balancer = self._worker.balancer
+        reset_on_close(sock)  # accept() undoes this
+        while ordered := balancer.order_for(opening.best_listeners(rows, client.address), client.address):
+            balancer.count(ordered)
+            full = deliver(self._worker, sock, client.address, ordered, note_for)
+            if full is None or full:  # otherwise all of these have closed, so try the next best
+                return full
+            rows = [row for row in rows if row not in ordered]
+        return []
+
+    def _retry(self, client: _Client) -> None:
+        if client in self._queued:
+            self._route(client)
+
+    def _refuse_overloaded(self, client: _Client) -> None:
+        self._refuse_routed(client, opening_http.overloaded(client.name))
+
+    # errors -----------------------------------------------------------------------------------------
+
+    def _refuse_routed(self, client: _Client, error: HttpError) -> None:
+        """Send the error to a client that has named a host, and reset any other."""
+        if client.host:
+            self._refuse(client, error)
+        else:
+            self._worker.counters.add("exposed_refused")
+            reset_on_close(client.sock)
+            self._close(client)
+
+    def _refuse(self, client: _Client, error: HttpError) -> None:
+        """Respond, then read until the client closes. Closing with unread data would reset it, and lose the error."""
+        self._leave(client)
+        self._worker.counters.add("exposed_refused")
+        sock, is_alert = client.sock, client.is_tls and client.host
+        response = opening_tls.alert(error.status) if is_alert else error.encode(with_body=client.wants_body)
+        with suppress(OSError):  # the client is gone, which `_discard` notices
+            sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
+            sock.send(response, MSG_DONTWAIT | MSG_NOSIGNAL)
+            sock.shutdown(SHUT_WR)
+        self._enter(self._refused, client, self._close)
+        client.handle = self._events.watch(sock.fileno(), lambda _: self._discard(client))
+
+    def _discard(self, client: _Client) -> None:
+        try:
+            if client.sock.recv(1 << 16, MSG_DONTWAIT):
+                return
+        except BlockingIOError:
+            return
+        except OSError:
+            pass
+        self._close(client)
+
+
+def _unread(sock: _socket.socket) -> bytes | None:
+    """Peek at a socket. Return None if there is no data yet, and no bytes if the peer has closed or reset it."""
+    try:
+        return sock.recv(MAX_HEAD, MSG_PEEK | MSG_DONTWAIT)
+    except BlockingIOError:
+        return None
+    except OSError:
+        return b""

@@ -1,0 +1,106 @@
+"""Finds the programs behind an opened or forwarded port of the host, by a link's name or by the focus."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from appswitch.model.address import pack
+from appswitch.model.apps import app_tags, focus, link_names
+from appswitch.model.apps.focus import CopyKey, FocusState, RankedCopy
+from appswitch.model.apps.opening import Opening, Url
+from appswitch.model.service import Service
+from appswitch.model.states import OPEN
+from appswitch.table.store import Table
+
+
+class _Target(NamedTuple):
+    program: int
+    vip: bytes
+    copy: CopyKey | None
+    opening: Opening
+    only_user: int | None  # the one user that it admits, or None for all
+
+
+class OpenedService(NamedTuple):
+    """The programs of one name behind a port. There are none while the focused copy's part is down."""
+
+    name: str
+    targets: list[_Target]
+
+
+class OpenedTargets:
+    """A view of the service table, which is cached until the focus or a program with such a port changes."""
+
+    def __init__(self, table: Table) -> None:
+        self._table, self._version = table, -1
+        #: The programs of all workers by host port and name: those that opened it, and those that it is forwarded to.
+        self._opened: dict[int, dict[str, list[_Target]]] = {}
+        self._forwarded: dict[int, dict[str, list[_Target]]] = {}
+        self._winners: dict[tuple[int, int], RankedCopy] = {}
+        self._labels: dict[str, str] = {}
+        self._reserved: set[str] = set()
+
+    def _refresh(self) -> None:
+        if (version := self._table.openings_version()) == self._version:
+            return
+        state = FocusState.from_document(self._table.focus())
+        self._opened, self._forwarded, self._version = {}, {}, version
+        self._winners, self._labels = state.winners(), state.labels
+        self._reserved = {link_names.link_label(name) for names in state.known.values() for name in names}
+        for number, record in self._table.programs().items():
+            name, tags = record["name"], app_tags.pairs(record["tags"])
+            key, is_private = focus.key_of(record["uid"], tags), app_tags.PRIVATE in dict(tags)
+            ports = copy.forwarded if key and (copy := state.find(key)) else {}
+            openings = [(self._opened, Opening(*item)) for item in record["options"].get("open", ())]
+            openings += [(self._forwarded, Opening(port, port)) for port in ports if ports[port] == name]
+            for index, opening in openings:
+                targets = index.setdefault(opening.host_port, {}).setdefault(name, [])
+                only_user = record["uid"] if is_private or index is self._forwarded else None
+                targets.append(_Target(number, pack(record["vip"]), key, opening, only_user))
+
+    def named(self, host: str, host_port: int, user: Callable[[], int | None]) -> OpenedService | None:
+        """Return what a link's host leads to. A forwarded or private port serves only the `user` who owns it."""
+        self._refresh()
+        opened, forwarded = self._opened.get(host_port, {}), self._forwarded.get(host_port, {})
+        name = link_names.name_for(host, opened.keys() | forwarded.keys(), self._labels, self._reserved) or ""
+        targets = _admitting(opened.get(name, ()), user) or _admitting(forwarded.get(name, ()), user)
+        return OpenedService(name, targets) if targets else None
+
+    def named_copy(self, host: str, host_port: int, uid: int | None) -> OpenedService | None:
+        """Return what a link's host leads to, if that is one of this user's own copies."""
+        if (service := self.named(host, host_port, lambda: uid)) is None:
+            return None
+        own = [target for target in service.targets if target.copy and target.copy[0] == uid]
+        return OpenedService(service.name, own) if own else None
+
+    def focused(self, host_port: int, uid: int | None) -> OpenedService | None:
+        """Return what plain `localhost` leads to for a user, who only ever reaches their own copies."""
+        self._refresh()
+        if uid is None or (copy := self._winners.get((uid, host_port))) is None:
+            return None
+        for index in (self._opened, self._forwarded):
+            for name, targets in sorted(index.get(host_port, {}).items(), key=lambda item: (len(item[0]), item[0])):
+                if own := [target for target in targets if target.copy == copy.key]:
+                    return OpenedService(name, own)
+        return OpenedService(copy.name, [])
+
+    def urls(self, host_port: int, user: Callable[[], int | None]) -> list[Url]:
+        """Return the links of the programs that have opened a port to the client of this `user`."""
+        self._refresh()
+        names = (name for name, targets in self._opened.get(host_port, {}).items() if _admitting(targets, user))
+        return [Url(link_names.assigned_host(name, self._labels), host_port) for name in names]
+
+    def listeners(self, service: OpenedService) -> list[Service]:
+        openings = {target.program: target.opening for target in service.targets}
+        return [
+            row
+            for vip, port in sorted({(target.vip, target.opening.port) for target in service.targets})
+            for row in self._table.lookup(vip, port)[0]
+            if not row.remote and row.state in OPEN and row.program in openings and openings[row.program].is_for(row)
+        ]
+
+
+def _admitting(targets: Iterable[_Target], user: Callable[[], int | None]) -> list[_Target]:
+    """Return the targets that admit a client. `user` asks the kernel, so it is called only if it matters."""
+    return [target for target in targets if target.only_user is None or target.only_user == user()]

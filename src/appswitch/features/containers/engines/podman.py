@@ -1,0 +1,131 @@
+"""Reads what Podman knows about a container from its files. `podman inspect` would block until it has started."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from dataclasses import replace
+from pathlib import Path
+from types import ModuleType
+from typing import NamedTuple
+
+from appswitch.features.containers.engines import bolt, images
+from appswitch.features.containers.engines.facts import Facts
+from appswitch.features.containers.runtime import options
+from appswitch.features.containers.runtime.spec import Document
+from appswitch.model.identity import Refusal
+
+DEFAULT_NETWORK = "podman"
+_NETAVARK, _CNI = Path("/etc/containers/networks"), Path("/etc/cni/net.d")
+
+
+class PodmanNetwork(NamedTuple):
+    """A network of Podman's. `dns` says whether Podman resolves container names on it."""
+
+    name: str
+    bridge: str
+    internal: bool = False
+    dns: bool = False
+
+
+def load_sqlite() -> ModuleType | None:
+    """Return the sqlite3 module, or None if Python lacks it. Call this before a chroot.
+
+    It is imported on demand, because it would otherwise take memory in every process of the switch.
+    """
+    try:
+        import sqlite3
+    except ImportError:
+        return None
+    return sqlite3
+
+
+def facts(container: str, store: Path, annotations: Document) -> Facts:
+    """Return the container's facts. Raises Refusal if they cannot be read.
+
+    `store` is the folder DRIVER-containers of containers-storage.conf(5).
+    """
+    records = (record for path in store.glob("*containers.json") for record in json.loads(path.read_bytes()))
+    record = next((record for record in records if record["id"] == container), None)
+    if record is None:
+        raise Refusal(f"Podman's record of this container is not in {store}: run it without --transient-store")
+    image = store.with_name(store.name.replace("-containers", "-images")) / record.get("image", "")
+    if record.get("image") and options.appswitch_keys(annotations):
+        _check_annotations(image / "manifest", annotations)
+    basic_facts = Facts(record["names"][0], annotations, folder=str(store / container / "userdata"), engine="podman")
+    if (config := _read_config(store.parent, container)) is None:
+        if annotations.get("io.container.manager") == "cri-o":  # CRI-O has the same storage, but no database
+            return basic_facts
+        raise Refusal(
+            f"the container's labels cannot be read, because Podman's database is not in {store.parent} or Python "
+            "lacks sqlite3: remove static_dir from containers.conf, or run the container with runc"
+        )
+    labels = config.get("labels") or {}
+    # containers-storage names a file by its key in base64.
+    image_config = image / ("=" + base64.b64encode(f"sha256:{image.name}".encode()).decode())
+    # Networks and published ports belong to the container whose network it joins, if any.
+    network_owner = (_read_config(store.parent, config["netNsCtr"]) or {}) if config.get("netNsCtr") else config
+    names, known = network_owner.get("newNetworks") or (), {network.name: network for network in networks()}
+    attached = [known.get(name, PodmanNetwork(name, "")) for name in names]
+    return replace(
+        basic_facts,
+        labels=labels,
+        image_labels=images.labels([image_config], labels) if record.get("image") else {},
+        published=list(_published_ports(network_owner)),
+        internal=bool(attached) and all(network.internal for network in attached),
+        engine_dns=any(network.dns for network in attached),
+        has_network=bool(attached),
+    )
+
+
+def _check_annotations(manifest: Path, annotations: Document) -> None:
+    """Raise Refusal if an appswitch.* annotation comes from the image."""
+    try:
+        image_annotations = images.manifest_annotations(manifest, annotations)
+    except ValueError:
+        raise Refusal("the image's manifest is not UTF-8, so its annotations cannot be read: build it again") from None
+    for key, value in image_annotations.items():
+        if value and options.appswitch_keys({key: ""}):
+            raise Refusal(
+                f"the image has the annotation {key[:80]}, and an image may not choose its identity: "
+                f"give another value, or none with --annotation {key[:80]}="
+            )
+
+
+def _read_config(root: Path, container: str) -> Document | None:
+    """Read the container's record from Podman's database: BoltDB, or SQLite from version 4.8."""
+    with suppress(OSError, ValueError, KeyError):
+        path = root / "libpod/bolt_state.db"
+        config: Document = json.loads(bolt.read(path, "ctr", container)[b"config"])
+        return config | {"newNetworks": [name.decode() for name in bolt.read(path, "ctr", container, "networks")]}
+    if (sqlite3 := load_sqlite()) is not None:
+        uri = f"{(root / 'db.sql').as_uri()}?mode=ro"
+        with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True, timeout=30)) as database:
+            for (text,) in database.execute("SELECT JSON FROM ContainerConfig WHERE ID = ?", [container]):
+                return dict(json.loads(text))
+    return None
+
+
+def _published_ports(config: Document) -> Iterator[str]:
+    """Yield the container's published ports, such as 80/tcp."""
+    for mapping in config.get("newPortMappings") or ():
+        first = mapping["container_port"]
+        for protocol in (mapping.get("protocol") or "tcp").split(","):
+            yield from (f"{port}/{protocol}" for port in range(first, first + (mapping.get("range") or 1)))
+
+
+def networks() -> list[PodmanNetwork]:
+    """Return the networks that are configured for either backend, Netavark or CNI. See podman-network(1)."""
+    configured = [PodmanNetwork(DEFAULT_NETWORK, bridge) for bridge in ("podman0", "cni-podman0")]  # it needs no file
+    for path in (*_CNI.glob("*.conflist"), *_NETAVARK.glob("*.json")):
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            file = json.loads(path.read_bytes())
+            if path.suffix == ".json":
+                network = PodmanNetwork(file["name"], file["network_interface"], file["internal"], file["dns_enabled"])
+            else:
+                bridge, dns = file["plugins"][0], any(plugin["type"] == "dnsname" for plugin in file["plugins"])
+                network = PodmanNetwork(file["name"], bridge["bridge"], not bridge.get("isGateway"), dns)
+            configured.append(network)
+    return configured

@@ -1,0 +1,294 @@
+"""Keeps the service table's record of each *engine namespace*, which an engine made for a container or pod.
+
+When the engine connects or disconnects a network (an *attachment*), the record and the containers' tags follow. They
+also follow firewall rules, for which an engine namespace takes a *detour* over its engine's network. An
+engine namespace's ID is its namespace cookie, and `fds["engine"]` is a socket in it. A *plain* container has no
+appswitch.* label. With `engine_first`, a container uses the engine's DNS and sees the engine's address as its own. An
+*exec* is a program started inside a running container, and `entry.diags.queries` is a socket in a program's own
+namespace.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import select
+import socket
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
+
+from appswitch.features.containers.runtime import engine_devices, network
+from appswitch.features.containers.supervisor import disconnect
+from appswitch.features.containers.supervisor.firewall_watch import FirewallWatch
+from appswitch.launch.namespace_setup import DEVICE
+from appswitch.linux.isolation import other_namespace
+from appswitch.linux.network import addresses, netlink, routes, traffic_rules
+from appswitch.linux.network.ethernet import Interface
+from appswitch.model.address import pack, unpack
+from appswitch.model.containers import detours, namespace_changes
+from appswitch.model.containers.container import POD, Attachment, Container
+from appswitch.model.containers.engine_namespace import EngineNamespace, PodFacts
+from appswitch.model.containers.engine_tags import ISOLATED, misplaced_labels
+from appswitch.model.identity import Refusal
+from appswitch.model.policy.groups import groups
+from appswitch.switch.queries.view import View
+from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.programs.tagging import Tagging
+from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.supervisor")
+
+#: Seconds until an engine namespace whose update has failed is tried again.
+_RETRY_DELAY = 1.0
+_BY_FIREWALL = (detours.FIREWALL, detours.UNCOPIED_RULES)
+_BY_RULES = (*_BY_FIREWALL, detours.TRAFFIC_RULES)
+
+
+class NamespaceTracker:
+    """`save` stores a program's entry for the next supervisor."""
+
+    def __init__(self, context: SupervisorContext, tagging: Tagging, save: Callable[[ProgramEntry], None]) -> None:
+        self._context, self._tagging, self._save = context, tagging, save
+        #: For each engine namespace, the netlink socket that reports changes of its addresses and routes.
+        self._watches: dict[int, int] = {}
+        self._pods: Mapping[str, PodFacts] = {}
+        self._firewalls = FirewallWatch(context.loop, context.run_dir.state, lambda id_: self._refresh([id_]))
+        #: The networks of each engine namespace that takes a detour.
+        self._detoured: dict[int, frozenset[str]] = {}
+
+    def complete(self, entry: ProgramEntry) -> list[str]:
+        """Add the engine's tags to a new container, and return warnings. Raises Refusal if they are invalid."""
+        if (container := entry.container) is None:
+            return []
+        if container.in_pod:
+            container = namespace_changes.update_pod(container, container.attachments, self._pod(container))
+        tags, dropped = namespace_changes.tags(entry.identity.tags, container, self._pod(container))
+        entry.container, entry.identity = container, replace(entry.identity, tags=tags)
+        return [] if container.is_exec else [*map(_does_not_fit, dropped), *misplaced_labels(tags)]
+
+    def resume(self) -> None:
+        """Find the engine namespaces of containers that an older version started. Their loopback stays shared."""
+        for entry, container in self._containers():
+            if not container.engine_namespace:
+                [engine] = entry.fds["engine"]
+                entry.container = container._replace(
+                    engine_namespace=network.engine_namespace_of(engine),
+                    attachments=network.attachments(engine),
+                    plain=entry.identity.derived and not entry.identity.tags,
+                )
+
+    def update_for(self, table: Table, entry: ProgramEntry) -> None:
+        """Update the engine namespace of a program that has attached or exited. Raises OSError."""
+        if entry.container is not None:
+            self._update(table, entry.container.engine_namespace)
+            if not entry.container.is_exec and not entry.container.in_pod:
+                # Containers that do not know the name of one of their networks may learn it from this one.
+                for id_ in self._ids(lambda other: any(not each.network for each in other.attachments)):
+                    self._update(table, id_)
+
+    def update_all(self, table: Table) -> None:
+        """Update all engine namespaces, after a supervisor has started. Raises OSError."""
+        table.engine_namespaces.reindex()
+        for id_ in {*table.engine_namespaces.own_ids(), *self._ids(lambda _: True)}:
+            self._update(table, id_)
+
+    def set_pods(self, pods: Mapping[str, PodFacts]) -> None:
+        """Apply what the node agent reports about this host's pods, keyed by NAMESPACE/NAME."""
+        before, self._pods = self._pods, pods
+        changed = {POD + name for name in before.keys() | pods.keys() if before.get(name) != pods.get(name)}
+        self._refresh(self._ids(lambda container: container.owner in changed))
+
+    def retagged(self, entries: Iterable[ProgramEntry]) -> None:
+        self._refresh({entry.container.engine_namespace for entry in entries if entry.container})
+
+    def isolate(self, id_: int) -> None:
+        """Isolate a namespace that a container with a firewall joins, so that no member bypasses the rules."""
+        for entry in self._members(id_):
+            if entry.container is not None:
+                entry.container = namespace_changes.with_detour(entry.container, (), detours.NET_ADMIN)
+                if entry.container.plain and entry.container.access:
+                    entry.container = entry.container._replace(access=ISOLATED)
+                self._save(entry)
+        self._refresh([id_])
+
+    def _pod(self, container: Container) -> PodFacts | None:
+        pod = self._pods.get(container.owner.removeprefix(POD)) if container.in_pod else None
+        if pod is not None and pod.uid and container.pod_uid not in ("", pod.uid):
+            return None  # the report is about another pod with the same name
+        return pod
+
+    def _containers(self) -> list[tuple[ProgramEntry, Container]]:
+        return [(entry, entry.container) for entry in self._context.registry.attached() if entry.container]
+
+    def _ids(self, wanted: Callable[[Container], bool]) -> set[int]:
+        return {container.engine_namespace for _, container in self._containers() if wanted(container)}
+
+    def _members(self, id_: int) -> list[ProgramEntry]:
+        return [entry for entry, container in self._containers() if container.engine_namespace == id_]
+
+    def _on_addresses(self, id_: int, _events: int) -> None:
+        with suppress(OSError):  # EAGAIN when empty; after ENOBUFS, the next turn continues
+            while os.read(self._watches[id_], 1 << 16):
+                pass
+        self._refresh([id_])
+
+    def _refresh(self, ids: Iterable[int]) -> None:
+        for id_ in ids:
+            try:
+                with closing(Table(self._context.run_dir.table)) as table:
+                    self._update(table, id_)
+            except OSError as error:
+                log.error("cannot update a container's networks, will retry: %s", error)
+                self._context.loop.call_later(_RETRY_DELAY, partial(self._refresh, [id_]))
+
+    def _update(self, table: Table, id_: int) -> None:
+        if not (members := self._members(id_)):
+            if id_ in self._watches:
+                self._context.loop.close_later([self._watches.pop(id_)])
+            self._firewalls.forget(id_)
+            table.engine_namespaces.put(id_, None)
+            self._set_detoured(table, id_, frozenset())
+            return
+        [engine] = members[0].fds["engine"]
+        if id_ not in self._watches:
+            with other_namespace.of_socket(engine):
+                self._watches[id_] = addresses.watch(routes=True).detach()
+            self._context.loop.watch(self._watches[id_], select.EPOLLIN, partial(self._on_addresses, id_))
+        attachments, gateway = network.attachments(engine), network.gateway(engine)
+        old_addresses = {each.address for entry in members if entry.container for each in entry.container.attachments}
+        namespaces = [entry.diags.queries for entry in members]
+        rules = self._firewalls.cause(id_, members[0].identity.label, engine, namespaces)
+        for entry in members:
+            self._update_container(table, entry, attachments, gateway, rules)
+        old, new = table.engine_namespaces.get(id_), self._put(table, id_, members)
+        removed = old_addresses - {each.address for each in attachments}
+        # Direct connections would bypass the rules.
+        if old is not None and rules and (not old.detour or (rules in _BY_FIREWALL and old.detour not in _BY_FIREWALL)):
+            kind = "firewall rules" if rules in _BY_FIREWALL else "added routes or qdiscs"
+            log.info("%s has %s, so it takes its engine's network", members[0].identity.label, kind)
+            removed = {*old_addresses, unpack(new.vip)}
+        if removed:
+            # Deferred, because this process must not fork while the table is open.
+            self._context.loop.call_later(0, partial(self._close_lost_connections, id_, removed))
+
+    def _put(self, table: Table, id_: int, members: list[ProgramEntry]) -> EngineNamespace:
+        """Write and return the engine namespace's record."""
+        old, new = table.engine_namespaces.get(id_), _record(id_, members)
+        own = detours.networks(new)
+        has_detours = bool(new.detour) or any(own & other for key, other in self._detoured.items() if key != id_)
+        new = new._replace(open_to_members=has_detours and any(map(_has_closed_ports, members)))
+        table.engine_namespaces.put(id_, new)
+        if old is not None and (old.open_to_members, old.detour) != (new.open_to_members, new.detour):
+            for entry in members:  # this also makes the worker and the relay update its ports on the engine's network
+                self._tagging.notify_children(entry, entry.identity.tags)
+        self._set_detoured(table, id_, own if new.detour else frozenset())
+        return new
+
+    def _set_detoured(self, table: Table, id_: int, networks: frozenset[str]) -> None:
+        """Record on which networks a namespace takes a detour, and update the neighbours that have closed ports."""
+        before = self._detoured.pop(id_, frozenset())
+        if networks:
+            self._detoured[id_] = networks
+        if networks != before:
+            for other in {each.engine_namespace for entry, each in self._containers() if _has_closed_ports(entry)} - {
+                id_
+            }:
+                if table.engine_namespaces.get(other) is not None:
+                    self._put(table, other, self._members(other))
+
+    def _close_lost_connections(self, id_: int, removed: set[str]) -> None:
+        """Close, in a forked process, the connections that the engine namespace has lost with these addresses."""
+        if not (members := self._members(id_)):
+            return
+        view = View(self._context.run_dir, started=0, processes=[], restarts=0, workers=0, entries=members)
+        work = partial(disconnect.close_lost_connections, view, set(map(pack, removed)))
+        try:
+            self._context.forks.spawn("appswitch-cut", work, [entry.diags.queries for entry in members])
+        except OSError as error:
+            log.error("%s has left a network, but its connections stay open: %s", members[0].identity.label, error)
+
+    def _update_container(
+        self, table: Table, entry: ProgramEntry, attachments: list[Attachment], gateway: str, rules: str
+    ) -> None:
+        before = entry.container
+        assert before is not None
+        if before.in_pod:
+            container = namespace_changes.update_pod(before, attachments, self._pod(before))
+        else:
+            neighbours = [each for _, other in self._containers() if not other.in_pod for each in other.attachments]
+            container = before._replace(
+                attachments=namespace_changes.attachments(before.attachments, attachments, neighbours)
+            )
+        container = namespace_changes.with_detour(container, _BY_RULES, rules)
+        try:
+            tags, dropped = namespace_changes.tags(entry.identity.tags, container, self._pod(before))
+        except Refusal as refusal:
+            log.warning("%s reaches others only on its engine's network: %s", entry.identity.label, refusal)
+            tags, dropped = namespace_changes.without_networks(entry.identity.tags), []
+        if tags != entry.identity.tags:
+            for key in dropped:
+                log.warning("%s: %s", entry.identity.label, _does_not_fit(key))
+            table.put_program(entry.number, replace(entry, identity=replace(entry.identity, tags=tags)).record())
+            entry.container = container
+            self._tagging.notify_children(entry, tags)
+        elif container != before:
+            entry.container = container
+            self._save(entry)
+        _update_device(entry, before, container, gateway)
+
+
+def _update_device(entry: ProgramEntry, before: Container, now: Container, gateway: str) -> None:
+    """Copy the engine's devices, addresses and default gateway to the program's own namespace."""
+    old, new = ([(each.address, each.prefix) for each in which.attachments] for which in (before, now))
+    if old == new and not now.engine_first:
+        return
+    try:
+        wanted = network.interfaces(entry.fds["engine"][0])
+        with other_namespace.of_socket(entry.diags.queries), netlink.RouteSocket() as route:
+            index = socket.if_nametoindex(DEVICE)
+            imitates_engine = socket.if_indextoname(index) != DEVICE
+            if old != new:
+                on_one_device = [Interface(index, DEVICE, b"", new)]
+                engine_devices.update(route, index, old, wanted if imitates_engine else on_one_device)
+                # The kernel deletes the route with its device's last address.
+                engine_devices.try_change(route, netlink.default_route_message(index, socket.AF_INET))
+            if imitates_engine:
+                engine_devices.copy_link_local(route, wanted)
+            if imitates_engine and routes.gateway() != gateway and traffic_rules.has_switchs_default_route():
+                engine_devices.set_gateway(route, index, gateway)
+    except OSError as error:
+        if error.errno != errno.ENODEV:  # the program has just ended
+            log.warning("%s does not see its engine's new addresses: %s", entry.identity.label, error)
+
+
+def _record(id_: int, members: list[ProgramEntry]) -> EngineNamespace:
+    containers = {entry.number: entry.container for entry in members if entry.container is not None}
+    non_execs = [number for number, container in containers.items() if not container.is_exec]
+    identity, first = members[0].identity, containers[members[0].number]
+    detour = namespace_changes.detour(containers.values())
+    return EngineNamespace(
+        id_,
+        identity.name or "",
+        identity.vip,
+        identity.tags,
+        tuple(each._replace(isolated=each.isolated or bool(detour)) for each in first.attachments),
+        tuple(non_execs),
+        tuple(sorted({containers[number].alias for number in non_execs} - {""})),
+        first.private,
+        first.plain,
+        first.in_pod,
+        first.owner,
+        detour,
+    )
+
+
+def _has_closed_ports(entry: ProgramEntry) -> bool:
+    return entry.container is not None and (entry.container.ports is not None or bool(groups(entry.identity.tags)))
+
+
+def _does_not_fit(key: str) -> str:
+    return f"the tag {key} is left out, because the tags would be too long: a policy cannot select the pod by it"

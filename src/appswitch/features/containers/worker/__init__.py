@@ -1,0 +1,1 @@
+"""The worker's part of containers: sockets and listeners on the engine's network."""

@@ -1,0 +1,1 @@
+"""The compiler process, which writes routing decisions into BPF maps. Start with `compiler`."""

@@ -1,0 +1,1 @@
+"""Prepares the process of `appswitch run --generator kernel` before it executes the program."""

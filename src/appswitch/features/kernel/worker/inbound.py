@@ -1,0 +1,164 @@
+"""Brings ordinary clients to a server whose sockets are handled by BPF programs (*hooks*) instead of by traps.
+
+Such clients, published ports and health checks pass their connection (`near`) to its Unix listener, as for any program.
+The worker takes it there, and connects to the server's TCP listener over loopback (`far`), after registering with its
+*gate*, a BPF filter that admits only known clients. The gateway process then *splices* the two: it copies their data.
+"""
+
+from __future__ import annotations
+
+import _socket
+import os
+import select
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+
+from appswitch.channel import messages
+from appswitch.features.kernel import layout
+from appswitch.features.kernel.hooks import Hooks
+from appswitch.features.kernel.worker.backstop import Backstop, pass_on
+from appswitch.linux import libc
+from appswitch.linux.bpf.maps import BpfMap
+from appswitch.linux.events.acceptor import Acceptor
+from appswitch.peer import tcp
+from appswitch.peer.dialer import LAST_TIMEOUT
+from appswitch.peer.handoff import Note
+from appswitch.table.connections.ends import INGRESS
+from appswitch.trap.sockets import Listener
+from appswitch.trap.worker import Worker
+
+_PREFIX = "stand-in-"  # the Unix listener stands in for the program's TCP listener
+#: While this many connections wait for space in the program's queue, further ones stay in the Unix listener's.
+_MAX_DIALING = 8
+
+
+def key_of(cookie: int) -> str:
+    """Return the key under which the supervisor stores a Unix listener, and the backstop if there is one."""
+    return f"{_PREFIX}{cookie}"
+
+
+def take_stored(stored: dict[str, list[int]]) -> dict[int, list[int]]:
+    """Remove the Unix listeners and backstops from a program's stored descriptors, and return them by cookie."""
+    return {int(key.removeprefix(_PREFIX)): stored.pop(key) for key in list(stored) if key.startswith(_PREFIX)}
+
+
+def splice(worker: Worker, near: _socket.socket, far: _socket.socket) -> None:
+    """Pass two sockets to the gateway process, and close them here. If there is no gateway, reset them."""
+    if worker.splices is None:
+        tcp.reset_on_close(near)
+        tcp.reset_on_close(far)
+    else:
+        worker.splices.send(messages.Splice(near.fileno(), far.fileno()))
+        worker.counters.add("fallback")
+    near.close()
+    far.close()
+
+
+class KernelListener:
+    """A program's real listener at `port`, and the Unix listener that represents it. Owns `unix_listener`.
+
+    `on_closed` is called when a connection finds the real listener closed. It must call `close`.
+    """
+
+    def __init__(
+        self,
+        worker: Worker,
+        hooks: Hooks,
+        listener: Listener,
+        unix_listener: _socket.socket,
+        port: int,
+        gate: int,
+        on_closed: Callable[[], None],
+    ) -> None:
+        self._worker, self._hooks, self._unix_listener, self._gate = worker, hooks, unix_listener, gate
+        self.listener, self.port = listener, port
+        self._on_closed = on_closed
+        self._backstop: Backstop | None = None
+        self._dialing = 0
+        self._closed = False
+        self._acceptor = Acceptor(worker.events, unix_listener.fileno(), self._on_accept, worker.handle_fd_shortage)
+        self._acceptor.start()
+
+    def add_backstop(self, fd: int) -> None:
+        """Take ownership of the worker's own listener at `port`."""
+        self._backstop = Backstop(self._worker, self._hooks, self.listener, fd, self.port)
+
+    def is_open(self) -> bool:
+        gate = None if self._closed else self._hooks.gate(self.port)
+        return gate is not None and gate.id == self._gate
+
+    def release(self) -> None:
+        """Stop accepting, and close only this process's copies: the listener now belongs to another program."""
+        self._closed = True
+        self._acceptor.stop()
+        self._unix_listener.close()
+        if self._backstop is not None:
+            self._backstop.release()
+
+    def close(self, *, shut_down: bool = True) -> None:
+        """Refuse further clients, and pass the queued ones to the service's other listeners."""
+        self._closed = True
+        if shut_down:
+            with suppress(OSError):
+                self._unix_listener.shutdown(socket.SHUT_RDWR)  # the supervisor has a copy
+        self._acceptor.start()
+        while self._acceptor.accept_pending():
+            pass
+        self._acceptor.stop()
+        self._unix_listener.close()
+        if self._backstop is not None:
+            self._backstop.retire()
+
+    def _pass_on(self, near: _socket.socket, note: Note) -> None:
+        if not self._closed:
+            self._on_closed()  # first, so that no other closed listener can pass the connection back
+        pass_on(self._worker, self.listener, near, note)
+
+    def _on_accept(self, fd: int, _address: object) -> None:
+        if (taken := self._worker.receiver.receive(fd)) is not None:
+            client_fd, note = taken
+            self.listener.accepts += 1
+            (self._dial if self.is_open() else self._pass_on)(tcp.socket_of(client_fd), note)
+            self._worker.backlog_waiters.wake_one(self.listener.cookie)
+        if self._dialing >= _MAX_DIALING and not self._closed:
+            self._acceptor.stop()
+
+    def _dial(self, near: _socket.socket, note: Note) -> None:
+        """Connect to the real listener from a random loopback address, so that TIME_WAIT never exhausts the ports."""
+        worker, arrivals, source = self._worker, self._hooks.arrivals, b"\x7f" + os.urandom(2) + b"\2"
+        tcp.reset_on_close(near)
+        far = _socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        far.bind((socket.inet_ntoa(source), 0))
+        caller = layout.CALLER.pack(source, far.getsockname()[1], self.port)
+        path = layout.INGRESS if note.kind == INGRESS else layout.FALLBACK
+        arrivals.put(caller, layout.ARRIVAL.pack(note.client, note.client_port, note.server, note.server_port, path))
+
+        def finish(arrivals: BpfMap) -> None:
+            connected = not (tcp.is_connecting(far) or tcp.has_failed(far))
+            # If the listener was closed earlier, another process may own the port by now.
+            if connected and layout.was_admitted(arrivals.get(caller)):
+                splice(worker, near, far)
+                return
+            arrivals.delete(caller)
+            tcp.reset(far)
+            if self.is_open():
+                near.close()
+            else:
+                self._pass_on(near, note)
+
+        def on_done() -> None:
+            stop()
+            self._dialing -= 1
+            with libc.closing_fd(copy.fd):
+                finish(copy)
+            if not self._closed:
+                self._acceptor.start()
+
+        far.connect_ex(("127.0.0.1", self.port))
+        if tcp.is_connecting(far):
+            copy = arrivals.dup()  # the program may exit meanwhile, and leave the listener to a successor
+            self._dialing += 1
+            stop = worker.wait(far, select.EPOLLOUT, on_done, LAST_TIMEOUT, on_done)
+        else:
+            finish(arrivals)

@@ -1,0 +1,164 @@
+"""Joins the nodes' switches into one cluster. The first agent creates it, and shares its token through a Secret."""
+
+from __future__ import annotations
+
+import logging
+import random
+import time
+from collections.abc import Collection, Mapping
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
+
+from appswitch.cluster import token as tokens
+from appswitch.cluster.token import Token
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.control.requests import (
+    ControlRequest,
+    GetStatus,
+    GetToken,
+    GetTrustStatus,
+    JoinCluster,
+    LeaveCluster,
+    ListMembers,
+    ManageTrust,
+)
+from appswitch.features.kubernetes.retry import RetryDelays
+from appswitch.features.kubernetes.secure_joining import (
+    CONFLICT,
+    CREATE,
+    IMPORT,
+    JOIN,
+    LEAVE,
+    NOTHING,
+    PUBLISH,
+    SecureView,
+    next_secure_step,
+)
+from appswitch.features.secure.trust.issued_tokens import id_of
+
+if TYPE_CHECKING:
+    from appswitch.features.kubernetes.api import Api
+
+log = logging.getLogger("appswitch.agent")
+
+#: Seconds between two checks while all is well.
+CHECK_INTERVAL = 60.0
+#: Seconds for the list of members to show a new admin.
+_SETTLE_TIME = 2.0
+#: Seconds for which a secure cluster's token is valid, and after which an absent node is removed from that cluster.
+_TOKEN_TTL, _ABSENCE = 365 * 86400.0, 600
+
+
+def next_step(shared: Token | None, own: Token | None, alive: Collection[str]) -> str:
+    """Return the action that brings this switch into the cluster of the Secret.
+
+    `shared` is the Secret's token and `own` is this switch's. `alive` has the addresses of its cluster's live members.
+    """
+    if own is None:
+        return CREATE if shared is None else JOIN
+    if shared is None:
+        return PUBLISH
+    if shared.label != own.label:  # they are tokens of different clusters
+        return LEAVE if len(alive) <= 1 else CONFLICT
+    usable = shared.secret == own.secret and any(address in alive for address, _ in shared.addresses)
+    return NOTHING if usable else PUBLISH
+
+
+class Joiner:
+    """Keeps this switch in the cluster whose token is in the Secret `secret` (NAMESPACE/NAME).
+
+    `settings` are those of a `join` request. With `secure` among them, it accepts only a secure cluster.
+    """
+
+    def __init__(self, api: Api, secret: str, run_dir: RunDir, settings: Mapping[str, str | None]) -> None:
+        self._api, self._secret, self._run_dir, self._settings = api, secret, run_dir, settings
+        self._wants_secure = bool(settings.get("secure"))
+        self._issued = ""  # the last token of a secure cluster that this agent has created
+        self._is_secure = False
+        self._failure = "it has not joined yet"
+
+    @property
+    def problem(self) -> str:
+        """Why traffic between nodes is not encrypted although it should be, or ""."""
+        return (
+            f"this node is in no secure cluster: {self._failure}" if self._wants_secure and not self._is_secure else ""
+        )
+
+    def run(self) -> None:
+        from appswitch.features.kubernetes.api import (
+            ApiServerError,  # imported late: `next_step` must work without the library
+        )
+
+        delays = RetryDelays()
+        while True:
+            try:
+                if self._step() == NOTHING:
+                    time.sleep(CHECK_INTERVAL * random.uniform(0.5, 1.5))
+            except (ApiServerError, SwitchError, tokens.TokenError) as error:
+                if getattr(error, "status", 0) != HTTPStatus.CONFLICT:  # a conflict means that another node was first
+                    log.warning("cannot join the switches by the Secret %s, retrying: %s", self._secret, error)
+                    self._failure, retry_after = str(error), getattr(error, "retry_after", 0)
+                    time.sleep(delays.after_failure(time.monotonic(), random.random(), retry_after))
+
+    def _step(self) -> str:
+        """Perform the next action and return it. NOTHING means that no further action is needed."""
+        texts, version = self._api.read_secret(self._secret)
+        shared = tokens.decode(texts["token"]) if texts.get("token") else None
+        cluster, view, own = self._request(GetStatus()).get("cluster"), None, ""
+        if not cluster:
+            step = next_step(shared, None, ())
+        elif cluster.get("secure"):
+            view = self._secure_view(cluster)
+            step = next_secure_step(shared, bool(texts.get("authority")), view)
+        else:
+            own = self._request(GetToken())
+            alive = [member["address"] for member in self._request(ListMembers()) if member["state"] == "alive"]
+            if not alive:
+                raise SwitchError("the switch has not listed its cluster's members yet")
+            step = next_step(shared, tokens.decode(own), alive)
+        self._is_secure = view is not None and view.name in view.alive and step not in (LEAVE, CONFLICT)
+        if own and self._wants_secure and step != LEAVE:
+            raise SwitchError("its cluster is not secure: convert it with `appswitch trust init` and `trust enforce`")
+        if step in (CREATE, JOIN):
+            joined = self._request(JoinCluster(cluster={**self._settings, "token": texts.get("token") or None}))
+            log.info("this node is %s in the cluster %s", joined["name"], joined["label"])
+        elif step == LEAVE:
+            self._request(LeaveCluster(force=view is not None))
+        elif step == IMPORT:
+            self._request(ManageTrust(action="import", pem=texts["authority"]))
+            log.info("this node is an admin now, because no other is alive")
+            time.sleep(_SETTLE_TIME)
+        elif step == PUBLISH:
+            self._api.write_secret(self._secret, self._credentials(view, texts) if view else {"token": own}, version)
+            return NOTHING
+        elif step == CONFLICT:
+            raise SwitchError(
+                "this switch is in another cluster: put that cluster's token into the Secret, or run `appswitch leave`"
+            )
+        return step
+
+    def _secure_view(self, cluster: Mapping[str, Any]) -> SecureView:
+        view = SecureView.of(cluster, self._request(ListMembers()), self._request(GetTrustStatus()))
+        if view.was_absent:
+            return view
+        if view.name not in view.alive or (view.is_alone and not view.is_admin):
+            self._is_secure = False
+            raise SwitchError("the switch does not list itself as a member: see `appswitch trust`")
+        issued = self._request(ManageTrust(action="tokens")) if view.is_admin else ()
+        return view._replace(valid_tokens={row["id"] for row in issued if row["state"] == "valid"})
+
+    def _credentials(self, view: SecureView, texts: Mapping[str, str]) -> dict[str, str]:
+        """Return what this admin puts into the Secret, which now has `texts`."""
+        if not self._issued or id_of(tokens.decode(self._issued).secret) not in view.valid_tokens:
+            self._issued = self._request(ManageTrust(action="token", ttl=_TOKEN_TTL, absence=_ABSENCE))
+        # The authority of a cluster that an operator has made, or has taken out of the Secret, stays on its hosts.
+        is_new = self._wants_secure and view.is_alone and not texts.get("token")
+        exported = (
+            {"authority": self._request(ManageTrust(action="export"))} if is_new or texts.get("authority") else {}
+        )
+        return {"token": self._issued} | exported
+
+    def _request(self, request: ControlRequest) -> Any:
+        return client.request(self._run_dir, request).get("result")

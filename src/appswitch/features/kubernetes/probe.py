@@ -1,0 +1,41 @@
+"""The DaemonSet's probes: python3 -m appswitch.features.kubernetes.probe ready|alive FILE.
+
+A container's process rewrites its status file every second or so, with the time and its current problem, if any.
+The kubelet starts this module often, so it imports almost nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+
+#: Seconds after which a status is outdated. A request to the switch may block its writer for 20.
+MAX_AGE = 30
+
+
+def write_status(path: str, problem: str) -> None:
+    """Replace the status file. Raises OSError."""
+    with open(f"{path}.new", "w", encoding="utf-8", errors="replace") as file:
+        file.write(f"{time.monotonic()} {problem}")
+    os.replace(f"{path}.new", path)
+
+
+def failure(kind: str, status: str, now: float) -> str:
+    """Return why the probe fails, or "". `alive` needs a recent status, and `ready` one without a problem."""
+    written_at, _, problem = status.partition(" ")
+    if (age := now - float(written_at)) > MAX_AGE:
+        return f"no progress for {age:.0f} s" + (f", after: {problem}" if problem else "")
+    return problem if kind == "ready" else ""
+
+
+def main(kind: str, path: str) -> str:
+    try:
+        with open(path, encoding="utf-8") as file:
+            return failure(kind, file.read(), time.monotonic())
+    except FileNotFoundError:
+        return "still starting: see the container's log"
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]) or 0)

@@ -1,0 +1,1 @@
+"""Secure clusters: a certificate for each host, and WireGuard between them (docs/clusters.md)."""

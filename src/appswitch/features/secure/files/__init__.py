@@ -1,0 +1,1 @@
+"""The files that a host of a secure cluster keeps on disk."""

@@ -1,0 +1,1 @@
+"""The event loop of every process but the router (asyncio), with its timers and other sources of events."""

@@ -1,0 +1,1 @@
+"""Reads and writes packet filters: nftables and iptables-legacy."""

@@ -1,0 +1,115 @@
+"""Tries each kernel feature of `features.py` to find those that this system lacks, for `up` and `status`."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+
+from appswitch.linux import features
+from appswitch.linux.bpf import tcx
+from appswitch.linux.bpf.classic import ALLOW, FilterAssembler
+from appswitch.linux.features import FEATURES, left_out
+from appswitch.linux.host import privileges
+from appswitch.linux.isolation import landlock, namespace
+from appswitch.linux.network import device
+from appswitch.linux.process import access, pidfd, user
+from appswitch.linux.sockets.sockopt import SO_PASSRIGHTS
+from appswitch.linux.syscalls import seccomp
+
+_NOBODY = user.UserAccount(uid=65534, gid=65534, groups=[])
+_YAMA_NO_ATTACH = "3"
+#: A feature that cannot be probed, for example under another seccomp supervisor, is assumed to be present.
+_UNKNOWN = True
+
+
+def missing() -> dict[str, str]:
+    """Return each missing feature with a clause that describes the consequence.
+
+    The probes run in a child process, because some change it irreversibly. Raises OSError if it cannot be forked.
+    """
+    read_fd, write_fd = os.pipe()
+    pid = os.fork()
+    if pid == 0:
+        try:
+            os.close(read_fd)
+            os.write(write_fd, json.dumps(_probe_all()).encode())
+        finally:
+            os._exit(0)
+    os.close(write_fd)
+    with open(read_fd, "rb") as pipe:
+        report = pipe.read()
+    with suppress(ChildProcessError):  # if the caller ignores SIGCHLD, it is already reaped
+        os.waitpid(pid, 0)
+    return dict(json.loads(report)) if report else {features.ACCESS: features.PROBE_KILLED}
+
+
+def _probe_all() -> dict[str, str]:
+    own_privileges, refused_calls = privileges.current(), access.refused()  # first: later probes change this process
+    has_notify, has_addfd_send, has_sync_wake_up = _probe_seccomp()
+    present: dict[str, bool] = {
+        features.NOTIFY: has_notify,
+        features.ADDFD_SEND: has_addfd_send,
+        features.PTRACE: namespace.sysctl("kernel.yama.ptrace_scope") != _YAMA_NO_ATTACH,
+        features.LANDLOCK: landlock.abi() >= landlock.NETWORK_ABI,
+        features.PASS_RIGHTS: _works(_probe_pass_rights),
+        features.SYNC_WAKE_UP: has_sync_wake_up,
+        features.PIDFD_THREAD: pidfd.supports_thread_pidfds(),
+        features.TUN: _works(lambda: os.close(device.open_tun_control())),
+        features.UDP_OFFLOAD: _works(tcx.check_support),
+    }
+    consequences = {name: FEATURES[name].without for name in FEATURES if left_out(name) or not present.get(name, True)}
+    if refused_calls:
+        consequences[features.ACCESS] = privileges.with_remedy(features.refusal(refused_calls), own_privileges)
+    if refusal := _probe_user_namespaces(own_privileges):
+        consequences[features.USER_NAMESPACES] = refusal
+    return consequences
+
+
+def _works(probe: Callable[[], object]) -> bool:
+    try:
+        probe()
+    except OSError:
+        return False
+    return True
+
+
+def _probe_seccomp() -> tuple[bool, bool, bool]:
+    """Return whether seccomp supports user notification, ADDFD with SEND, and SYNC_WAKE_UP."""
+    asm = FilterAssembler()
+    asm.ret(ALLOW)
+    try:
+        listener = seccomp.install(asm.assemble())
+    except seccomp.AlreadyFiltered:
+        return _UNKNOWN, _UNKNOWN, _UNKNOWN
+    except OSError:
+        return False, _UNKNOWN, _UNKNOWN
+    try:
+        seccomp.hand_over(listener, call_id=0, source=listener, cloexec=True)
+        send = True
+    except OSError as error:
+        send = error.errno == errno.ENOENT  # no such call ID; EINVAL would mean no such flag
+    return True, send, seccomp.prefer_sync_wake_up(listener)
+
+
+def _probe_pass_rights() -> None:
+    with socket.socket(socket.AF_UNIX) as sock:
+        sock.setsockopt(socket.SOL_SOCKET, SO_PASSRIGHTS, 0)
+
+
+def _probe_user_namespaces(own_privileges: privileges.Privileges) -> str:
+    """Return why an ordinary user cannot create user namespaces, or "" if that works. Root probes as `nobody`."""
+    try:
+        if os.geteuid() == 0:
+            user.become(_NOBODY)
+    except OSError:
+        return ""  # this cannot be probed
+    try:
+        namespace.enter(user=True)
+    except namespace.NamespaceError as error:
+        denied = error.errno in (errno.EPERM, errno.EACCES) and not own_privileges.root
+        return privileges.with_remedy(str(error), own_privileges) if denied else str(error)
+    return ""

@@ -1,0 +1,1 @@
+"""Confines processes: namespaces, control groups, Landlock and AppArmor."""

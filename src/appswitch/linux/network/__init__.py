@@ -1,0 +1,1 @@
+"""Configures and reads network devices, addresses and routes, mostly with netlink."""

@@ -1,0 +1,1 @@
+"""Inspects and changes processes: their descriptors, memory, epolls, credentials and priority."""

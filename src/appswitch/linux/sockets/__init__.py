@@ -1,0 +1,1 @@
+"""Socket addresses, options and queues, and the kernel's lists of sockets."""

@@ -1,0 +1,150 @@
+"""HTTP at a port of `--open` (http://NAME.localhost): finds a request's Host header, and builds error responses.
+
+The status is 400 or 431 for a request that is not HTTP/1 or has no Host in its first 32 KiB, unless the focus takes it.
+The 404 page lists the links only for `localhost`, names below it and loopback addresses.
+"""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from appswitch.model.address import is_any, is_loopback, pack
+from appswitch.model.apps.opening import Url
+
+#: The Host header must end within this many bytes.
+MAX_HEAD = 32 * 1024
+#: The maximum number of names in a response, which must fit into a new socket's send buffer.
+MAX_LISTED = 50
+_REASONS = {
+    400: "Bad Request",
+    403: "Forbidden",
+    404: "Not Found",
+    431: "Request Header Fields Too Large",
+    503: "Service Unavailable",
+}
+
+_METHOD = rb"[!#$%&'*+.^_`|~0-9A-Za-z-]++"
+_REQUEST_LINE = re.compile(rb"[\r\n]*+" + _METHOD + rb" [^\x00-\x20]++ HTTP/1\.[0-9]\r?(?=\n)")
+_PARTIAL_REQUEST_LINE = re.compile(rb"[\r\n]*+(?:" + _METHOD + rb"(?: [^\x00-\x1f]*+\r?)?)?")
+_COMMON_METHOD = re.compile(rb"[\r\n]*+(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) /")
+_HOST_OR_END = re.compile(rb"\n(?:host:([^\n]*+)|\r?)\n", re.IGNORECASE)
+_AUTHORITY = re.compile(rb"(\[[0-9a-f:.]{2,45}\]|[0-9a-z_.-]{1,255})(?::[0-9]*+)?")
+
+
+class BadRequest(ValueError):
+    """Raised for a request that cannot be routed. The message and `status` are sent to the client."""
+
+    def __init__(self, message: str, status: int = 400) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class NoHost(BadRequest):
+    """Raised for data that will never name a host: another protocol, or a request without a Host header."""
+
+
+def host_of(data: bytes) -> str | None:
+    """Return the lower-case host without port or trailing dot, or None if incomplete. Raises BadRequest if invalid.
+
+    The result never depends on how the bytes of the request (RFC 9112) were split: more bytes do not change it.
+    """
+    data = data[:MAX_HEAD]
+    if line := _REQUEST_LINE.match(data):
+        if header := _HOST_OR_END.search(data, line.end()):
+            return _normalize(header[1])
+    elif not _PARTIAL_REQUEST_LINE.fullmatch(data):
+        raise NoHost("This port serves only HTTP/1 without TLS: use an http:// URL.")
+    if len(data) == MAX_HEAD:
+        raise BadRequest(f"The request has no Host header in its first {MAX_HEAD} bytes: send it earlier.", 431)
+    return None
+
+
+def _normalize(value: bytes | None) -> str:
+    if value is None:
+        raise NoHost("The request has no Host header: send one, such as NAME.localhost.")
+    if (authority := _AUTHORITY.fullmatch(value.strip(b" \t\r").lower())) is None:
+        raise BadRequest("The request's Host header is invalid: send NAME.localhost.")
+    return authority[1].decode("ascii").removesuffix(".")
+
+
+def begins_request(data: bytes) -> bool:
+    """Return whether incomplete data is clearly HTTP, and not just a few words of another protocol."""
+    return bool(_COMMON_METHOD.match(data) or _REQUEST_LINE.match(data))
+
+
+def is_plain(host: str) -> bool:
+    """Return whether `host` means this machine without naming a program, as in the links that servers print."""
+    try:
+        return host == "localhost" or is_loopback(address := pack(host.strip("[]"))) or is_any(address)
+    except ValueError:
+        return False
+
+
+def is_local(host: str) -> bool:
+    """Return whether `host` always means this machine. Any other may be a web site's name that resolves to loopback."""
+    return host.endswith(".localhost") or is_plain(host)
+
+
+class HttpError(NamedTuple):
+    """An error response. With `links`, even if there are none, it is an HTML page."""
+
+    status: int
+    text: str
+    links: Sequence[str] | None = None
+
+    def encode(self, *, with_body: bool = True) -> bytes:
+        body = (f"AppSwitch: {self.text}\n" if self.links is None else _page(self.text, self.links)).encode()
+        head = (
+            f"HTTP/1.1 {self.status} {_REASONS[self.status]}\r\n"
+            f"Content-Type: text/{'plain' if self.links is None else 'html'}; charset=utf-8\r\n"
+            "Content-Security-Policy: default-src 'none'; style-src 'unsafe-inline'\r\n"
+            "X-Content-Type-Options: nosniff\r\n"
+            "Cache-Control: no-store\r\n"
+            f"Content-Length: {len(body)}\r\n"
+            "Connection: close\r\n\r\n"
+        )
+        return head.encode() + (body if with_body else b"")
+
+
+def _page(text: str, links: Sequence[str]) -> str:
+    """Return an HTML page with so little markup that it can also be read in a terminal."""
+    items = "".join(f'<li><a href="{link}">{link}</a>\n' for link in map(html.escape, links))
+    return (
+        '<!DOCTYPE html><html lang="en"><title>AppSwitch: not found</title>\n'
+        "<style>html{color-scheme:light dark;font:17px/1.7 system-ui;max-width:40em;margin:12vh auto}</style>\n"
+        f"<h1>Not found</h1>\n<p>AppSwitch: {html.escape(text)}\n" + (f"<ul>\n{items}</ul>\n" if items else "")
+    )
+
+
+def unknown_host(host: str, urls: Iterable[Url]) -> HttpError:
+    """Return a 404 that lists the links of the port, except to a page of another origin."""
+    if not is_local(host):
+        return HttpError(404, "This port does not serve that host: use http://NAME.localhost.", ())
+    links = sorted(map(str, urls))
+    text = "None of your applications is open here." if is_plain(host) else f"No program is open at {host}."
+    if len(links) > MAX_LISTED:
+        text += f" This port serves these, and {len(links) - MAX_LISTED} more that `appswitch services` lists:"
+    elif links:
+        text += " This port serves:"
+    return HttpError(404, text, links[:MAX_LISTED])
+
+
+def part_is_down(name: str) -> HttpError:
+    advice = "retry, see `appswitch app ps`, or choose another copy with `appswitch app focus`"
+    return HttpError(503, f"{name} has the focus, but its part at this port is not running: {advice}.")
+
+
+def not_listening(name: str, ports: Iterable[int]) -> HttpError:
+    listed = " or ".join(map(str, sorted(set(ports))))
+    return HttpError(503, f"{name} does not listen on its port {listed} now, or is drained: retry, or see its output.")
+
+
+def overloaded(name: str) -> HttpError:
+    return HttpError(503, f"{name} does not accept connections, and its queue is full: retry later.")
+
+
+def denied(name: str) -> HttpError:
+    return HttpError(403, f"The policy denies this connection to {name}: see `appswitch denials`.")

@@ -1,0 +1,1 @@
+"""Answers the DNS queries of programs."""

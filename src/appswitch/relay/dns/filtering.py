@@ -1,0 +1,119 @@
+"""Keeps DNS queries for names that a program may not reach on this host, and records them among the denials.
+
+A program's allow list decides that. With `up --dns-forward allowed`, so do its `--egress deny` and the policy.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+
+from appswitch.model import domains
+from appswitch.model.options.allow_list import NameMatch
+from appswitch.model.policy import by_name
+from appswitch.model.routing import granting
+from appswitch.model.routing.route import EGRESS_DENIED
+from appswitch.relay.log_limiter import LogLimiter
+from appswitch.relay.program import RelayProgram
+from appswitch.table.store import Table
+from appswitch.table.telemetry.outcomes import Outcomes
+
+#: In _INTERVAL seconds, a program gets at most one denial for each name, and _MAX_DENIALS in total.
+_INTERVAL, _MAX_DENIALS = 1.0, 200
+#: The seconds within which queries count as steps of one search.
+_SEARCH_TIME = 10.0
+_BY_POLICY = "the policy allows no connection to this name, and the switch has --dns-forward allowed"
+_BY_EGRESS = f"{EGRESS_DENIED.rule}, and the switch has --dns-forward allowed"
+
+
+class DnsFilter:
+    """With `is_strict`, programs without a list are filtered too. `search_domains` returns those of the host."""
+
+    def __init__(
+        self, table: Table, outcomes: Outcomes, search_domains: Callable[[], Sequence[str]], *, is_strict: bool
+    ) -> None:
+        self._table, self._outcomes, self._search_domains, self._is_strict = table, outcomes, search_domains, is_strict
+        self._limiter = LogLimiter(_INTERVAL, _MAX_DENIALS)
+        #: The recent listed names that do not exist, and the recent denied names. Resolvers try a name with and without
+        #: a search domain in either order, depending on `ndots`.
+        self._missing, self._denied = LogLimiter(_SEARCH_TIME, _MAX_DENIALS), LogLimiter(_SEARCH_TIME, _MAX_DENIALS)
+
+    def applies_to(self, program: int) -> bool:
+        """Return whether the queries of a program that is not attached yet may need filtering."""
+        return self._is_strict or has_allow_list(self._table, program)
+
+    def denial(self, asker: RelayProgram, name: str) -> str | None:
+        """Return why a query must not leave the host, or None if it may."""
+        if asker.is_confined and not _is_listed(asker, name):
+            return _list_rule(name)
+        if not self._is_strict or asker.identity is None:
+            return None
+        if asker.egress == "deny":
+            return _BY_EGRESS
+        access = self._table.policy.access()
+        return None if by_name.may_resolve(access, access.party(asker.identity), name) else _BY_POLICY
+
+    def record_denial(self, asker: RelayProgram, name: str, rule: str) -> None:
+        """Record a denied lookup, unless it is only a step of a resolver's search for another name."""
+        now, suffixes = time.monotonic(), self._suffixes()
+        if "." not in name and any(self._denied.has_logged(asker.id, name + suffix, now) for suffix in suffixes):
+            return
+        for stem in (name.removesuffix(suffix) for suffix in suffixes if name.endswith(suffix)):
+            if self._denied.has_logged(asker.id, stem, now):
+                return
+            if self.denial(asker, stem) is None:
+                if not _is_listed_exactly(asker, stem) or _is_listed(asker, name):
+                    return
+                if "." in stem and not self._missing.has_logged(asker.id, stem, now):
+                    self._denied.should_log(asker.id, name, now)
+                    return
+                rule = _short_name_rule(stem, name)
+        self._record(asker, name, rule)
+
+    def on_missing(self, asker: RelayProgram, name: str) -> None:
+        """Note that a name does not exist. If it is listed, the program may have needed it with a search domain."""
+        if asker.is_confined and _is_listed_exactly(asker, name):
+            now = time.monotonic()
+            self._missing.should_log(asker.id, name, now)
+            for full_name in (name + suffix for suffix in self._suffixes()):
+                if self._denied.has_logged(asker.id, full_name, now):
+                    self._record(asker, full_name, _short_name_rule(name, full_name))
+
+    def audit(self, asker: RelayProgram, name: str) -> None:
+        """Record a lookup that an audited program's list would have denied."""
+        is_unlisted = asker.restriction is not None and not _is_listed(asker, name)
+        if is_unlisted and asker.identity is not None and self._limiter.should_log(asker.id, name, time.monotonic()):
+            self._outcomes.denied_lookup(asker.identity, asker.id, name or ".", _list_rule(name), audit=True)
+
+    def forget(self, program: int) -> None:
+        for limiter in (self._limiter, self._missing, self._denied):
+            limiter.forget(program)
+
+    def _record(self, asker: RelayProgram, name: str, rule: str) -> None:
+        now = time.monotonic()
+        self._denied.should_log(asker.id, name, now)
+        if asker.identity is not None and self._limiter.should_log(asker.id, name, now):
+            self._outcomes.denied_lookup(asker.identity, asker.id, name or ".", rule)
+
+    def _suffixes(self) -> list[str]:
+        return [f".{domain.lower().rstrip('.')}" for domain in self._search_domains()]
+
+
+def has_allow_list(table: Table, program: int) -> bool:
+    return "egress_allow" in (table.program(program) or {}).get("options", {})
+
+
+def _is_listed(asker: RelayProgram, name: str) -> bool:
+    return asker.restriction is not None and bool(asker.restriction.allowed.match_name(name))
+
+
+def _is_listed_exactly(asker: RelayProgram, name: str) -> bool:
+    return asker.restriction is not None and asker.restriction.allowed.match_name(name) is NameMatch.EXACT
+
+
+def _short_name_rule(stem: str, name: str) -> str:
+    return granting.denial_rule(name, f"{granting.NOT_LISTED}, which adds no search domain to {stem}")
+
+
+def _list_rule(name: str) -> str:
+    return granting.denial_rule(name) if domains.is_name(name) else granting.NOT_LISTED

@@ -1,0 +1,95 @@
+"""Grants the addresses in a DNS answer to the program that asked, before it gets the answer (`table.outside.grants`).
+
+Programs without an allow list get grants too, because a later policy may name what they have resolved and cached.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from appswitch.dns import addresses
+from appswitch.dns import message as dns
+from appswitch.dns.forward import OnAnswer
+from appswitch.model import domains
+from appswitch.model.address import pack, unpack
+from appswitch.model.containers.container import DOCKER_DNS
+from appswitch.model.policy import by_name
+from appswitch.relay.dns.filtering import has_allow_list
+from appswitch.relay.log_limiter import LogLimiter
+from appswitch.relay.program import RelayProgram
+from appswitch.table.outside import grants
+from appswitch.table.outside.grant_writer import GrantWriter
+from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.relay")
+
+_DNS_PORT = 53
+
+
+def is_trusted(table: Table, asker: RelayProgram, server: bytes | None) -> bool:
+    """Return whether a query to `server` goes to a resolver that the program cannot have chosen.
+
+    A container may query any server, and may edit the resolv.conf that it restarts with. So of its engine's resolvers
+    only a Kubernetes Service counts, and Docker's own unless that forwards to the container.
+    """
+    if asker.container is None:
+        return True
+    if asker.container.is_own_upstream:
+        return False
+    resolvers = asker.container.resolvers
+    if asker.engine_first and server is not None and unpack(server) not in resolvers:
+        return False
+    others = (pack(each.partition("%")[0]) for each in resolvers if each != DOCKER_DNS)
+    return all(table.cluster_ips.get(address, _DNS_PORT) is not None for address in others)
+
+
+def needs_grant(table: Table, asker: RelayProgram, name: str) -> bool:
+    """Return whether the host's resolvers must answer for a name, in place of a container's that is not trusted."""
+    if asker.restriction is not None and (not asker.engine_first or asker.restriction.allowed.match_name(name)):
+        return True
+    return by_name.is_named(table.policy.access(), name)
+
+
+class DnsGrants:
+    def __init__(self, table: Table) -> None:
+        self._table, self._log_limiter = table, LogLimiter()
+        self._writer: GrantWriter | None = None
+        if grants.exist(table.directory):
+            grantees = {record.get("grantee", number) for number, record in table.programs().items()}
+            self._try(lambda: self._open().keep_only(grantees))
+
+    def _open(self) -> GrantWriter:
+        self._writer = self._writer or GrantWriter(self._table.grants)
+        return self._writer
+
+    def grant_and_deliver(
+        self, program: int, grantee: int, name: str, query: bytes, deliver: OnAnswer, answer: bytes
+    ) -> None:
+        """Deliver an answer of the host's resolvers. It becomes an error if a grant that matters cannot be stored."""
+        found: list[bytes] = []
+        with suppress(dns.MalformedDns):
+            found = addresses.of_answer(answer) if domains.is_name(name) else []
+        is_stored = not found or self._try(lambda: self._open().add(grantee, name, found))
+        if is_stored or not (
+            has_allow_list(self._table, program) or by_name.is_named(self._table.policy.access(), name)
+        ):
+            deliver(answer)
+        else:
+            deliver(dns.error(query, dns.SERVFAIL))
+
+    def forget(self, grantee: int) -> None:
+        if (writer := self._writer) is not None:
+            self._try(lambda: writer.forget(grantee))
+
+    def _try(self, write: Callable[[], None]) -> bool:
+        try:
+            write()
+        except OSError as error:
+            if self._log_limiter.should_log(None, error.errno, time.monotonic()):
+                message = "names in allow lists and policies may not resolve (%s): free space in %s"
+                log.error(message, error.strerror, self._table.directory)
+            return False
+        return True

@@ -1,0 +1,1 @@
+"""Carries UDP to addresses outside AppSwitch, directly or through an egress gateway."""

@@ -1,0 +1,136 @@
+"""Forwards UDP conversations with outside addresses through sockets of the host, like a NAT.
+
+Filtering is address-dependent: only addresses to which a program's socket has sent may reply, but from any port.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import time
+from collections.abc import Callable
+from typing import NamedTuple
+
+from appswitch.dns.forward import Stats
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.relay.egress.sockets import Address, EgressSocket, EgressSockets
+from appswitch.relay.packets import packets
+from appswitch.relay.packets.packets import Packet, Reason
+from appswitch.relay.program import RelayProgram
+from appswitch.relay.recovery.kept_sockets import KeptSockets
+from appswitch.relay.udp.conntrack import FlowTable, Hop, Key, Owner, UdpFlow
+
+log = logging.getLogger("appswitch.relay")
+
+
+class OutsidePeer(NamedTuple):
+    """An outside address, and the host's socket through which the program talks to it."""
+
+    egress_socket: EgressSocket
+    address: Address
+
+
+class EgressConversations:
+    """The outside conversations of all programs. Each has one hop (an entry of the conntrack table `flows`).
+
+    A hop's `to` is an `OutsidePeer`, and its `rewrite` has the addresses and ports of replies. `is_open` returns
+    whether a program still has the sending socket.
+    """
+
+    def __init__(
+        self, loop: EventLoop, flows: FlowTable, stats: Stats, kept: KeptSockets, is_open: Callable[[Owner, Key], bool]
+    ) -> None:
+        self._flows, self._stats, self._is_open = flows, stats, is_open
+        self._egress_sockets = EgressSockets(loop, kept, self._on_receive, self._has_socket, self._drop_flows)
+
+    def begin(self, program: RelayProgram, packet: Packet, now: float, to: bytes = b"") -> Hop | None:
+        """Start a conversation, with the address `to` in place of the packet's if that is given.
+
+        On failure, send the program an ICMP error and return None.
+        """
+        sent = packet.four_tuple
+        flow = self._flows.create(program.id, now)  # first, because an eviction may close a socket
+        host_port = self._flows.preferred_port(program.id, key := sent.key(), 0)
+        try:
+            egress_socket = self._egress_sockets.get(program, sent.source, sent.source_port, host_port)
+        except OSError as error:
+            self._flows.drop(flow)
+            self._stats.add("refused")
+            program.refuse(packet, Reason.HOST)
+            if error.errno in (errno.EMFILE, errno.ENFILE):
+                log.error("out of file descriptors (%s): datagrams do not leave until some are closed", error.strerror)
+            return None
+        host = packets.text(to or sent.destination)
+        peer = OutsidePeer(egress_socket, (host, sent.port))
+        hop = self._flows.add_hop(flow, program.id, key, peer, sent.reversed())
+        egress_socket.peers[host][sent.port] = hop
+        self._stats.add("egress")
+        return hop
+
+    def send(self, program: RelayProgram, packet: Packet, hop: Hop, now: float) -> None:
+        egress_socket, address = hop.to
+        for payload in packet.payloads:
+            self._stats.add("datagrams")
+            code = self._egress_sockets.send(egress_socket, address, payload, packets.traffic_class(packet), now)
+            if code:
+                self._report_error(program, hop, code)
+                return
+
+    def _on_receive(self, egress_socket: EgressSocket, address: Address, payload: bytes | None, code: int) -> None:
+        """Deliver a datagram from outside to the program, or the errno `code` if `payload` is None."""
+        host, port = address
+        if not (ports := egress_socket.peers.get(host)):
+            return
+        hop: Hop | None = ports.get(port)
+        if payload is None:
+            if hop is not None:
+                self._report_error(egress_socket.program, hop, code)
+            return
+        if hop is None:  # a known host, but a new port; the program's reply will start a new conversation
+            hop = next(iter(ports.values()))
+        reverse = hop.rewrite
+        assert reverse is not None
+        hop.flow.last_seen = egress_socket.last_used = time.monotonic()
+        reply = packets.udp(reverse.source, port, reverse.destination, reverse.port, payload, with_checksum=False)
+        if reply is not None:
+            self._stats.add("datagrams")
+            egress_socket.program.write(reply, packets.deferred_checksum(reply))
+            self._egress_sockets.on_delivered(egress_socket)
+
+    def _report_error(self, program: RelayProgram, hop: Hop, code: int) -> None:
+        assert hop.rewrite is not None
+        if code != errno.EMSGSIZE:
+            program.refuse_earlier(hop.rewrite.reversed(), Reason.PORT if code == errno.ECONNREFUSED else Reason.HOST)
+
+    def on_hop_removed(self, to: object) -> None:
+        """Forget a removed hop's peer, and close its socket if that was the last peer."""
+        if isinstance(to, OutsidePeer):
+            (host, port), peers = to.address, to.egress_socket.peers
+            peers[host].pop(port, None)
+            if not peers[host]:
+                del peers[host]
+            if not peers:
+                self._egress_sockets.close(to.egress_socket)
+
+    def _has_socket(self, egress_socket: EgressSocket) -> bool:
+        """Return whether the program still has the socket that this one stands for."""
+        return any(self._is_open(*key) for flow in _flows(egress_socket) for key in flow.keys)
+
+    def _drop_flows(self, egress_socket: EgressSocket) -> None:
+        """Drop all of the socket's conversations, which closes it."""
+        for flow in _flows(egress_socket):
+            self._flows.drop(flow)
+
+    def release(self, namespace_id: int, port: int) -> None:
+        """Close the sockets that use this port in the namespace that an engine made for a container."""
+        for each in self._egress_sockets.all():
+            if namespace_id and each.program.namespace_id == namespace_id and each.host_port == port:
+                self._drop_flows(each)
+
+    def close(self) -> None:
+        for egress_socket in self._egress_sockets.all():
+            self._drop_flows(egress_socket)
+
+
+def _flows(egress_socket: EgressSocket) -> list[UdpFlow]:
+    return [hop.flow for ports in egress_socket.peers.values() for hop in ports.values()]

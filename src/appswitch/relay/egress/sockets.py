@@ -1,0 +1,233 @@
+"""The host's UDP sockets for what programs send to outside addresses: one for each of a program's sockets.
+
+All peers of one socket see the same address and port, as they would without AppSwitch (endpoint-independent mapping,
+RFC 4787, 4.1). A TFTP server that replies from another port is therefore answered from the port that it knows.
+"""
+
+from __future__ import annotations
+
+import _socket
+import errno
+import resource
+import select
+import socket
+import struct
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from operator import attrgetter
+from typing import Any
+
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.process import credentials
+from appswitch.linux.sockets.sockopt import IP_RECVERR, IPV6_RECVERR
+from appswitch.relay.program import RelayProgram
+from appswitch.relay.recovery.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
+
+#: Idle seconds after which the relay checks that the program's socket still exists, and the limit per program.
+IDLE_TIMEOUT, MAX_PER_PROGRAM = 180.0, 1024
+#: A program's limit starts here, and doubles only while nearly all of its sockets are still open.
+_FIRST_LIMIT = 256
+_READS_PER_EVENT = 64
+_MAX_DATAGRAM = 65535
+_SOCKET_TYPE = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+#: Errors that mean that the destination refused the datagram or is unreachable.
+_UNREACHABLE_ERRNOS = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.EPERM)
+#: The start of struct sock_extended_err, from IP_RECVERR and IPV6_RECVERR: errno, origin, ICMP type and code.
+_EXTENDED_ERROR = struct.Struct("=IBBB")
+#: By origin (ICMP, ICMPv6): the "unreachable" type, and its soft codes, which a connected socket ignores too.
+_ICMP_UNREACHABLE = {2: (3, (0, 1, 4, 5, 11, 12)), 3: (1, (0, 2, 3))}
+
+#: A host and port, as sendto() takes them.
+Address = tuple[str, int]
+
+
+@dataclass(slots=True, eq=False)
+class EgressSocket:
+    """The host's socket `sock`, which stands for a program's socket at the packed address `source` and `port`."""
+
+    sock: _socket.socket
+    program: RelayProgram
+    source: bytes
+    port: int
+    last_used: float
+    #: The port of `sock`, and the key under which the supervisor may hold it for the next relay process.
+    host_port: int
+    key: str
+    #: The caller's data for each outside host and port.
+    peers: defaultdict[str, dict[int, Any]] = field(default_factory=lambda: defaultdict(dict))
+    tos: int = 0
+    received: int = 0  # datagrams from its peers
+
+
+@dataclass(eq=False)
+class EgressSockets:
+    """`_on_receive` gets each datagram from any sender, or None and an errno if an address is unreachable.
+
+    `_is_open` returns whether the program still has its socket. `_on_expire` must close an egress socket; it is called
+    if the program has closed its own, or has too many.
+    """
+
+    _loop: EventLoop
+    _kept: KeptSockets
+    _on_receive: Callable[[EgressSocket, Address, bytes | None, int], None]
+    _is_open: Callable[[EgressSocket], bool]
+    _on_expire: Callable[[EgressSocket], None]
+    #: Each socket with its idle timer. Packets only update `last_used`, which the timer reads when it fires.
+    _open: dict[EgressSocket, int] = field(default_factory=dict)
+    _by_program: dict[int, dict[tuple[bytes, int], EgressSocket]] = field(default_factory=lambda: defaultdict(dict))
+    _raised_limits: dict[int, int] = field(default_factory=dict)  # by program
+
+    def get(self, program: RelayProgram, source: bytes, port: int, host_port: int = 0) -> EgressSocket:
+        """Return the egress socket for the program's address and port, creating it if needed. Raises OSError.
+
+        The socket is owned by the program's user, so that the host's firewall rules for that user apply. A new one
+        gets `host_port` if that is free.
+        """
+        sockets = self._by_program[program.id]
+        if (source, port) in sockets:
+            return sockets[source, port]
+        if len(sockets) >= self._raised_limits.get(program.id, _FIRST_LIMIT):
+            self._make_room(program.id)
+        key = f"{PREFIX}egress/{program.id}/{source.hex()}/{port}"
+        if inherited := self._kept.take(key):
+            sock = _socket.socket(fileno=inherited[0])
+            sock.setblocking(False)
+        else:  # peers see a container's own port, unless the engine's namespace uses it
+            sock = self._open_socket(
+                program, len(source) == 4, port, host_port or (port if program.namespace_id else 0)
+            )
+        egress = EgressSocket(sock, program, source, port, time.monotonic(), sock.getsockname()[1], key)
+        if inherited:
+            egress.tos = -1  # unknown
+        self._by_program[program.id][source, port] = egress
+        self._open[egress] = self._loop.call_later(IDLE_TIMEOUT, partial(self._check_idle, egress))
+        self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_events, egress))
+        return egress
+
+    def _open_socket(self, program: RelayProgram, v4: bool, own_port: int, port: int) -> _socket.socket:
+        """Return a new socket for the program's `own_port`, at `port` or else at any. Raises OSError."""
+        assert program.identity is not None
+        uid = None if program.namespace_id else program.identity.uid
+        sock = program.open_outside(partial(_new_socket, v4, uid), own_port)
+        try:
+            try:
+                self._kept.bind(sock, port, program.namespace_id)
+            except OSError:
+                sock.bind(("", 0))
+        except OSError:
+            sock.close()
+            raise
+        return sock
+
+    def on_delivered(self, egress: EgressSocket) -> None:
+        """Count a datagram from a peer. A socket that receives a stream stays open while the relay restarts."""
+        egress.received += 1
+        if egress.received >= STREAM_LENGTH:
+            self._kept.keep(egress.key, egress.sock.fileno())
+
+    def _make_room(self, owner: int) -> None:
+        """Close an eighth of a program's sockets: first those that it has closed, then the least recently used.
+
+        An open socket may be waiting for a reply, so the limit doubles instead if it can, up to a sixteenth of the
+        relay's descriptors.
+        """
+        oldest_first = sorted(self._by_program[owner].values(), key=attrgetter("last_used"))
+        count, doubled = len(oldest_first) // 8, 2 * len(oldest_first)
+        closed = list(islice((egress for egress in oldest_first if not self._is_open(egress)), count))
+        if len(closed) < count and doubled <= min(MAX_PER_PROGRAM, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 16):
+            self._raised_limits[owner] = doubled
+            return
+        for egress in list(dict.fromkeys([*closed, *oldest_first]))[:count]:
+            self._on_expire(egress)
+
+    def send(self, egress: EgressSocket, to: Address, payload: bytes, tos: int, now: float) -> int:
+        """Send a datagram. Return an errno if the address is unreachable or the datagram is too long, otherwise 0."""
+        egress.last_used = now
+        try:
+            if tos != egress.tos:
+                egress.tos = tos
+                if egress.sock.family == socket.AF_INET:
+                    egress.sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, tos)
+                else:
+                    egress.sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, tos)
+            try:
+                egress.sock.sendto(payload, to)
+            except BlockingIOError:
+                return 0
+            except OSError:  # the error may concern an earlier datagram to another address
+                self._read_errors(egress)
+                egress.sock.sendto(payload, to)
+        except OSError as error:
+            # Other errors, such as a full queue, drop the datagram silently, as on any network.
+            return error.errno if error.errno in (*_UNREACHABLE_ERRNOS, errno.EMSGSIZE) else 0
+        return 0
+
+    def _on_events(self, egress: EgressSocket, events: int) -> None:
+        if events & select.EPOLLERR:
+            self._read_errors(egress)
+        for _ in range(_READS_PER_EVENT if egress.received else 1):  # a first datagram is often the only one
+            if egress.sock.fileno() < 0:
+                return
+            try:
+                data, address = egress.sock.recvfrom(_MAX_DATAGRAM)
+            except BlockingIOError:
+                return
+            except OSError:
+                self._read_errors(egress)
+                continue
+            self._on_receive(egress, address[:2], data, 0)
+
+    def _read_errors(self, egress: EgressSocket) -> None:
+        """Read the socket's error queue, and report the hard "unreachable" errors."""
+        for _ in range(_READS_PER_EVENT):
+            try:
+                _, ancillary, _, address = egress.sock.recvmsg(0, 512, socket.MSG_ERRQUEUE)
+            except (OSError, ValueError):  # the queue is empty, or the socket was closed meanwhile
+                return
+            for _, _, data in ancillary:
+                code, origin, icmp_type, icmp_code = _EXTENDED_ERROR.unpack_from(data)
+                unreachable, soft_codes = _ICMP_UNREACHABLE.get(origin, (-1, ()))
+                if icmp_type == unreachable and icmp_code not in soft_codes:
+                    self._on_receive(egress, address[:2], None, code)
+
+    def close(self, egress: EgressSocket) -> None:
+        if (timer := self._open.pop(egress, None)) is not None:
+            self._loop.cancel(timer)
+            sockets = self._by_program[egress.program.id]
+            del sockets[egress.source, egress.port]
+            if not sockets:
+                del self._by_program[egress.program.id]
+                self._raised_limits.pop(egress.program.id, None)
+            with suppress(OSError, ValueError):
+                self._loop.forget(egress.sock.fileno())
+            self._kept.close(egress.key, egress.sock, egress.program.namespace_id)
+
+    def all(self) -> list[EgressSocket]:
+        return list(self._open)
+
+    def _check_idle(self, egress: EgressSocket) -> None:
+        remaining = egress.last_used + IDLE_TIMEOUT - self._loop.now()
+        delay = remaining if remaining > 0 else IDLE_TIMEOUT
+        self._open[egress] = self._loop.call_later(delay, partial(self._check_idle, egress))
+        if remaining <= 0 and not self._is_open(egress):
+            self._on_expire(egress)
+
+
+def _new_socket(v4: bool, uid: int | None) -> _socket.socket:
+    family = socket.AF_INET if v4 else socket.AF_INET6
+    sock = credentials.create_as(uid, partial(_socket.socket, family, _SOCKET_TYPE))
+    try:
+        if v4:
+            sock.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
+        else:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            sock.setsockopt(socket.IPPROTO_IPV6, IPV6_RECVERR, 1)
+    except BaseException:
+        sock.close()
+        raise
+    return sock

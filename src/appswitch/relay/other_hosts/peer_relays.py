@@ -1,0 +1,261 @@
+"""The UDP socket through which this process exchanges authenticated datagrams with the relays of other hosts.
+
+The relay and the gateway each have one. A process has a random epoch (or incarnation), which others put into each
+datagram for it, so that datagrams for an earlier epoch cannot be replayed. `header.datagram` defines the format. The
+supervisor holds the socket, the epoch and the replay windows for the next process, so other hosts notice no restart.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from appswitch.dns.forward import Stats
+from appswitch.header import datagram
+from appswitch.header.datagram import Datagram, DatagramCounters
+from appswitch.header.keys import KeyRing
+from appswitch.header.parts import PartReassembler, fits_one_packet, split
+from appswitch.header.refused import HeaderRefused, Unauthenticated
+from appswitch.header.window import Windows
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.sockets.ports import bind_in
+from appswitch.linux.sockets.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DONT, SO_RCVBUFFORCE
+from appswitch.model.cluster.node import LocalNode
+from appswitch.model.identity import Tags
+from appswitch.model.policy.party import Party
+from appswitch.model.secure import tunnel
+from appswitch.model.service import PeerEndpoint
+from appswitch.peer.listening import PersistentWindows
+from appswitch.peer.source_check import check_source
+from appswitch.relay.recovery.kept_sockets import PREFIX, KeptSockets
+from appswitch.table.store import Table
+
+#: How many datagrams are read before the event loop serves this host's programs again.
+_READS_PER_EVENT = 64
+_RECEIVE_BUFFER = 4 << 20
+_KEY = f"{PREFIX}peers"
+
+log = logging.getLogger("appswitch.relay")
+
+
+@dataclass(slots=True)
+class RemotePeer:
+    """The other side of a conversation on another host, and the header fields of the datagrams sent to it.
+
+    `address` and `epoch` are those of that host's relay. `kind` is DATA towards a server and ANSWER towards a client.
+    `row` is the key of the instance's row in the service table; if it has no row, `host` names its host. `version` is
+    the table version at which the instance was last confirmed.
+    """
+
+    address: tuple[str, int]
+    epoch: bytes
+    kind: int
+    instance: int
+    source: bytes
+    source_port: int
+    destination: bytes
+    port: int
+    tags: Tags
+    row: bytes = b""
+    host: str = ""
+    version: int = 0
+    #: The client's identity. It is never sent to an older host that knows only groups (`Access.groups_only`).
+    party: Party | None = None
+    #: The client's tags have changed since the other host admitted the conversation.
+    retagged: bool = False
+    #: The instance's health check was failing at `version`.
+    failing: bool = False
+    #: The server sent first after a restart. The client's next datagram reopens the conversation as the client's.
+    provisional: bool = False
+    #: The same as `UdpFlow.is_superseded`, for the fast path.
+    is_superseded: Callable[[], bool] | None = None
+
+    @property
+    def is_egress_gateway(self) -> bool:
+        return self.kind == datagram.DATA and not self.row and not self.host
+
+
+class PeerRelays:
+    """Sends datagrams to other hosts' relays, and passes each verified one to `on_datagram` with its source address.
+
+    `on_new_epoch` is called when this process has started a new epoch by itself, which must then be published.
+    """
+
+    def __init__(
+        self,
+        loop: EventLoop,
+        table: Table,
+        stats: Stats,
+        kept: KeptSockets,
+        on_datagram: Callable[[Datagram, tuple[str, int]], None],
+        on_new_epoch: Callable[[], None],
+    ) -> None:
+        self._loop, self._table, self._stats, self._kept = loop, table, stats, kept
+        self._on_datagram, self._on_new_epoch = on_datagram, on_new_epoch
+        self._node = LocalNode()  # this host's addresses and keys in the cluster
+        self._ring: KeyRing | None = None
+        self._socket: socket.socket | None = None
+        self._sender = DatagramCounters(os.urandom)
+        self._windows = Windows()  # against replays, one for each sender
+        self._parts = PartReassembler(loop, lambda: stats.add("udp_incomplete"))
+
+    @property
+    def epoch(self) -> bytes:
+        """This process's epoch, or b"" without an address. Each UDP row of the table carries it and `address`."""
+        return self._sender.incarnation if self.address[0] else b""
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """The address and port at which other hosts reach this socket, or ("", 0) if they cannot."""
+        if self._socket is None or not self._node.address:
+            return "", 0
+        return self._node.address, self._socket.getsockname()[1]
+
+    @property
+    def endpoint(self) -> PeerEndpoint | None:
+        """The address and the epoch together, or None if other hosts cannot reach this socket."""
+        return PeerEndpoint(self.address, self.epoch) if self.address[0] else None
+
+    def join(self, node: LocalNode) -> None:
+        """Apply this host's cluster address and keys. Call this at the start and whenever they change."""
+        old, self._node = self._node, node
+        moved = node.bind != old.bind or node.port_range != old.port_range or bool(node.host) != bool(old.host)
+        self._ring = KeyRing(node.keys) if node.host and node.keys else None
+        if self._ring is not None and (inherited := self._kept.take(_KEY)) and self._take_over(*inherited):
+            return
+        must_open = moved or (self._socket is None and bool(node.address))
+        if must_open:
+            self.close()
+            self._kept.forget(_KEY)
+            if self._ring is not None and node.local:
+                self._open()
+        is_unkept = self._socket is not None and not isinstance(self._windows, PersistentWindows)
+        if is_unkept or not self._sender.incarnation.startswith(tunnel.host_bytes(node.address, node.tunnel_network)):
+            self._new_epoch()
+        elif must_open:
+            self._keep()
+
+    def _take_over(self, socket_fd: int, windows_fd: int) -> bool:
+        """Continue the previous process's epoch on its socket, unless this host's address or ports have changed."""
+        sock, windows, node = socket.socket(fileno=socket_fd), PersistentWindows(windows_fd), self._node
+        host, port = sock.getsockname()[:2]
+        low, high = node.port_range or (port, port)
+        is_same_address = host.partition("%")[0] == node.local.partition("%")[0] and low <= port <= high
+        if not is_same_address or not windows.epoch.startswith(tunnel.host_bytes(node.address, node.tunnel_network)):
+            sock.close()
+            windows.close_fd()
+            return False
+        # No process sends a datagram each nanosecond, so the clock is ahead of all earlier counters.
+        self._sender, self._windows = DatagramCounters(lambda _: windows.epoch, time.monotonic_ns()), windows
+        sock.setblocking(False)
+        self._watch(sock)
+        return True
+
+    def _new_epoch(self) -> None:
+        """Start a new epoch with empty replay windows. In a WireGuard cluster it begins with bytes of our address."""
+        prefix = tunnel.host_bytes(self._node.address, self._node.tunnel_network)
+        if isinstance(self._windows, PersistentWindows):
+            self._windows.close_fd()
+        self._sender, self._windows = DatagramCounters(lambda size: prefix + os.urandom(size - len(prefix))), Windows()
+        with suppress(OSError):  # the next process then starts its own epoch
+            self._windows = PersistentWindows.create(self._sender.incarnation)
+        self._keep()
+
+    def _keep(self) -> None:
+        self._kept.forget(_KEY)
+        if self._socket is not None and isinstance(self._windows, PersistentWindows):
+            self._kept.keep(_KEY, self._socket.fileno(), self._windows.fd)
+
+    def _open(self) -> None:
+        local_address = self._node.local
+        family = socket.AF_INET6 if ":" in local_address else socket.AF_INET
+        sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+        try:
+            bind_in(sock, local_address, self._node.port_range)
+        except OSError as error:
+            sock.close()
+            log.error("no port on %s for incoming datagrams from other hosts: %s", local_address, error.strerror)
+            return
+        try:
+            sock.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, _RECEIVE_BUFFER)
+        except OSError:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)  # capped by net.core.rmem_max
+        # Let the kernel fragment datagrams that exceed the path MTU.
+        if family == socket.AF_INET:
+            sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, PMTUDISC_DONT)
+        else:
+            sock.setsockopt(socket.IPPROTO_IPV6, IPV6_MTU_DISCOVER, PMTUDISC_DONT)
+        self._watch(sock)
+
+    def _watch(self, sock: socket.socket) -> None:
+        self._socket = sock
+        self._loop.watch(sock.fileno(), select.EPOLLIN, self._on_readable)
+
+    def close(self) -> None:
+        if self._socket is not None:
+            self._loop.forget(self._socket.fileno())
+            self._socket.close()
+            self._socket = None
+
+    def send(self, peer: RemotePeer, payload: bytes, traffic_class: int = 0, kind: int | None = None) -> None:
+        """Send a datagram to a remote peer, in two parts if it is too large together with its header."""
+        if self._socket is None or self._ring is None:
+            return  # dropped, as on a network that is down
+        whole = Datagram(
+            peer.kind if kind is None else kind,
+            traffic_class,
+            peer.epoch,
+            self._sender.incarnation,
+            self._sender.next(peer.epoch),
+            peer.instance,
+            peer.source,
+            peer.destination,
+            peer.source_port,
+            peer.port,
+            peer.tags,
+            payload,
+            peer.party,
+        )
+        parts = (whole,) if fits_one_packet(whole) else split(whole, self._sender.next(peer.epoch))
+        with suppress(OSError):  # dropped: the queue is full, or the network is down
+            for part in parts:
+                self._socket.sendto(datagram.encode(part, self._ring), socket.MSG_DONTWAIT, peer.address)
+        self._stats.add("udp_sent")
+
+    def _check_source(self, received: Datagram, source: str) -> None:
+        """Raise Unauthenticated if the host at `source` uses another host's epoch or one of its programs' identity."""
+        if not received.sender.startswith(tunnel.host_bytes(source, self._node.tunnel_network)):
+            raise Unauthenticated("it has the epoch of another host's relay")
+        check_source(self._table, source, received.party, opens=received.kind & ~datagram.FIRST == datagram.DATA)
+
+    def _on_readable(self, _events: int) -> None:
+        for _ in range(_READS_PER_EVENT):
+            if self._socket is None:
+                return
+            try:
+                data, address = self._socket.recvfrom(1 << 16)
+            except BlockingIOError:
+                return
+            except OSError:
+                continue
+            if self._ring is None:
+                continue
+            try:
+                received = datagram.verify(data, self._ring, self._sender.incarnation, self._windows)
+                self._check_source(received, address[0])
+            except HeaderRefused as refused:
+                self._stats.add(f"udp_{refused.reason}")
+                continue
+            if self._windows.full:  # no sender's window may be evicted, so start a new epoch and publish it
+                self._new_epoch()
+                self._on_new_epoch()
+            whole = self._parts.join(received) if received.kind & (datagram.FIRST | datagram.REST) else received
+            if whole is not None:
+                self._stats.add("udp_arrived")
+                self._on_datagram(whole, (address[0], address[1]))

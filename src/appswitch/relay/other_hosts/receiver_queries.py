@@ -1,0 +1,134 @@
+"""Holds a program's datagrams while other hosts are asked for a receiver at a port that is not in the service table.
+
+A client can learn of a port before this host does, because the server told it (iperf 3, TFTP, RTSP), and ephemeral UDP
+ports are never in the table. The query goes to the hosts that have programs with the virtual IP (`host_queries.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+
+from appswitch.header import datagram
+from appswitch.relay.other_hosts.host_queries import HostAnswer, RelayQueries, relays_for
+from appswitch.relay.other_hosts.peer_relays import RemotePeer
+from appswitch.relay.packets.packets import Packet
+from appswitch.relay.program import RelayProgram
+from appswitch.table.store import Table
+
+#: The limits on one program's waiting packets, and on their bytes. Further ones are dropped.
+_MAX_QUEUED = 1024
+_MAX_QUEUED_BYTES = 4 << 20
+
+
+@dataclass(slots=True)
+class ReceiverQuery:
+    """A pending query, and the program's packets with this `key` (addresses and ports) that wait for its answer."""
+
+    program: RelayProgram
+    key: bytes
+    #: Whether only some of the virtual IP's programs were asked about.
+    is_partial: bool
+    packets: list[Packet] = field(default_factory=list)
+    #: How many of the packets were sent before the query. A "no" says nothing about the later ones.
+    covered: int = 1
+
+
+@dataclass(slots=True)
+class _Backlog:
+    """One program's pending queries by key, and the number and size of their packets."""
+
+    queries: dict[bytes, ReceiverQuery] = field(default_factory=dict)
+    count: int = 0
+    size: int = 0
+
+    def add(self, query: ReceiverQuery, packet: Packet) -> bool:
+        """Queue a packet, and return whether there was room for it."""
+        if self.count >= _MAX_QUEUED or self.size + len(packet.raw) > _MAX_QUEUED_BYTES:
+            return False
+        self.queries[query.key] = query
+        query.packets.append(packet)
+        self.count += 1
+        self.size += len(packet.raw)
+        return True
+
+    def remove(self, query: ReceiverQuery) -> None:
+        del self.queries[query.key]
+        self.count -= len(query.packets)
+        self.size -= sum(len(packet.raw) for packet in query.packets)
+
+
+@dataclass(eq=False)
+class ReceiverQueries:
+    """Sends the queries about UDP. `_on_result` gets each with its result, even if its program has exited since."""
+
+    _hosts: RelayQueries
+    _table: Table
+    _on_result: Callable[[ReceiverQuery, HostAnswer], None]
+    _backlogs: dict[RelayProgram, _Backlog] = field(default_factory=dict)
+
+    def has_backlog(self, program: RelayProgram) -> bool:
+        return program in self._backlogs
+
+    def is_pending(self, program: RelayProgram, key: bytes) -> bool:
+        return program in self._backlogs and key in self._backlogs[program].queries
+
+    def queue_if_pending(self, program: RelayProgram, key: bytes, packet: Packet) -> bool:
+        """Return whether a query is pending for this key. If so, queue the packet, or drop it if the queue is full."""
+        backlog = self._backlogs.get(program)
+        if backlog is None or key not in backlog.queries:
+            return False
+        backlog.add(backlog.queries[key], packet)
+        return True
+
+    def cover_queued(self, program: RelayProgram, key: bytes) -> None:
+        """Note that all packets that now wait with this key were sent before their query."""
+        if self.is_pending(program, key):
+            query = self._backlogs[program].queries[key]
+            query.covered = len(query.packets)
+
+    def begin(
+        self,
+        program: RelayProgram,
+        packet: Packet,
+        vip: bytes,
+        addresses: tuple[bytes, bytes],
+        only_epoch: bytes = b"",
+        only_hosts: Mapping[str, int] | None = None,
+    ) -> bool:
+        """Ask the hosts with `vip`, or just the relay `only_epoch`. Return False if there are none.
+
+        `addresses` are the source and the destination for the header. `only_hosts` limits the query to some hosts, and
+        there to the program of an instance number, unless that is 0.
+        """
+        identity = program.identity
+        assert identity is not None
+        if not self._hosts.can_ask:
+            return False
+        relays, _ = relays_for(self._table, vip)
+        sent = packet.four_tuple
+        source, destination = addresses
+        endpoints = source, sent.source_port, destination, sent.port
+        party_for = self._table.policy.access().party_for
+        peers = [
+            RemotePeer(*relay, datagram.ASK, 0, *endpoints, identity.tags, host=host, party=party_for(host, identity))
+            for host, relay in relays.items()
+            if only_epoch in (b"", relay.incarnation) and (only_hosts is None or host in only_hosts)
+        ]
+        if only_hosts:
+            for peer in peers:
+                peer.instance = only_hosts[peer.host]
+        if not peers:
+            return False
+        query = ReceiverQuery(program, sent.key(), is_partial=bool(only_epoch or only_hosts))
+        if self._backlogs.setdefault(program, _Backlog()).add(query, packet):
+            self._hosts.ask(peers, partial(self._finish, query))
+        return True
+
+    def _finish(self, query: ReceiverQuery, result: HostAnswer) -> None:
+        backlog = self._backlogs[query.program]
+        backlog.remove(query)
+        if not backlog.queries:
+            del self._backlogs[query.program]
+        self._on_result(query, result)

@@ -1,0 +1,1 @@
+"""Parses, builds and rewrites IP packets. This package does no I/O."""

@@ -1,0 +1,1 @@
+"""Routes each UDP conversation once, and forwards its later datagrams."""

@@ -1,0 +1,449 @@
+"""The router: the process that represents this host in the cluster.
+
+It gossips the changes to this host's rows of the service table (writers notify it at `router.sock`), and writes other
+hosts' rows into the table. Programs do not need it for services that are already known, so it may crash and restart. It
+leaves the cluster on SIGTERM, or when the supervisor closes its channel.
+
+In a secure cluster (secure/), a signed *ledger* lists the members. An existing cluster is converted in *stages*: first
+the programs' traffic moves into a WireGuard tunnel (ENCRYPTING), and then gossip does too (trust is *enforced*).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import random
+import signal
+import socket
+from collections.abc import Coroutine
+from dataclasses import replace
+from functools import partial
+from typing import Any, NoReturn
+
+import appswitch.late_import  # noqa: F401 (must come first)
+from appswitch import __version__
+from appswitch.channel import codec, messages
+from appswitch.channel.codec import Message
+from appswitch.cluster.mirror import Mirror
+from appswitch.cluster.ring import Ring
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.features.secure.router.member import SecureMember
+from appswitch.features.secure.router.reservations import Reservations
+from appswitch.features.secure.router.trust import Trust
+from appswitch.features.secure.trust.ledger import ENCRYPTING
+from appswitch.features.secure.trust.row_signatures import RowSignatures
+from appswitch.gossip import queries, sync_messages, tags
+from appswitch.gossip.member import Member, MemberEvent, MemberState
+from appswitch.gossip.node import Node
+from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
+from appswitch.router import native_ports
+from appswitch.router.cluster_keys import ClusterKeys
+from appswitch.router.failover import Failover
+from appswitch.router.host_queries import HostQueries
+from appswitch.router.joining import ClusterJoiner, JoinError, explain_bind_errors
+from appswitch.router.members import Members
+from appswitch.router.own_address import OwnAddress
+from appswitch.router.policy_gate import PolicyGate
+from appswitch.router.replication import Replication
+from appswitch.router.serf import PORT_TAG, SerfMember
+from appswitch.router.supervisor_channel import SupervisorChannel
+from appswitch.switch import membership
+from appswitch.switch.member_list import SERF, VERSION
+from appswitch.switch.membership import Membership
+from appswitch.table.cluster import poke
+from appswitch.table.cluster.trust import CLONED, DEPARTURE, REQUESTED, RETURNED
+from appswitch.table.store import Table
+from appswitch.table.telemetry.counters import Counters
+from appswitch.text.number import whole
+
+log = logging.getLogger("appswitch.router")
+
+_TIMINGS = {"lan": LAN, "wan": WAN, "local": LOCAL}
+#: Seconds allowed for announcing that this host leaves. The supervisor waits a little longer.
+_LEAVE_TIMEOUT = 2.0
+#: Seconds until rows that an earlier router wrote are removed, unless their host has been seen since.
+_STALE_ROW_TIMEOUT = 30.0
+#: Seconds between updates of the member list.
+_POLL_INTERVAL = 1.0
+#: Seconds between purges of the state of hosts that left long ago.
+_PURGE_INTERVAL = 3600.0
+#: Seconds from `trust enforce` to the router's restart, so that replies can be sent first.
+_RESTART_DELAY = 0.3
+
+
+class Router:
+    """Connects gossip, replication, keys and trust."""
+
+    def __init__(self, control: socket.socket, run_dir: str, counters: Counters, options: messages.StartRouter) -> None:
+        self._counters, self._options = counters, options
+        self._settings = settings = Membership.of(options.membership)
+        self._table = table = Table(RunDir(run_dir).table)
+        self._stopping = asyncio.Event()
+        self._supervisor = SupervisorChannel(control, self._stopping.set)
+        self._tasks: set[asyncio.Task[None]] = set()
+        count_refusal = partial(counters.add, "rows_refused")
+        self._mirror = mirror = Mirror(
+            table,
+            settings.name,
+            random.getrandbits(32),
+            count_refusal,
+            self.on_ring_received,
+            lambda key, count: self._keys.merge_usage(key, count),
+        )
+        self._trust = Trust(settings, options.membership_path, table, self)
+        self._reservations = Reservations(table, mirror, options.membership_path, settings.label)
+        self._members = members = Members(settings, table, mirror, self._trust, self._supervisor.send)
+        # If only the router has restarted, the others are probably alive: they get time to answer first.
+        members.lists_absent = options.starting
+        self._replication = Replication(mirror, members.others, count_refusal, self.spawn, self._on_member_change)
+        self._gate = PolicyGate(table, mirror, self._replication, settings.label, options.starting)
+        self._joiner = ClusterJoiner(settings, members, self._replication, self._gate, self.spawn, list(settings.seeds))
+        self._keys: ClusterKeys = ClusterKeys(
+            settings, table.directory, mirror, members, self._replication, self._supervisor.send
+        )
+        self._own_address = OwnAddress(settings)
+        self._serf = self._create_serf_member()
+        #: Whether gossip has started, and whether programs' traffic uses the tunnel.
+        self._is_gossiping = self._is_encrypting = False
+
+    # Starting and stopping
+
+    async def run(self, run_dir: RunDir) -> None:
+        """Join the cluster and run until asked to stop, then leave it."""
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, self._stopping.set)
+        try:
+            await self._start_gossip(HostQueries(run_dir, self._settings.name, self._trust))
+        except (JoinError, SwitchError) as error:
+            if self._options.must_join:
+                self._table.forget_cluster()
+            self._supervisor.send(messages.JoinFailed(str(error)))
+            log.error("this host cannot be a member of the cluster: %s", error)
+            return
+        if not self._stopping.is_set():
+            self._report_address()
+            self._start_tasks(f"{run_dir}/{poke.SOCKET_NAME}")
+            if grace := self._options.failover_grace:
+                self.spawn(Failover(run_dir, self._table, self._members, self._mirror.replica, grace).run())
+            self.on_trust_changed(removed_names=[])
+            await self._gate.wait()
+            self._write_members()
+            self._supervisor.send(messages.Joined())
+            await self._stopping.wait()
+        log.info("leaving the cluster")
+        self._replication.announce()  # tell the others whether programs keep running on standby
+        member = self._trust.member
+        is_for_good = self._table.records.get(DEPARTURE, "") == REQUESTED
+        if member is not None and self._reservations.is_active and not is_for_good:
+            await self._reservations.update(member)  # save the latest
+        leaving = [self._serf.leave(_LEAVE_TIMEOUT)] if self._serf else []
+        if member is None or not member.clones.has_seen_running:  # otherwise the other machine stays under this name
+            leaving.append(self._members.node.leave(_LEAVE_TIMEOUT))
+        await asyncio.gather(*leaving)
+        if member is not None and is_for_good and not os.path.lexists(self._options.membership_path):
+            await self._give_up_certificate(member)
+
+    async def _give_up_certificate(self, member: SecureMember) -> None:
+        """Give up the certificate unless another machine may have it too, and record the outcome for the supervisor."""
+        machine = membership.machine_digest(self._options.membership_path)
+        if member.clones.has_seen_running or self._settings.machine not in ("", machine):
+            outcome: str | None = CLONED
+        else:
+            outcome = RETURNED if await member.leave() else None
+        with contextlib.suppress(OSError):  # the run directory is full
+            self._table.records.put(DEPARTURE, "", outcome)
+
+    async def _start_gossip(self, host_queries: HostQueries) -> None:
+        """Find this host's address, listen, and join if that is required. Raises JoinError or SwitchError."""
+        own_address, settings, options = self._own_address, self._settings, self._options
+        if settings.secure:  # first, because programs may run while this host waits for an address
+            self._reservations.restore(starting=options.starting)
+        await own_address.find(wait=lambda: not options.must_join and not self._stopping.is_set())
+        await self._open_tunnel()
+        secure = self._trust.enforced
+        address = (secure.identity.host.address if secure else own_address.here.address, settings.gossip_port)
+        self._replication.node = self._members.node = node = Node(
+            NodeSettings(
+                name=settings.name,
+                bind=address if secure else (own_address.wildcard, settings.gossip_port),
+                advertise=address,
+                label=settings.label,
+                keys=self._keys.gossip_keys(),
+                admits=secure.admits if secure else lambda name, address: True,
+                meta=self._meta(),
+                timings=_TIMINGS[settings.timings],
+            ),
+            self._replication,
+            rng=random.Random(),
+            counters=self._counters.add,
+            versioned_state=self._replication,
+            answerer=host_queries.answer,
+        )
+        self._gate.begin(has_seeds=any(seed != address for seed in self._joiner.seeds))
+        self._replication.begin()
+        self.spawn(self._gate.run())
+        async with contextlib.AsyncExitStack() as undo:
+            with explain_bind_errors(address[1], "perhaps another switch on this host: choose one with --gossip-port"):
+                await node.start()
+            undo.push_async_callback(node.close)
+            self._is_gossiping, self._keys.node = True, node
+            self._supervisor.set_handler(self._on_message)
+            await host_queries.open(node)
+            if self._serf is not None:
+                hint = "perhaps a Serf agent on this host: choose one with --serf-port"
+                with explain_bind_errors(self._serf.port, hint):
+                    await self._serf.start(own_address.here.address, own_address.wildcard)
+                undo.push_async_callback(self._serf.node.close)
+            if options.must_join:
+                undo.push_async_callback(self._abandon_join)
+                await self._joiner.join(list(settings.seeds), rejoin=options.rejoin)
+            undo.pop_all()
+
+    async def _open_tunnel(self) -> None:
+        """In a secure cluster, get this host's certificate and bring up its tunnel. Raises SwitchError."""
+        is_starting = self._options.starting
+        if (ring := await self._trust.obtain(starting=is_starting)) is not None:
+            self._keys.adopt(ring)
+        await self._trust.open(self._own_address.wildcard, wait=is_starting)
+        if (secure := self._trust.enforced) is None:
+            return
+        if is_starting and (error := self._trust.removal_error()):
+            raise SwitchError(error)
+        self._reservations.restore(starting=is_starting)
+        self._joiner.tunnel, self._joiner.seeds = secure, secure.seeds()
+        self._mirror.replica.signatures = RowSignatures(secure.identity.signer, secure.key_of, self._on_forged_rows)
+        self._mirror.replica.starts = secure.ledger.announcements(secure.identity.host.key)
+        for host in self._table.hosts():
+            if not ((relay := self._table.relay(host)) and secure.admits(host, relay.address[0])):
+                self._replication.expel(host)
+
+    def _on_forged_rows(self, host: str, signature: bytes) -> None:
+        self._counters.add("rows_refused")
+        # During a conversion, the last hosts to restart still send unsigned rows.
+        level = logging.WARNING if signature else logging.DEBUG
+        log.log(level, "rejected rows of host %s, which it has not signed", host)
+
+    async def _abandon_join(self) -> None:
+        """Leave again if a join failed after the cluster had accepted this host."""
+        if self._replication.has_merged:
+            await self._members.node.leave(_LEAVE_TIMEOUT)
+
+    def _meta(self) -> bytes:
+        """Return the tags that gossip advertises for this host: its version, features and Serf port."""
+        serf = {PORT_TAG: str(self._serf.port)} if self._serf else {}
+        return tags.pack({VERSION: __version__} | sync_messages.TAG | queries.TAG | serf)
+
+    def _create_serf_member(self) -> SerfMember | None:
+        settings = self._settings
+        if settings.serf is None:
+            return None
+        return SerfMember(
+            settings.serf,
+            settings.name,
+            settings.label,
+            _TIMINGS[settings.timings],
+            self._counters.add,
+            lambda keys: self._supervisor.send(messages.SerfKeysChanged(keys)),
+            partial(self._members.listing.changed, kind=SERF),
+        )
+
+    def _serf_addresses(self) -> list[tuple[str, int]]:
+        """Return the Serf addresses of the other hosts that are members of the Serf cluster."""
+        return [
+            (address, port)
+            for member in self._members.others()
+            if (port := whole(tags.unpack(member.meta).get(PORT_TAG, ""), 1, 65535)) is not None
+            for address, _ in self._members.addresses([member])
+        ]
+
+    def _start_tasks(self, poke_path: str) -> None:
+        """Start watching the table (writers notify the socket `poke_path`), this host's addresses and the members."""
+        loop = asyncio.get_running_loop()
+        pokes = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(poke_path)
+        pokes.bind(poke_path)
+        loop.add_reader(pokes, self._on_poke, pokes)
+        members = self._members
+        self._own_address.watch(
+            lambda: members.addresses(members.others()) or list(self._settings.seeds), self._on_address_change
+        )
+        self._replication.announce()  # the changes that were made while no router ran
+        self.spawn(self._poll_members())
+        self.spawn(self._purge_hosts())
+        self.spawn(native_ports.keep_published(self._table, lambda: self.here.address))
+        if self._options.rejoin or not self._options.must_join:
+            self.spawn(self._joiner.reconnect())
+        else:
+            self._gate.seeds_tried()
+        self.spawn(self._keys.keep_rotating(self._joiner.is_isolated))
+        self.spawn(self._trust.watch())
+        if self._trust.member is not None and self._reservations.is_active:
+            self.spawn(self._reservations.run(self._trust.member))
+        if self._serf is not None:
+            self.spawn(self._serf.keep_joined(self._serf_addresses))
+        loop.call_later(_STALE_ROW_TIMEOUT, self._replication.drop_stale_rows)
+        loop.call_later(_STALE_ROW_TIMEOUT, self._members.listing.drop_inherited)
+        loop.call_later(_TIMINGS[self._settings.timings].forget_dead, members.forget_absent)
+
+    def _on_poke(self, pokes: socket.socket) -> None:
+        self._replication.on_poke(pokes)
+        if self._trust.member is not None:
+            self._trust.member.adjust_soon()  # the tunnel's firewall may have to admit a new listener
+
+    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
+        """Run a coroutine in the background, and log its exception if it raises one."""
+        task = asyncio.get_running_loop().create_task(self._log_exceptions(work))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _log_exceptions(self, work: Coroutine[Any, Any, object]) -> None:
+        try:
+            await work
+        except Exception:
+            self._counters.add("faults")
+            log.exception("error in the router; continuing")
+
+    # Messages to and from the supervisor
+
+    def _report_address(self) -> None:
+        """Send the address that other hosts connect to: the tunnel's, once traffic is encrypted."""
+        here, member = self._own_address.here, self._trust.member
+        if member is not None and member.ledger.stage >= ENCRYPTING:
+            here = membership.HostAddresses(member.identity.host.address, member.identity.host.address)
+            self._is_encrypting = True
+            self._supervisor.send(messages.Secured())
+        self._supervisor.send(messages.AddressChanged(here.address, here.bind))
+
+    def _on_address_change(self) -> None:
+        self._report_address()
+        if address := self._own_address.here.address:
+            if not self._joiner.tunnel:
+                self._members.node.set_address(address)
+            if self._trust.member is not None:
+                self.spawn(self._trust.member.announce())
+            if self._serf is not None:
+                self.spawn(self._serf.node.move(address))
+            self._replication.announce()
+
+    def _on_message(self, message: Message) -> None:
+        match message:
+            case messages.Join(seeds, rejoin):
+                self.spawn(self._answer_join(seeds, rejoin=rejoin))
+            case messages.RingApplied(ring):
+                self._keys.on_confirmed(Ring.of(ring))
+            case messages.SetTunnelOptions(mtu, ports):
+                self._settings = replace(self._settings, tunnel_mtu=mtu, tunnel_ports=ports)
+            case messages.KeyRequest():
+                self.spawn(self._keys.answer(message, self._trust))
+            case messages.Release():
+                self.spawn(self._answer_release(message))
+            case messages.TrustRequest():
+                self.spawn(self._answer_trust(message))
+
+    async def _answer_join(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
+        try:
+            if error_text := self._trust.removal_error():
+                raise JoinError(error_text)
+            await self._joiner.join(seeds, rejoin=rejoin)
+            self._supervisor.send(messages.Joined())
+        except JoinError as error:
+            self._supervisor.send(messages.JoinFailed(str(error)))
+
+    async def _answer_release(self, message: messages.Release) -> None:
+        reply: dict[str, Any] = {"ok": False, "error": "the router has failed: see `appswitch logs`"}
+        try:
+            reply = {"ok": True, "result": await self._reservations.release(self._trust.member, message)}
+        except SwitchError as error:
+            reply["error"] = str(error)
+        finally:
+            self._supervisor.send(messages.KeyReply(message.number, reply))
+
+    async def _answer_trust(self, message: messages.TrustRequest) -> None:
+        names = [member.name for member in self._members.all() if member.state != MemberState.LEFT]
+        reply: dict[str, Any] = {"ok": False, "error": "the router has failed: see `appswitch logs`"}
+        try:
+            reply = await self._trust.answer(message.request, names)
+            self._write_members()
+        finally:
+            self._supervisor.send(messages.KeyReply(message.number, reply))
+
+    # The interface `secure.member.RouterInterface`
+
+    @property
+    def here(self) -> membership.HostAddresses:
+        return self._own_address.here
+
+    @property
+    def settings(self) -> Membership:
+        return self._settings
+
+    @property
+    def ring(self) -> Ring:
+        return self._keys.changes.ring
+
+    def on_ring_received(self, ring: Ring) -> None:
+        self._keys.changes.merge_ring(ring)
+
+    def live_names(self) -> list[str]:
+        return [member.name for member in self._members.others()] if self._is_gossiping else []
+
+    def left_names(self) -> list[str]:
+        members = self._members.node.members() if self._is_gossiping else []
+        return [member.name for member in members if member.state == MemberState.LEFT]
+
+    def on_trust_changed(self, removed_names: list[str]) -> None:
+        """Expel removed members and follow the stage of trust. Once it is enforced, restart to gossip in the tunnel."""
+        if not self._is_gossiping or (stage := self._trust.stage) is None:
+            return
+        for name in removed_names:
+            self._members.node.expel(name)
+            self._replication.expel(name)
+        if stage >= ENCRYPTING and not self._is_encrypting:
+            self._report_address()
+        if self._trust.enforced and not self._joiner.tunnel:
+            asyncio.get_running_loop().call_later(_RESTART_DELAY, self._supervisor.send, messages.RestartRouter())
+        self._write_members()
+
+    # Members
+
+    def _on_member_change(self, member: Member, event: MemberEvent) -> None:
+        if event is not MemberEvent.UPDATED:
+            self._members.listing.changed(member.name)
+        self._keys.changes.recheck()
+        asyncio.get_running_loop().call_soon(self._write_members)
+
+    async def _poll_members(self) -> None:
+        while not self._stopping.is_set():
+            self._write_members()
+            self._trust.publish()
+            await asyncio.sleep(_POLL_INTERVAL)
+
+    async def _purge_hosts(self) -> None:
+        """Drop the state of hosts that gossip has forgotten, or new hosts would eventually exceed the limit."""
+        while True:
+            await asyncio.sleep(_PURGE_INTERVAL)
+            self._mirror.forget_all_but({member.name for member in self._members.node.members()})
+
+    def _write_members(self) -> None:
+        self._members.write(self._serf.node.members() if self._serf is not None else ())
+
+
+def run(control: socket.socket, run_dir: str, counters: Counters) -> NoReturn:
+    """Run the router in this process, and exit when it stops."""
+    control.setblocking(True)
+    try:
+        message = codec.receive(control)
+    except EOFError:
+        raise SystemExit(0) from None
+    assert isinstance(message, messages.StartRouter)
+    control.setblocking(False)
+
+    async def main() -> None:
+        await Router(control, run_dir, counters, message).run(RunDir(run_dir))
+
+    asyncio.run(main())
+    raise SystemExit(0)

@@ -1,0 +1,168 @@
+"""Starts the *signal tracer* of a program, which restarts the calls that signals interrupt (`run --restart-calls`).
+
+A tracer outlives the supervisor, and exits when the program's entry is closed with the link to it. So a link that hangs
+up means that the tracer has died. Its program continues, and gets another.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import socket
+from collections import Counter
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+
+from appswitch.channel import messages
+from appswitch.linux import libc
+from appswitch.switch.registry import SIGNAL_TRACER, ProgramEntry
+from appswitch.switch.supervisor.children import tracers
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.trap.options import KERNEL
+from appswitch.trap.tracer.signal_tracer import SignalTracer
+from appswitch.trap.tracer.tracees import Scope, Tracees
+
+log = logging.getLogger("appswitch.supervisor")
+
+#: Seconds before a program's first dead tracer is replaced. The delay doubles for each further one.
+_FIRST_DELAY = 0.05
+_MAX_DOUBLINGS = 12
+
+
+class SignalTracers:
+    """`on_started` is called with a program's number, and with the reason if it cannot be traced.
+
+    `save` stores a changed entry for the next supervisor.
+    """
+
+    def __init__(
+        self,
+        context: SupervisorContext,
+        save: Callable[[ProgramEntry], None],
+        on_started: Callable[[int, str | None], None],
+    ) -> None:
+        self._context = context
+        self._loop = context.loop
+        self._save = save
+        self._on_started = on_started
+        #: How many tracers of each program have died or failed to attach.
+        self._failures: Counter[int] = Counter()
+
+    def resume(self, entry: ProgramEntry) -> None:
+        """Take over a program from the previous supervisor."""
+        if SIGNAL_TRACER in entry.fds:
+            self._watch(entry)
+        elif entry.wants_signal_tracer:
+            self._replace_later(entry)
+
+    def start(self, entry: ProgramEntry) -> None:
+        """Trace a program that is about to execute its command."""
+        self._start(entry, lambda tracees: tracees.attach_process(entry.pid))
+
+    def on_interrupted(self, entry: ProgramEntry, tid: int, call: str) -> None:
+        """Trace a running program, because a signal has made this call of the thread `tid` fail."""
+        if entry.wants_signal_tracer:
+            return
+        entry.interrupted_call = call
+        self._start(entry, partial(_attach_running, tid))
+        log.warning(
+            "a signal interrupted %s in program %d (%s), which did not repeat it: its calls are restarted from now "
+            "on. Use --restart-calls always to lose none, or never to attach a debugger from outside",
+            call, entry.number, entry.identity.label,
+        )  # fmt: skip
+
+    def on_program_exit(self, entry: ProgramEntry) -> None:
+        self._failures.pop(entry.number, None)
+
+    def _start(self, entry: ProgramEntry, attach: Callable[[Tracees], None]) -> None:
+        try:
+            link, report = self._spawn(entry, attach)
+        except OSError as error:
+            self._on_refusal(entry, tracers.start_failure(error))
+            self._replace_later(entry)
+            return
+        if SIGNAL_TRACER in entry.fds:  # keep the number, because a queued message to the worker may refer to it
+            with libc.closing_fd(link):
+                link = os.dup2(link, entry.fds[SIGNAL_TRACER][0], inheritable=False)
+        entry.fds[SIGNAL_TRACER] = [link]
+        worker = self._context.roles.workers[entry.worker]
+        self._context.children.send(worker, messages.AttachSignalTracer(entry.number, link), entry.number)
+        self._save(entry)
+        self._loop.watch(report, select.EPOLLIN, partial(self._on_report, entry, report))
+
+    def _spawn(self, entry: ProgramEntry, attach: Callable[[Tracees], None]) -> tuple[int, int]:
+        """Fork a tracer. Return the link, and a pipe on which it reports whether it has attached. Raises OSError."""
+        is_started_by_root = entry.container is not None or entry.options.generator == KERNEL
+        scope = Scope(entry.namespace, 0 if is_started_by_root else entry.identity.uid, entry.has_process)
+        with ExitStack() as on_failure, ExitStack() as always:
+            ours, theirs, read, write = tracers.open_channels(on_failure, always)
+            body = partial(_trace, entry, Tracees(scope), attach, theirs, write, self._context.run_dir.log)
+            self._context.forks.spawn(tracers.NAME, body, [theirs, write])
+            on_failure.pop_all()
+        return ours, read
+
+    def _on_report(self, entry: ProgramEntry, report: int, _events: int) -> None:
+        refusal = tracers.read_report(report)
+        self._loop.close_later([report])
+        if not self._is_running(entry):
+            return
+        if refusal is None:
+            self._on_started(entry.number, None)
+            self._watch(entry)
+        else:
+            self._on_refusal(entry, refusal)
+            self._replace_later(entry)
+
+    def _on_refusal(self, entry: ProgramEntry, reason: str) -> None:
+        if not self._failures[entry.number]:
+            log.warning(
+                "the calls of program %d (%s) are not restarted: %s", entry.number, entry.identity.label, reason
+            )
+        self._on_started(entry.number, reason)
+
+    def _watch(self, entry: ProgramEntry) -> None:
+        # No events are requested, because the packets are for the worker. EPOLLHUP is reported anyway.
+        self._loop.watch(entry.fds[SIGNAL_TRACER][0], 0, partial(self._on_hang_up, entry))
+
+    def _on_hang_up(self, entry: ProgramEntry, _events: int) -> None:
+        if self._is_running(entry):
+            log.warning("the tracer of program %d (%s) has died: starting another", entry.number, entry.identity.label)
+            self._replace_later(entry)
+
+    def _replace_later(self, entry: ProgramEntry) -> None:
+        for link in entry.fds.get(SIGNAL_TRACER, ()):
+            self._loop.forget(link)
+        delay = _FIRST_DELAY * 2 ** min(self._failures[entry.number], _MAX_DOUBLINGS)
+        self._failures[entry.number] += 1
+        self._loop.call_later(delay, partial(self._replace, entry))
+
+    def _replace(self, entry: ProgramEntry) -> None:
+        if self._is_running(entry):
+            self._start(entry, partial(_attach_running, entry.pid))
+
+    def _is_running(self, entry: ProgramEntry) -> bool:
+        return self._context.registry.entries.get(entry.number) is entry
+
+
+def _attach_running(first: int, tracees: Tracees) -> None:
+    """Attach to a running program, starting with this thread. Raises OSError if no thread can be traced."""
+    try:
+        tracees.attach_process(first)
+    except OSError:
+        tracees.attach_program()
+        if not tracees.threads:
+            raise
+    else:
+        tracees.attach_program()
+
+
+def _trace(
+    entry: ProgramEntry, tracees: Tracees, attach: Callable[[Tracees], None], link: int, report: int, log_path: str
+) -> None:
+    """Run a signal tracer. `link` leads to the worker, and `report` is a pipe for the start's outcome."""
+    tracers.prepare_process(entry.pid, entry.identity.uid)
+    with socket.socket(fileno=link) as sock:
+        tracer = SignalTracer(sock, tracees)
+        tracers.attach_and_run(partial(attach, tracees), tracer.run, report, log_path)

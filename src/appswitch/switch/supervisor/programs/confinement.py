@@ -1,0 +1,53 @@
+"""Keeps allow lists (`--egress-allow`) effective: refuses one that cannot hold, and requests that would undo one."""
+
+from __future__ import annotations
+
+import socket
+
+from appswitch.control import requests
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ControlRequest
+from appswitch.linux import features
+from appswitch.linux.isolation import landlock
+from appswitch.linux.process import capabilities
+from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
+from appswitch.linux.sockets.view import view
+from appswitch.model.containers.container import Container
+from appswitch.model.identity import Refusal
+from appswitch.switch.registry import Registry
+from appswitch.switch.supervisor.control import ControlClient
+from appswitch.trap.options import ProgramOptions
+
+#: These change nothing, and reach no further than the cluster.
+_READING = (
+    *(requests.GetCapabilities, requests.GetStatus, requests.GetTrustStatus, requests.GetFlowTotals, requests.GetApp),
+    *(requests.ListServices, requests.ListMembers, requests.ListDenials, requests.ListReservations),
+    *(requests.ListPrograms, requests.Inspect, requests.ResolveTarget, requests.FindHosts, requests.ClusterQuery),
+)
+
+
+def check_enforceable(options: ProgramOptions, container: Container | None) -> None:
+    """Raise Refusal if the program could connect past its allow list on this kernel."""
+    if container is not None and container.guarded:  # the switch's cgroup hook replaces Landlock
+        return
+    if options.is_confined and (features.left_out(features.LANDLOCK) or landlock.abi() < landlock.NETWORK_ABI):
+        raise Refusal(
+            "--egress-allow cannot be enforced, because without Landlock a program can connect past the switch: use "
+            "Linux 6.7 or later with Landlock enabled. --egress deny holds without it, and --egress-audit records"
+        )
+
+
+def check_request(registry: Registry, client: ControlClient, request: ControlRequest) -> None:
+    """Raise SwitchError if a program with an allow list asks for a change, such as joining a cluster or an upgrade."""
+    if isinstance(request, _READING) or (isinstance(request, requests.ManagePolicy) and request.action != "apply"):
+        return
+    confined = [entry.diags.queries for entry in registry.attached() if entry.options.is_confined]
+    # An accepted Unix socket is in the network namespace of its client's. A user's program can create another, but only
+    # in or below its own user namespace.
+    fd = client.sock.fileno()
+    if confined and (_namespace(fd) in map(_namespace, confined) or capabilities.is_socket_inside(fd, confined)):
+        raise SwitchError("a program with --egress-allow may only read from the switch: run this command outside of it")
+
+
+def _namespace(fd: int) -> bytes:
+    return view(fd).getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)

@@ -1,0 +1,108 @@
+"""Validates the descriptors that `appswitch run` sends when it attaches a program. The sender may be any user."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+import stat
+
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import AttachDescriptors
+from appswitch.linux.network import device
+
+_LISTENER_LINK = "anon_inode:seccomp notify"
+#: The allowed counts for each kind of descriptor, in the order in which they are sent. `listener` is the seccomp
+#: listener, `device` the program's network device, and `trace` the file to which its calls are logged. `acceptors` (TCP
+#: listeners), `diags` (sock_diag), `dns` and `route` (rtnetlink) are sockets in its network namespace. `runner` leads
+#: to the process that runs its health checks. `cgroup` and `fallback` come with `--generator kernel`, and `engine` is a
+#: socket in a container engine's network namespace.
+_COUNTS: dict[str, tuple[int, ...]] = {
+    "listener": (1,),
+    "device": (1,),
+    "acceptors": (1, 2, 3),
+    "diags": (3,),
+    "dns": tuple(range(9)),
+    "route": (0, 1),
+    "cgroup": (0, 1),
+    "fallback": (0, 1),
+    "trace": (0, 1),
+    "engine": (0, 1),
+    "runner": (0, 1),
+}
+_TUN = os.makedev(10, 200)  # /dev/net/tun (Documentation/admin-guide/devices.txt)
+_INET = (socket.AF_INET, socket.AF_INET6)
+_NETLINK_ROUTE, _NETLINK_SOCK_DIAG = 0, 4
+_SOCK_TYPE_MASK = 0xF  # without flags such as SOCK_NONBLOCK
+#: The allowed families, type and protocol for each kind of socket.
+_SOCKETS = {
+    "acceptors": (_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP),
+    "fallback": ((socket.AF_INET,), socket.SOCK_STREAM, socket.IPPROTO_TCP),
+    "diags": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
+    "engine": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
+    "runner": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
+    "dns": (_INET, socket.SOCK_DGRAM, socket.IPPROTO_UDP),
+    "route": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_ROUTE),
+}
+
+
+def group_by_kind(request: AttachDescriptors, fds: list[int], *, has_listener: bool = True) -> dict[str, list[int]]:
+    """Return the descriptors by kind. Raises SwitchError unless their counts and types match the request."""
+    malformed = SwitchError("the program's descriptors are malformed: use the same version of both")
+    groups: dict[str, list[int]] = {}
+    rest = list(fds)
+    for kind, allowed in (_COUNTS if has_listener else _COUNTS | {"listener": (0,)}).items():
+        count = request.fds.get(kind, 0)
+        if count not in allowed or count > len(rest):
+            raise malformed
+        groups[kind], rest = rest[:count], rest[count:]
+    if rest:
+        raise malformed
+    kind = device_kind(request)
+    try:
+        is_valid = (
+            all(os.readlink(f"/proc/self/fd/{fd}") == _LISTENER_LINK for fd in groups["listener"])
+            and all(_is_socket(fd, *allowed) for name, allowed in _SOCKETS.items() for fd in groups[name])
+            and _is_device(groups["device"][0], kind)
+            and all(map(_is_writable, groups["trace"]))
+        )
+    except OSError:  # a socket whose family cannot be read
+        is_valid = False
+    if not is_valid:
+        raise malformed
+    return groups
+
+
+def _is_device(fd: int, kind: str) -> bool:
+    """Check the device's type, because the relay reads and writes it with the switch's privileges."""
+    if kind in (device.PACKET, device.PACKET_VNET):
+        return _is_socket(fd, (socket.AF_PACKET,), socket.SOCK_RAW, None)
+    status = os.fstat(fd)
+    return stat.S_ISCHR(status.st_mode) and status.st_rdev == _TUN
+
+
+def _is_writable(fd: int) -> bool:
+    return fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
+
+
+def _is_socket(fd: int, families: tuple[int, ...], kind: int, protocol: int | None) -> bool:
+    if not stat.S_ISSOCK(os.fstat(fd).st_mode):
+        return False
+    sock = socket.socket(fileno=fd)
+    try:
+        return sock.family in families and sock.type & _SOCK_TYPE_MASK == kind and protocol in (None, sock.proto)
+    finally:
+        sock.detach()
+
+
+def device_kind(request: AttachDescriptors) -> str:
+    """Return the kind of the program's device. Raises SwitchError if the relay does not support it."""
+    kind = str(request.device.get("kind"))
+    if kind not in device.LINK_HEADER_SIZE:
+        raise SwitchError("the program's device is of an unknown kind: use the same version of both")
+    return kind
+
+
+def close_all(fds: list[int]) -> None:
+    for fd in fds:
+        os.close(fd)

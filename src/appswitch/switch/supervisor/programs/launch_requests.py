@@ -1,0 +1,121 @@
+"""Answers the launcher (native/launcher/), a C version of `appswitch run` that sends its arguments unparsed.
+
+`check` changes nothing, and says where the command begins. `describe_veth` describes the device for a user without TUN.
+`register` registers the program, and returns what the launcher needs to confine it. After any refusal the launcher
+executes Python, which reports the error to the user.
+"""
+
+from __future__ import annotations
+
+import struct
+
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import CheckLaunch, DescribeVeth, Launch, RegisterProgram
+from appswitch.launch import filter, host_files, launcher, namespace_setup
+from appswitch.linux import features
+from appswitch.linux.network import device
+from appswitch.model.address import unpack
+from appswitch.model.options import run_arguments
+from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.switch.program_request import check_request
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlClient
+from appswitch.switch.supervisor.programs.programs import Programs
+from appswitch.text import command_line, diagnostics
+from appswitch.text.command_line import RUN_DIR, UsageError
+from appswitch.trap.options import KERNEL, PTRACE
+
+#: Any other option is left to Python.
+_OPTIONS = (*run_arguments.OPTIONS, RUN_DIR)
+#: These bound the work for one request.
+_MAX_ARGUMENTS, _MAX_TEXT, _HOST_NAME_MAX = 1024, 32 << 10, 64
+#: Read at import, because a checkout may change before a supervisor restarts.
+_BUILD_ID = launcher.build_id()
+_MALFORMED = "the launcher's request is malformed or too large"
+
+
+class LaunchRequests:
+    """Handles the launcher's requests. If a handler refuses one, the client and its identity are dropped."""
+
+    def __init__(self, context: SupervisorContext, programs: Programs) -> None:
+        self._run_dir, self._control, self._programs = context.run_dir, context.control, programs
+        self._filters = {debuggers: filter.build(debuggers=debuggers) for debuggers in (False, True)}
+
+    def check(self, client: ControlClient, request: CheckLaunch) -> None:
+        registration, command_index = self._parse(request)
+        check_request(registration.message())
+        self._reply(client, struct.pack("!I", command_index))
+
+    def describe_veth(self, client: ControlClient, request: DescribeVeth) -> None:
+        self._reply(client, *device.veth_recipe(namespace_setup.DEVICE, request.namespace_fd))
+
+    def register(self, client: ControlClient, request: Launch) -> None:
+        registration, _ = self._parse(request)
+        hosts, hostname = _bytes(request.hosts), _text(request.nodename)
+        if len(hostname) > _HOST_NAME_MAX or not hostname.isascii():
+            raise SwitchError(_MALFORMED)
+        entry, warnings = self._programs.admit(client, registration)
+        client.is_launcher = True
+        address = unpack(entry.identity.vip)
+        plan = namespace_setup.NamespacePlan(
+            user=client.uid != 0,
+            addresses=[address],
+            nameserver=self._programs.nameserver,
+            resolv_conf=self._run_dir.resolv_conf,
+            source4=namespace_setup.source4(address),
+        )
+        if address == plan.nameserver:
+            raise SwitchError(f"{address} is the resolver's address")
+        self._reply(
+            client,
+            b"".join(diagnostics.line(diagnostics.warning(sentence)) for sentence in warnings),
+            namespace_setup.netlink_requests(plan, request.ifindex),
+            host_files.hosts(hosts, hostname, address),
+            self._filters[entry.options.allows_signal_tracer],
+        )
+
+    def _parse(self, request: CheckLaunch) -> tuple[RegisterProgram, int]:
+        """Return the `register` request that `appswitch run` would send, and the index of the command's first word."""
+        if features.left_out(features.LAUNCHER) or not _text(request.build).startswith(_BUILD_ID):
+            raise SwitchError("this switch does not serve this launcher")
+        arguments = _text(request.arguments).split("\0")[:-1]
+        if len(arguments) > _MAX_ARGUMENTS:
+            raise SwitchError(_MALFORMED)
+        try:
+            values = command_line.parse(_OPTIONS, arguments)
+            if values is None or not values.args:
+                raise UsageError("missing program to run")
+            spec = run_arguments.spec_of(values)
+        except UsageError as error:
+            raise SwitchError(str(error)[:200]) from None
+        # The launcher has to find a switch before anything is parsed, so it guesses which word is --run-dir.
+        guessed_right = (values.one(RUN_DIR.name) is not None) is request.has_run_dir_option
+        run_dirs = {_text(request.run_dir), *values.all(RUN_DIR.name)}
+        if not guessed_right or run_dirs != {self._run_dir.path}:
+            raise SwitchError("the arguments may mean another switch")
+        if spec.hostname is not None or run_arguments.health_command(spec) is not None:
+            raise SwitchError("the launcher supports neither --hostname nor health commands")
+        if spec.given.get(ProgramSpec.generator) in (PTRACE, KERNEL):
+            raise SwitchError("the launcher supports only seccomp")
+        registration = RegisterProgram(**spec.request(), argv=run_arguments.shortened(values.args))
+        return registration, len(arguments) - len(values.args)
+
+    def _reply(self, client: ControlClient, *parts: bytes) -> None:
+        if not self._control.send(client, wire.encode_parts(*parts)):
+            self._control.drop(client)
+
+
+def _bytes(value: str) -> bytes:
+    """Decode a field in which the launcher sends each byte as one character."""
+    if len(value) > _MAX_TEXT:
+        raise SwitchError(_MALFORMED)
+    try:
+        return value.encode("latin-1")
+    except UnicodeEncodeError:
+        raise SwitchError(_MALFORMED) from None
+
+
+def _text(value: str) -> str:
+    """Decode a field as Python decodes its own arguments."""
+    return _bytes(value).decode(errors="surrogateescape")

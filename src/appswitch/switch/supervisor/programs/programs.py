@@ -1,0 +1,454 @@
+"""The life cycle of a program: `register` gives it an identity, `attach` starts serving it, and its exit removes it.
+
+A *worker* answers its trapped system calls, and the *relay* carries its UDP and DNS. The *keeper* process holds copies
+of its state for the next supervisor. `entry.listener` is its seccomp listener, which hangs up when it exits.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import time
+from collections import deque
+from contextlib import closing, suppress
+from functools import partial
+
+import lmdb
+
+from appswitch.channel import messages
+from appswitch.channel.codec import Message
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import AttachDescriptors, RegisterProgram
+from appswitch.features.apps.supervisor.focus import Focus
+from appswitch.features.apps.supervisor.open_request import OpenRequests
+from appswitch.features.containers.supervisor import containers
+from appswitch.features.containers.supervisor.engine_namespaces import NamespaceTracker
+from appswitch.features.kernel import supervisor
+from appswitch.linux.host import systemd_units
+from appswitch.model.address import unpack
+from appswitch.model.apps import app_tags
+from appswitch.model.identity import Refusal
+from appswitch.model.policy.groups import group_typo_warnings
+from appswitch.model.service import TCP, program_of
+from appswitch.model.virtual_ip import resolver_address
+from appswitch.switch import instance_addresses, published_ports, unit_filters
+from appswitch.switch.policy import exchange, owners, users
+from appswitch.switch.program_request import ProgramRequest, check_request, option_warnings
+from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.supervisor.children.child import Child
+from appswitch.switch.supervisor.children.signal_tracers import SignalTracers
+from appswitch.switch.supervisor.children.tracers import Tracers
+from appswitch.switch.supervisor.cluster import Cluster
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlClient
+from appswitch.switch.supervisor.listeners.orphanage import Orphanage
+from appswitch.switch.supervisor.listeners.takeover import Takeovers
+from appswitch.switch.supervisor.programs import attach_messages, confinement, descriptors
+from appswitch.switch.supervisor.programs.device_closer import DeviceCloser
+from appswitch.switch.supervisor.programs.ownership import Ownership
+from appswitch.switch.supervisor.programs.starting import StartingPrograms
+from appswitch.switch.supervisor.programs.tagging import Tagging
+from appswitch.switch.supervisor.shutdown import Shutdown
+from appswitch.switch.supervisor.workers.isolation import Isolation
+from appswitch.switch.supervisor.workers.worker_fds import WorkerFds
+from appswitch.switch.supervisor.workers.worker_pool import WorkerPool
+from appswitch.table import changes
+from appswitch.table.store import Table
+from appswitch.trap.options import PTRACE, SECCOMP
+
+log = logging.getLogger("appswitch.supervisor")
+
+#: Exited programs are removed in batches of this size, which take about 10 ms.
+_REMOVAL_BATCH = 16
+
+
+class Programs:
+    def __init__(
+        self, context: SupervisorContext, cluster: Cluster, pool: WorkerPool, isolation: Isolation, shutdown: Shutdown
+    ) -> None:
+        self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
+        self._keeper, self._children, self._control = context.keeper, context.children, context.control
+        self._relay, self._workers = context.roles.relay, context.roles.workers
+        self._cluster, self._isolation, self._shutdown = cluster, isolation, shutdown
+        self.pool = pool
+        self.nameserver = resolver_address(self._registry.network)
+        #: The number of programs that the compiled launcher has started under this supervisor.
+        self.launched = 0
+        self.starting = StartingPrograms(self._loop, self._relay, self._on_ready)
+        self.tracers = Tracers(context, self._on_traced)
+        self._signal_tracers = SignalTracers(context, self._save, self._on_traced)
+        orphanage = Orphanage(context)
+        self.kernel = supervisor.KernelPrograms(context, orphanage.hooks)
+        self.tagging = Tagging(
+            context, self.kernel, self._save, lambda entries: self.engine_namespaces.retagged(entries)
+        )
+        self.engine_namespaces: NamespaceTracker = NamespaceTracker(context, self.tagging, self._save)
+        self.ownership = Ownership(context)
+        self.focus = Focus(context, self._save)
+        self.open_requests = OpenRequests(context, self._save, self._remove, self.focus.update)
+        self._device_closer = DeviceCloser(context.loop, context.forks)
+        #: Exited programs that are waiting to be removed.
+        self._exited: deque[ProgramEntry] = deque()
+        #: Exited programs whose rows are still in the table.
+        self._undeleted: list[ProgramEntry] = []
+        self._worker_fds = WorkerFds(context)
+        self.takeovers = Takeovers(context, self._worker_fds, orphanage, shutdown)
+
+    def resume(self) -> None:
+        self._registry.resume(self._keeper.stored)
+        self.engine_namespaces.resume()
+        containers.resume_guard(self._run_dir, self._registry.attached())
+        self._worker_fds.resume()
+        self.takeovers.resume()
+        for entry in self._registry.entries.values():
+            self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))
+            self._signal_tracers.resume(entry)
+
+    def sync_table(self) -> None:
+        """Make the table list exactly these programs. A crash may have left it in the middle of a change."""
+        entries = self._registry.entries
+        with closing(Table(self._run_dir.table)) as table:
+            users.publish_local(table, {entry.identity.uid for entry in entries.values()})
+            self.ownership.refresh(table)
+            for number in table.programs().keys() - entries.keys():
+                table.delete_program(number)
+            for entry in entries.values():
+                table.put_program(entry.number, entry.record())
+            for vip in {*table.claims_of_host(""), *(entry.identity.vip for entry in entries.values())}:
+                table.set_claims(vip, self._registry.claims(vip))
+            self.engine_namespaces.update_all(table)
+            for entry in instance_addresses.restore(table, self._registry):
+                self._save(entry)
+
+    # Requests
+
+    def register(self, client: ControlClient, request: RegisterProgram) -> None:
+        entry, warnings = self.admit(client, request)
+        reply = {
+            "ok": True,
+            "id": entry.number,
+            "vip": unpack(entry.identity.vip),
+            "addresses": [unpack(entry.identity.vip)],
+            "hostname_address": entry.own_address,
+            "nameserver": self.nameserver,
+            "resolv_conf": self._run_dir.resolv_conf,
+            "label": entry.identity.name_or_address,
+            "warnings": warnings,
+            "traps_debuggers": entry.options.allows_signal_tracer,
+        }
+        if not self._control.reply(client, reply):
+            self._control.drop(client)
+
+    def admit(self, client: ControlClient, registration: RegisterProgram) -> tuple[ProgramEntry, list[str]]:
+        """Give the client the identity that it requests. Return the program's entry, and warnings for its user."""
+        if client.entry is not None:
+            raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
+        request = check_request(registration.message(), registration.argv, registration.user)
+        uid = self._user(request, client)
+        pid, container = containers.process_of(client, registration)
+        confinement.check_enforceable(request.options, container)
+        if container and request.options.generator != SECCOMP:
+            raise Refusal("containers can only use the seccomp generator: leave --generator out")
+        if container and request.options.host_port:
+            raise Refusal("a container cannot reach this machine's localhost: leave --host-port out")
+        with closing(Table(self._run_dir.table)) as table:
+            # A command in a container that has lost its name still gets that identity, so that health checks run.
+            if denied := owners.denied_container(table, container, self._registry.attached()):
+                entry = self._registry.claim(request, uid=uid, pid=pid, given=denied)
+            else:
+                entry = self._claim(table, request, uid, pid)
+            entry.container = container
+            warnings = [] if denied else self._complete(table, entry, client.uid)
+        warnings += self._reserve_ports(entry, client.uid)
+        client.entry = entry
+        self.pool.sample_load()
+        self._keeper.put("numbers", {"next": entry.number + 1})
+        self._control.reset_timeout(client)
+        warnings += group_typo_warnings(key for key, _ in entry.identity.tags)
+        warnings += option_warnings(entry.options)
+        warnings += published_ports.gateway_warnings(entry.options.at, self._run_dir.table)
+        warnings += unit_filters.warnings(systemd_units.of_process(pid), entry.options)
+        if container and not container.is_exec:
+            for warning in warnings:
+                log.warning("%s: %s", entry.identity.label, warning)
+        return entry, warnings
+
+    def _user(self, request: ProgramRequest, client: ControlClient) -> int:
+        """Return the program's user. Raises SwitchError if the client or this switch may not act for that user."""
+        if request.user is not None and client.uid != 0:
+            raise SwitchError("only root can run a program as another user: leave --user out")
+        uid = client.uid if request.user is None else request.user
+        if os.geteuid() not in (0, uid):
+            raise SwitchError(
+                f"the switch in {self._run_dir} runs as user {os.geteuid()}, who cannot serve a program of user "
+                f"{uid}: run the program as that user, or under root's switch or your own"
+            )
+        return uid
+
+    def _claim(self, table: Table, request: ProgramRequest, uid: int, pid: int) -> ProgramEntry:
+        """Claim a name and address. Raises Refusal if the policy reserves them, or they conflict on any host."""
+        try:
+            owners.check_request(table, request, uid)
+        except OSError as error:
+            raise Refusal(
+                f"the switch cannot record the user ({error.strerror}): free space in {self._run_dir}, then try again"
+            ) from None
+        return self._registry.claim(
+            request,
+            uid=uid,
+            pid=pid,
+            hosts=table if self._cluster.is_member else None,
+            is_instance_address=partial(instance_addresses.is_assigned, table, self._registry),
+        )
+
+    def _complete(self, table: Table, entry: ProgramEntry, client_uid: int) -> list[str]:
+        """Add a container's tags, check the result, and return warnings. A Refusal releases the identity."""
+        try:
+            supervisor.check(entry, client_uid)
+            warnings = self.engine_namespaces.complete(entry)
+            owners.check_program(table, entry)
+            instance_addresses.assign_to_new(table, self._registry, entry)
+            return warnings
+        except Refusal:
+            self._registry.release(entry.number)
+            raise
+
+    def _reserve_ports(self, entry: ProgramEntry, uid: int) -> list[str]:
+        """Reserve its host ports, and return warnings. Raises Refusal, and releases its identity, if one is taken."""
+        try:
+            for other in published_ports.conflicting_programs(entry, self._registry.entries.values()):
+                if published_ports.has_exited(other):
+                    self._remove([other])  # the kernel's notification has not arrived yet
+            withheld = self.focus.withheld(entry)
+            published_ports.reserve(entry, self._registry.entries.values(), uid, without=withheld)
+            # An application's runner reports them itself, even if it does not show the program's output.
+            return [] if app_tags.MANAGED in dict(entry.identity.tags) else list(withheld.values())
+        except Refusal:
+            self._registry.release(entry.number)
+            raise
+
+    def attach(self, client: ControlClient, request: AttachDescriptors) -> None:
+        """Pass a registered program's descriptors to the children, and reply when they have taken it over."""
+        entry = client.entry
+        if entry is None or entry.attached:
+            raise SwitchError("there is no identity to attach to: use `appswitch run` of the same version")
+        traced = entry.options.generator == PTRACE
+        entry.device = descriptors.device_kind(request)
+        fds = descriptors.group_by_kind(request, client.fds, has_listener=not traced)
+        self.kernel.attach(entry, fds)
+        entry.fds |= (fds | self.tracers.start(entry)) if traced else fds
+        client.fds = []
+        entry.since = time.time()
+        if siblings := self._registry.siblings(entry):  # they share their acceptors and ports, so also a worker
+            entry.worker, entry.fenced = siblings[0].worker, siblings[0].fenced
+        elif (fenced := self._isolation.worker_for(entry.identity.uid)) is None:
+            entry.worker = self.pool.assign(entry)
+        else:
+            entry.worker, entry.fenced = fenced, "its user's programs have stalled workers"
+        entry.attached = client.busy = True
+        self._save(entry)
+        try:
+            with closing(Table(self._run_dir.table)) as table:
+                if not users.publish_local(table, [entry.identity.uid]) and exchange.head_of(table).current:
+                    changes.wake(self._run_dir.table, exchange.HEAD)  # another process looks up the user's name
+                table.put_program(entry.number, entry.record())
+                instance_addresses.publish(table, entry)  # first, or its hostname would briefly be balanced
+                table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
+                self.engine_namespaces.update_for(table, entry)
+                is_on_other_hosts = any(claim.host for claim in table.claims(entry.identity.vip))
+            # No events are requested: EPOLLHUP is reported anyway, when the last process under the filter exits.
+            self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))
+        except OSError as error:
+            log.error("program %d could not be registered: %s", entry.number, error)
+            self._remove([entry])
+            raise SwitchError(
+                f"the switch cannot record the program ({error.strerror or error}): free space in "
+                f"{self._run_dir}, then try again"
+            ) from None
+        except Exception as error:
+            log.exception("program %d could not be registered", entry.number)
+            self._remove([entry])
+            raise SwitchError(f"the switch cannot register the program ({error}): see {self._run_dir.log}") from None
+        self.takeovers.on_attach(entry)
+        shared = is_on_other_hosts or len(self._registry.sharing(entry.identity.vip)) > 1
+        has_hooks = "hooks" in entry.fds  # BPF programs of `--generator kernel`, whose maps the compiler writes
+        helpers: tuple[str, ...] = ("compiler",) if has_hooks else ()
+        if traced or entry.wants_signal_tracer:
+            helpers += ("tracer",)
+        self.starting.wait(entry.number, client, shared=shared, also=helpers)
+        if has_hooks:
+            self.kernel.when_compiled(partial(self.starting.on_attached, entry.number, "compiler"))
+        self._attach_to_relay(entry)
+        self._attach_to_worker(entry, again=False)
+        if entry.wants_signal_tracer:
+            self._signal_tracers.start(entry)
+        self.focus.on_change([entry])
+        log.debug("program %d of user %d is %s", entry.number, entry.identity.uid, entry.identity.label)
+
+    def _on_traced(self, number: int, refusal: str | None) -> None:
+        if refusal is None:
+            self.starting.on_attached(number, "tracer")
+        elif (client := self.starting.forget(number)) is not None:
+            self._control.refuse(client, refusal)
+
+    def _on_ready(self, client: ControlClient) -> None:
+        self.launched += 1 if client.is_launcher else 0
+        self._control.finish(client, {"ok": True})
+
+    def on_client_timeout(self, client: ControlClient) -> None:
+        entry = client.entry
+        if entry is not None and entry.attached:
+            log.error("worker-%d did not take over program %d in time", entry.worker, entry.number)
+            reason = f"the switch's worker does not answer: see {self._run_dir.log}"
+            self._control.reply(client, {"ok": False, "error": reason})
+
+    def on_client_close(self, client: ControlClient) -> None:
+        """Release the identity of a client that disconnects before it has attached a program."""
+        self.tagging.on_client_close(client)
+        if client.entry is not None:
+            self.starting.forget(client.entry.number)
+            if not client.entry.attached:
+                self._registry.release(client.entry.number)
+                self._loop.close_later(published_ports.release(client.entry, self._registry.entries.values()))
+                self._shutdown.stop_if_run_dir_lost()
+
+    # Attaching and removing
+
+    def _attach_to_relay(self, entry: ProgramEntry) -> None:
+        message = attach_messages.to_relay(entry, answer=self.starting.awaits_relay(entry.number))
+        self._children.send(self._relay, message, entry.number)
+
+    def _attach_to_worker(self, entry: ProgramEntry, *, again: bool) -> None:
+        self._children.send(self._workers[entry.worker], attach_messages.to_worker(entry, again=again), entry.number)
+
+    def _on_listener(self, entry: ProgramEntry, events: int) -> None:
+        if events & (select.EPOLLHUP | select.EPOLLERR):
+            self._loop.forget(entry.listener)
+            self.tracers.on_program_exit(entry)
+            self._exited.append(entry)
+            if len(self._exited) == 1:
+                self._loop.call_later(0, self._remove_batch)
+
+    def _remove_batch(self) -> None:
+        batch = [self._exited.popleft() for _ in range(min(_REMOVAL_BATCH, len(self._exited)))]
+        if self._exited:
+            self._loop.call_later(0, self._remove_batch)
+        self._remove(batch)
+
+    def _remove(self, entries: list[ProgramEntry]) -> None:
+        ended = [entry for entry in entries if self._registry.release(entry.number) is not None]
+        with suppress(lmdb.Error):  # these programs must be removed in any case
+            self.takeovers.on_exit(ended)
+        for entry in ended:
+            self._detach(entry)
+        try:
+            if not self._shutdown.stop_if_run_dir_lost():
+                self._delete_rows()
+                self.focus.on_change(ended)
+        finally:
+            for entry in ended:
+                self._keeper.drop(f"program/{entry.number}")
+                self.kernel.on_program_exit(entry)
+                self._device_closer.add(entry.fds.pop("device", []))
+                self._loop.close_later(fd for fds in entry.fds.values() for fd in fds)
+                entry.fds = {}
+
+    def _detach(self, entry: ProgramEntry) -> None:
+        self._loop.close_later(published_ports.release(entry, self._registry.entries.values()))
+        for child in (self._relay, *self._workers):
+            child.forget_program(entry.number)
+        self._children.send(self._relay, messages.DetachDevice(entry.number), entry.number)
+        self._children.send(self._workers[entry.worker], messages.DetachProgram(entry.number))
+        self._worker_fds.forget_program(entry.worker, entry.number)
+        self._isolation.on_program_exit(entry)
+        self.pool.on_program_exit(entry)
+        self._signal_tracers.on_program_exit(entry)
+        if (client := self.starting.forget(entry.number)) is not None:
+            self._control.drop(client)
+        log.debug("program %d (%s) has exited", entry.number, entry.identity.label)
+        self._undeleted.append(entry)
+
+    def _delete_rows(self) -> None:
+        """Delete the rows of exited programs. On a full disk, this is retried when the next program exits."""
+        ended, self._undeleted = self._undeleted, []
+        with closing(Table(self._run_dir.table)) as table:
+            self._remove_sockets(table, {entry.number for entry in ended})
+            for entry in ended:
+                try:
+                    table.delete_program(entry.number)
+                    table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
+                    instance_addresses.withdraw(table, entry)
+                    self.engine_namespaces.update_for(table, entry)
+                except OSError as error:
+                    log.error(
+                        "the rows of program %d, which has exited, cannot be removed yet: %s", entry.number, error
+                    )
+                    self._undeleted.append(entry)
+
+    def _remove_sockets(self, table: Table, programs: set[int]) -> None:
+        """Remove the socket files of these programs' listeners, in case their worker has died."""
+        try:
+            names = os.listdir(f"{self._run_dir}/l")
+        except FileNotFoundError:
+            return  # the directory was removed
+        paths = {row.listener for number in programs for row in table.services(number, TCP)}
+        # A file's name is the instance's number, which tells who created it. Its row may be a successor's by now.
+        if others := {f"l/{name}" for name in names if program_of(int(name, 16)) in programs} - paths:
+            paths |= others - {row.listener for row in table.services(proto=TCP)}
+        for path in paths:
+            with suppress(FileNotFoundError):  # the worker has removed it
+                os.unlink(f"{self._run_dir}/{path}")
+
+    # Workers and the relay
+
+    def on_relay_start(self) -> None:
+        # The first program of a shared namespace must be the one that the previous relay served it as.
+        for entry in sorted(self._registry.attached(), key=lambda entry: entry.since):
+            self._attach_to_relay(entry)
+
+    def on_worker_start(self, child: Child) -> None:
+        """Give a new worker its predecessor's stored descriptors, and attach its programs."""
+        index = self._workers.index(child)
+        self._worker_fds.send_to(index, child)
+        for entry in self._registry.programs_of(index):
+            self._attach_to_worker(entry, again=True)
+
+    def on_stall(self, child: Child, number: int, cause: str) -> None:
+        """Move a program (0 if unknown) that has stalled its worker to a dedicated worker, with its siblings."""
+        if (worker := self._isolation.on_stall(child, number, cause)) is None:
+            return
+        stalling, successor = self._registry.entries[number], self._workers[worker]
+        for entry in (stalling, *self._registry.siblings(stalling)):
+            self._worker_fds.move(entry.number, entry.worker, worker)
+            entry.worker, entry.fenced = worker, stalling.fenced
+            self._save(entry)
+            if successor.alive:
+                self._worker_fds.send_to(worker, successor, entry.number)
+                self._attach_to_worker(entry, again=True)
+        if not successor.alive:
+            self._children.start(successor)
+
+    def _save(self, entry: ProgramEntry) -> None:
+        item = entry.stored_item()
+        self._keeper.put(f"program/{entry.number}", item.document, item.fds)
+
+    def on_message(self, child: Child, message: Message) -> None:
+        match message:
+            case messages.Attached(number):
+                self.starting.on_attached(number, "relay" if child is self._relay else "worker")
+            case messages.ClaimListeners(number) if entry := self._registry.entries.get(number):
+                self.takeovers.on_claim(entry)
+            case messages.CallInterrupted(number, tid, call) if entry := self._registry.entries.get(number):
+                self._signal_tracers.on_interrupted(entry, tid, call)
+            case messages.Synchronized(request):
+                self.focus.barrier.on_answer(child, request)
+            case messages.Compiled(request):
+                self.kernel.on_compiled(request)
+            case messages.Keep(key, fds, number) if entry := self._registry.entries.get(number):
+                self._worker_fds.store(entry.worker, key, number, fds)
+            case messages.Forget(key) if child.channel is not None:
+                # If the worker has died, its replacement finds the item, and waits for it to be closed.
+                self._worker_fds.forget(self._workers.index(child), key, child)
+            case messages.Keep(fds=fds) | messages.Alarm(fds):
+                self._loop.close_later(fds)

@@ -1,0 +1,1 @@
+"""Tracks the programs' connected sockets (*ends*), in mapped files that survive a worker."""

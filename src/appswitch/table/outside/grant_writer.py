@@ -1,0 +1,114 @@
+"""Adds and removes grants (`grants.py`), and keeps their number within limits by evicting the least recently used."""
+
+from __future__ import annotations
+
+from array import array
+from collections import Counter
+from collections.abc import Container, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import lmdb
+
+from appswitch.table.outside.grants import (
+    EVICTED,
+    GRANTS,
+    PREFIX_SIZE,
+    PROGRAM_SIZE,
+    SLOTS,
+    Grants,
+    entries,
+    program_prefix,
+    stamp_position,
+)
+from appswitch.table.storage import translate_error
+
+#: The maximum number of grants of one program, and of one address of a program.
+MAX_PER_PROGRAM, MAX_PER_ADDRESS = 8192, 1024
+#: An eviction removes one in this many grants, so that their sorting is rare.
+_EVICTED_SHARE = 32
+
+
+class GrantWriter:
+    """The only writer. Its methods raise OSError, and change nothing, if the disk is full."""
+
+    def __init__(self, grants: Grants) -> None:
+        self._grants = grants
+        self._load()
+        for position in range(len(grants.stamps)):  # the previous writer may have died between a write and its stamp
+            grants.stamps[position] += 1
+
+    def _load(self) -> None:
+        #: The number of grants by the prefix of their program.
+        self._counts: Counter[bytes] = Counter()
+        is_taken = bytearray(SLOTS)
+        with self._grants.env.begin() as txn:
+            for key, slot in entries(txn, GRANTS):
+                self._counts[key[:PROGRAM_SIZE]] += 1
+                is_taken[slot] = True
+        self._free = array("I", (slot for slot in reversed(range(SLOTS)) if not is_taken[slot]))
+        #: The positions of the stamps that the open transaction affects.
+        self._changed: set[int] = set()
+
+    def add(self, program: int, name: str, addresses: Iterable[bytes]) -> None:
+        """Grant a name's addresses to a program. Those that it already has count as used."""
+        keys = [program_prefix(program) + address + name.encode() for address in set(addresses)]
+        with self._grants.env.begin() as txn:
+            values = [txn.get(key) for key in keys]
+        for value in filter(None, values):
+            self._grants.use(int.from_bytes(value))
+        if not all(values):
+            with self._transaction() as txn:
+                for key in keys:
+                    if txn.get(key) is None:
+                        self._insert(txn, key)
+
+    def _insert(self, txn: Any, key: bytes) -> None:
+        program, address = key[:PROGRAM_SIZE], key[:PREFIX_SIZE]
+        if self._counts[program] >= MAX_PER_ADDRESS and sum(1 for _ in entries(txn, address)) >= MAX_PER_ADDRESS:
+            self._evict(txn, address)
+        elif self._counts[program] >= MAX_PER_PROGRAM:
+            self._evict(txn, program)
+        elif not self._free:
+            self._evict(txn, self._counts.most_common(1)[0][0])
+        slot = self._free.pop()
+        self._grants.use(slot)
+        txn.put(key, slot.to_bytes(4))
+        self._counts[program] += 1
+        self._changed.add(stamp_position(key))
+
+    def _evict(self, txn: Any, prefix: bytes) -> None:
+        grants = self._grants.by_last_use(txn, prefix)
+        self._remove(txn, grants[: len(grants) // _EVICTED_SHARE or 1])
+        txn.put(EVICTED + prefix[:PROGRAM_SIZE], b"")
+
+    def _remove(self, txn: Any, grants: Sequence[tuple[bytes, int]]) -> None:
+        for key, slot in grants:
+            txn.delete(key)
+            self._free.append(slot)
+            self._counts[key[:PROGRAM_SIZE]] -= 1
+            self._changed.update((position := stamp_position(key), position + 1))
+        self._counts = +self._counts
+        self._grants.env.reader_check()  # a reader that was killed would keep the freed pages from being reused
+
+    def forget(self, program: int) -> None:
+        """Remove all grants of a program."""
+        if (prefix := program_prefix(program)) in self._counts:
+            with self._transaction() as txn:
+                self._remove(txn, list(entries(txn, prefix)))
+                txn.delete(EVICTED + prefix)
+
+    def keep_only(self, programs: Container[int]) -> None:
+        for program in [number for number in map(int.from_bytes, self._counts) if number not in programs]:
+            self.forget(program)
+
+    @contextmanager
+    def _transaction(self) -> Iterator[Any]:
+        try:
+            with self._grants.env.begin(write=True) as txn:
+                yield txn
+        except lmdb.Error as error:
+            self._load()
+            raise translate_error(error) from None
+        while self._changed:
+            self._grants.stamps[self._changed.pop()] += 1

@@ -1,0 +1,61 @@
+"""Records the DNS names that clients resolved to outside addresses, so that listings of flows can show them.
+
+The process that answers DNS queries writes them to a ring buffer (`history.py`) in the table's directory.
+"""
+
+from __future__ import annotations
+
+import logging
+import mmap
+import os
+from contextlib import suppress
+from ipaddress import ip_address
+
+from appswitch.linux.events.clock import now
+from appswitch.linux.storage import reserve
+from appswitch.model.address import pack, unpack
+from appswitch.table.telemetry import history
+
+log = logging.getLogger("appswitch.flows")
+
+_LAYOUT = history.Layout(0, 4096, 256 << 10)
+_FILE = "dns-names-1"  # the number is the format version
+
+
+class DnsNameWriter:
+    def __init__(self, directory: str) -> None:
+        try:
+            with open(os.open(f"{directory}/{_FILE}", os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:
+                reserve(file.fileno(), _LAYOUT.end)
+                memory = mmap.mmap(file.fileno(), _LAYOUT.end)
+        except OSError as error:
+            log.warning("flows will lack DNS names (%s): free space in %s", error.strerror, directory)
+            memory = mmap.mmap(-1, _LAYOUT.end)
+        self._ring = history.Writer(memoryview(memory), _LAYOUT)
+        self._written: dict[tuple[str, bytes], str] = {}
+
+    def add(self, client: str, address: bytes, name: str) -> None:
+        """Record that `client` resolved `name` to `address`, which has 4 or 16 bytes."""
+        if self._written.get((client, address)) == name:
+            return
+        generation = self._ring.generation
+        self._ring.add(now(), self._ring.describe((client, unpack(pack(str(ip_address(address)))), name)))
+        is_overwriting = self._ring.generation != generation
+        if is_overwriting or len(self._written) >= _LAYOUT.records // 2:
+            self._written.clear()  # so that names still in use are written again
+        self._written[client, address] = name
+
+
+def read(directory: str) -> dict[tuple[str, str], str]:
+    """Map each client and address to the name that the client resolved last."""
+    return {(client, address): name for client, address, name in read_all(directory)}
+
+
+def read_all(directory: str) -> list[tuple[str, str, str]]:
+    """Return each recorded client, address and name, oldest first."""
+    with suppress(FileNotFoundError), open(f"{directory}/{_FILE}", "rb") as file:
+        if os.fstat(file.fileno()).st_size == _LAYOUT.end:
+            reading = history.read(file.fileno(), _LAYOUT, {})
+            rows = (reading.descriptions[key] for _, key, _ in reading.records)
+            return [(client, address, name) for client, address, name in rows]
+    return []

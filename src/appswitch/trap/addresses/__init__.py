@@ -1,0 +1,1 @@
+"""Decides which ports and addresses a program may bind, and chooses its ephemeral ports."""

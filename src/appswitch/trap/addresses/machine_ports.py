@@ -1,0 +1,75 @@
+"""Gathers the inputs of `model.routing.host_loopback`: who listens at a port of the machine, and who has bound it.
+
+The switch itself listens on the machine for its programs, for other hosts and for its API. Those sockets are recognised
+by the processes that hold them, so this module works only in a child of the supervisor.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+
+from appswitch.features.kernel import sockets as kernel_sockets
+from appswitch.linux.process import procfs
+from appswitch.linux.sockets import sock_diag
+from appswitch.model.address import is_loopback
+from appswitch.model.identity import Identity
+from appswitch.model.routing.host_loopback import MACHINE, NOBODY, SWITCH, MachinePort
+from appswitch.model.routing.resolve import vip_and_destination
+from appswitch.table.own_ports import USED
+from appswitch.table.store import Table
+
+_MAX_CACHED_LISTENERS = 1024
+
+
+class MachinePorts:
+    """One process's view of the machine's localhost."""
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+        #: MACHINE or SWITCH, by the listener's SO_COOKIE.
+        self._holders: dict[int, str] = {}
+
+    def lookup(self, client: Identity, destination: bytes, port: int) -> MachinePort | None:
+        """Describe a destination. Return None if it is not on loopback, or if the machine cannot be inspected."""
+        vip, address = vip_and_destination(client, destination)
+        if not port or not is_loopback(address):
+            return None
+        try:
+            listener = self.listener(address, port)
+        except OSError:
+            return None
+        # The rows come first, because a port is recorded as its row is deleted.
+        if rows := self._table.lookup(vip, port, client=client)[0]:
+            return MachinePort(address, port, listener, rows[0].label or client.label)
+        use = self._table.own_ports.get(client, port)
+        return MachinePort(address, port, listener, use.label if use and use.kind != USED else None)
+
+    def listener(self, address: bytes, port: int) -> str:
+        """Return who would accept a connection to this address of the machine. Raises OSError."""
+        if (found := sock_diag.loopback_listener(address, port)) is None:
+            return NOBODY
+        if found.cookie not in self._holders:
+            if len(self._holders) >= _MAX_CACHED_LISTENERS:
+                self._holders.clear()
+            # Root's switch also holds sockets of other users, such as the backstop of a kernel generator's listener.
+            is_ours = os.geteuid() in (0, found.uid) and _is_held_by_switch(found.inode)
+            is_ours = is_ours or self._is_kernel_listener(found.inode)
+            self._holders[found.cookie] = SWITCH if is_ours else MACHINE
+        return self._holders[found.cookie]
+
+    def _is_kernel_listener(self, inode: int) -> bool:
+        """Return whether the socket belongs to a program of `--generator kernel`, which listens on the machine."""
+        return any(inode in inodes for inodes in kernel_sockets.listener_inodes(self._table.directory).values())
+
+
+def _is_held_by_switch(inode: int) -> bool:
+    """Return whether the supervisor, which is our parent, or one of its children has this socket. Raises OSError."""
+    supervisor = os.getppid()
+    if inode in procfs.sockets(supervisor).values():
+        return True
+    for pid in procfs.processes():
+        with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # it has exited, or is another user's
+            if procfs.stat_numbers(pid, procfs.STAT_PARENT) == [supervisor] and inode in procfs.sockets(pid).values():
+                return True
+    return False

@@ -1,0 +1,215 @@
+"""Makes bind() and listen() fail between programs of one virtual IP, if either has `--exclusive-ports`.
+
+Each program has its own network namespace and may have its own worker, so the kernel sees no conflict. Instead, a
+worker appends a *claim* for each socket to the program's file in `state/ports/VIP/`, after it has read the other files
+there under the directory's lock. A claim counts only while a process has its socket, which is checked at each conflict.
+So a port is free the moment that it is closed, and a new worker needs no recovery.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import socket
+import struct
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from socket import SOL_SOCKET
+from typing import NamedTuple
+
+from appswitch.linux import libc
+from appswitch.linux.process import procfs
+from appswitch.linux.sockets.sockopt import SO_PROTOCOL
+from appswitch.linux.sockets.view import View
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.apps import app_tags
+from appswitch.model.serving.port_conflicts import Claimant, PortBinding, conflicts
+from appswitch.trap.inspection import socket_holders
+from appswitch.trap.inspection.socket_holders import Descriptor
+from appswitch.trap.program import Failure, TrappedProgram, as_int
+
+#: A `PortBinding`, and then the other fields of a `_Claim`. The size divides a page, so a full disk cuts no record.
+_RECORD = struct.Struct("=HB16s????QQQ?ii8x")
+_BINDING_FIELDS = len(PortBinding._fields)
+#: A file loses the claims of closed sockets when it has doubled, and grown by at least this many.
+_PRUNE_THRESHOLD = 128
+_EXCLUSIVE = "exclusive"
+_SHARED = "shared"
+_UNFINISHED = "new"
+
+
+class _Claim(NamedTuple):
+    """A binding with its socket's inode, that of the Unix listener that replaces it or 0, and where to find them."""
+
+    binding: PortBinding
+    inode: int
+    listener_inode: int
+    namespace: int
+    is_container: bool
+    pid: int
+    number: int
+
+    def packed(self) -> bytes:
+        return _RECORD.pack(*self.binding, *self[1:])
+
+
+def binding_for(sock: View, name: tuple[bytes, int], *, is_listening: bool = False) -> PortBinding:
+    """Return the binding that a socket of the program's namespace has at this address and port."""
+    address, port = name
+    is_v6 = sock.getsockopt(SOL_SOCKET, socket.SO_DOMAIN) == socket.AF_INET6
+    return PortBinding(
+        port=port,
+        protocol=sock.getsockopt(SOL_SOCKET, SO_PROTOCOL),
+        address=address,
+        is_dual=is_v6 and not sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY),
+        reuses_address=bool(sock.getsockopt(SOL_SOCKET, socket.SO_REUSEADDR)),
+        reuses_port=bool(sock.getsockopt(SOL_SOCKET, socket.SO_REUSEPORT)),
+        is_listening=is_listening,
+    )
+
+
+class PortClaims:
+    """Reads all programs' claims, and writes those of one worker's programs."""
+
+    def __init__(self) -> None:
+        #: The number of records at which each program's file is pruned.
+        self._limits: dict[int, int] = {}
+
+    def check(self, program: TrappedProgram, binding: PortBinding) -> None:
+        """Raise Failure(EADDRINUSE) if another program's socket excludes this binding."""
+        if any(_still_open(claim for claim in _rivals(program, binding.port) if conflicts(binding, claim.binding))):
+            raise Failure(errno.EADDRINUSE)
+
+    def is_claimed(self, program: TrappedProgram, port: int) -> bool:
+        """Return whether another program may keep this one from using a port."""
+        return any(_rivals(program, port))
+
+    @contextmanager
+    def claiming(
+        self, program: TrappedProgram, call: Call, sock: View, binding: PortBinding, listener: View | None = None
+    ) -> Iterator[None]:
+        """Check a binding, and claim it for the call's socket unless the block raises. The block must bind or listen.
+
+        `listener` is about to replace the socket.
+        """
+        size_before = None
+        if program.identity.named:
+            claim = _Claim(
+                binding=binding,
+                inode=os.fstat(sock.fileno()).st_ino,
+                listener_inode=0 if listener is None else os.fstat(listener.fileno()).st_ino,
+                namespace=procfs.network_namespace(call.tid),
+                is_container=program.engine is not None,
+                pid=program.group(call.tid),
+                number=as_int(call.a0),
+            )
+            try:
+                with _locked(_directory(program)):
+                    self.check(program, binding)
+                    size_before = self._append(program, claim)
+            except OSError:  # the disk is full, which must not stop a program that has asked for no lock
+                if program.options.exclusive_ports:
+                    raise
+        try:
+            yield
+        except BaseException:
+            if size_before is not None:
+                os.truncate(_path(program), size_before)
+            raise
+
+    def _append(self, program: TrappedProgram, claim: _Claim) -> int:
+        """Add a claim to the program's file, and return its offset."""
+        path = _path(program)
+        with suppress(FileNotFoundError):
+            if os.path.getsize(path) >= self._limits.get(program.number, _PRUNE_THRESHOLD) * _RECORD.size:
+                self._prune(program)
+        with open(path, "ab", buffering=0) as file:
+            offset = file.tell()
+            file.write(claim.packed())
+        return offset
+
+    def _prune(self, program: TrappedProgram) -> None:
+        remaining = list(_still_open(_read(_path(program))))
+        unfinished = f"{_directory(program)}/{_UNFINISHED}"
+        with open(unfinished, "wb") as file:
+            file.writelines(claim.packed() for claim in remaining)
+        os.replace(unfinished, _path(program))
+        self._limits[program.number] = 2 * len(remaining) + _PRUNE_THRESHOLD
+
+    def forget_program(self, program: TrappedProgram) -> None:
+        self._limits.pop(program.number, None)
+        with suppress(OSError):  # it has claimed nothing, or other programs remain
+            os.unlink(_path(program))
+            with _locked(_directory(program)):
+                os.rmdir(_directory(program))
+
+
+def _claimant(program: TrappedProgram) -> Claimant:
+    identity = program.identity
+    return Claimant(program.options.exclusive_ports, app_tags.part_of(identity.name, identity.tags) or "")
+
+
+def _directory(program: TrappedProgram) -> str:
+    return f"state/ports/{program.identity.vip.hex()}"
+
+
+def _path(program: TrappedProgram) -> str:
+    claimant = _claimant(program)
+    return f"{_directory(program)}/{program.number}.{_EXCLUSIVE if claimant.is_exclusive else _SHARED}.{claimant.part}"
+
+
+@contextmanager
+def _locked(directory: str) -> Iterator[None]:
+    """Create a directory if necessary, and hold its lock during the block."""
+    while True:
+        try:
+            fd = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
+        except FileNotFoundError:
+            with suppress(FileExistsError):
+                os.makedirs(directory, 0o700)
+            continue
+        with libc.closing_fd(fd):
+            fcntl.flock(fd, fcntl.LOCK_EX)
+            if os.fstat(fd).st_nlink:  # otherwise another worker has just removed it
+                yield
+                return
+
+
+def _rivals(program: TrappedProgram, port: int) -> Iterator[_Claim]:
+    """Yield the claims to a port that can exclude the program. The kernel judges those of its own namespace."""
+    claimant = _claimant(program)
+    try:
+        names = os.listdir(_directory(program))
+    except FileNotFoundError:
+        return
+    for name in names:
+        if name != _UNFINISHED and (claimant.is_exclusive or _EXCLUSIVE in name):
+            number, kind, part = name.split(".")
+            if int(number) not in program.members and claimant.excludes(Claimant(kind == _EXCLUSIVE, part)):
+                yield from _read(f"{_directory(program)}/{name}", port)
+
+
+def _read(path: str, port: int | None = None) -> Iterable[_Claim]:
+    """Return the latest claim of each socket in a file, for one port or for all."""
+    try:
+        with open(path, "rb") as file:
+            records = [record for record in _RECORD.iter_unpack(file.read()) if port in (None, record[0])]
+    except FileNotFoundError:  # its program has just exited
+        return ()
+    claims = (_Claim(PortBinding(*record[:_BINDING_FIELDS]), *record[_BINDING_FIELDS:]) for record in records)
+    return {claim.inode: claim for claim in claims}.values()
+
+
+def _still_open(claims: Iterable[_Claim]) -> Iterator[_Claim]:
+    """Yield the claims whose sockets some process has. Each namespace is searched at most once."""
+    searched: dict[int, dict[int, Descriptor]] = {}
+    for claim in claims:
+        inodes = claim.inode, claim.listener_inode  # in this order, because listen() may replace the first meanwhile
+        if any(map(Descriptor(claim.pid, claim.number).has, inodes)):
+            yield claim
+            continue
+        if claim.namespace not in searched:
+            searched[claim.namespace] = dict(socket_holders.sockets_in(claim.namespace, claim.is_container))
+        if any(inode in searched[claim.namespace] for inode in inodes):
+            yield claim

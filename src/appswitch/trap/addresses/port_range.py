@@ -1,0 +1,83 @@
+"""Chooses ephemeral ports: those that a program binds, and the virtual source ports of clients that bind none.
+
+Bound ports are within ip_local_port_range (ip(7)) and the socket's IP_LOCAL_PORT_RANGE.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import random
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import chain, repeat
+from socket import IPPROTO_IP
+
+from appswitch.linux import libc
+from appswitch.linux.process.capabilities import SIOCGSKNS
+from appswitch.linux.sockets.sockopt import IP_LOCAL_PORT_RANGE
+from appswitch.linux.sockets.view import View
+
+#: An open file shows the range of the namespace in which it was opened.
+_RANGE_FILE = "/proc/sys/net/ipv4/ip_local_port_range"
+_CLONE_NEWNET = 0x40000000
+LOCAL_PORT_RANGE = (IPPROTO_IP, IP_LOCAL_PORT_RANGE)
+MAX_TRIES = 64
+_FIRST_SOURCE_PORT, _LAST_SOURCE_PORT = 32768, 60999
+_MAX_ADDRESSES = 65_536
+
+
+def open_range(socket_fd: int) -> int:
+    """Open the range file in the socket's namespace, or else in ours: programs start with the host's range."""
+    opened: list[int] = []
+
+    def enter() -> None:
+        """Open the file from a short-lived thread, so that the worker's own namespace does not change."""
+        with suppress(OSError):
+            with libc.closing_fd(fcntl.ioctl(socket_fd, SIOCGSKNS)) as namespace:
+                libc.call("setns", namespace, _CLONE_NEWNET)
+            opened.append(os.open(_RANGE_FILE, os.O_RDONLY | os.O_CLOEXEC))
+
+    thread = threading.Thread(target=enter)
+    thread.start()
+    thread.join()
+    return opened[0] if opened else os.open(_RANGE_FILE, os.O_RDONLY | os.O_CLOEXEC)
+
+
+def bounds(file: int, sock: View, narrowed: bool) -> tuple[int, int]:
+    """Return the first and last port. `file` is from `open_range`; `narrowed` says that IP_LOCAL_PORT_RANGE is set."""
+    first, last = map(int, os.pread(file, 64, 0).split())
+    if narrowed:
+        raw: bytes = sock.getsockopt(*LOCAL_PORT_RANGE, 4)
+        lowest, highest = (int.from_bytes(part, "little") for part in (raw[:2], raw[2:]))
+        first, last = (lowest if first <= lowest <= last else first), (highest if first <= highest <= last else last)
+    return first, last
+
+
+def candidates(first: int, last: int) -> Iterator[int]:
+    """Yield random ports to try. In a small range, each port is yielded once."""
+    if last - first < MAX_TRIES:
+        yield from random.sample(range(first, last + 1), last + 1 - first)
+    else:
+        for _ in range(MAX_TRIES):
+            yield random.randint(first, last)
+
+
+class SourcePorts:
+    """Hands out source ports in sequence, so that they rarely collide (RFC 6056, 3.3). Workers use disjoint sets."""
+
+    def __init__(self, worker: int, workers: int) -> None:
+        self._ports = range(_FIRST_SOURCE_PORT + worker, _LAST_SOURCE_PORT + 1, workers)
+        self._by_address: dict[bytes, Iterator[int]] = {}
+
+    def next(self, source: bytes) -> int:
+        if (ports := self._by_address.get(source)) is None:
+            if len(self._by_address) >= _MAX_ADDRESSES:  # 127.0.0.0/8 alone has more addresses than this
+                self._by_address.clear()
+            rest = self._ports[random.randrange(len(self._ports)) :]
+            ports = self._by_address[source] = chain(rest, chain.from_iterable(repeat(self._ports)))
+        return next(ports)
+
+    def forget(self, source: bytes) -> None:
+        self._by_address.pop(source, None)

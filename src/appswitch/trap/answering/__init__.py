@@ -1,0 +1,1 @@
+"""Parks the trapped calls that must wait, and delivers the answers."""

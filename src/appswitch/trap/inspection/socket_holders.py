@@ -1,0 +1,59 @@
+"""Finds out from /proc whether a program's processes still have a socket, because close() is not trapped."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from appswitch.features.containers.worker import visible_listeners
+from appswitch.linux.process import namespace_processes, pidfd, procfs
+
+_PREFIX = "socket:["
+
+
+class Descriptor(NamedTuple):
+    """A descriptor of another process."""
+
+    pid: int
+    number: int
+
+    def has(self, inode: int) -> bool:
+        """Return whether it is the socket with this inode."""
+        try:
+            return os.readlink(f"/proc/{self.pid}/fd/{self.number}") == f"{_PREFIX}{inode}]"
+        except PermissionError:  # the process is not dumpable, but pidfd_getfd(2) may still work
+            if (copy := pidfd.copy_of(*self)) < 0:
+                return False
+            try:
+                return os.fstat(copy).st_ino == inode
+            finally:
+                os.close(copy)
+        except OSError:
+            return False
+
+
+def sockets_in(namespace: int, is_container: bool) -> Iterator[tuple[int, Descriptor]]:
+    """Yield the inode and descriptor of each socket of a network namespace's processes, oldest process first."""
+    seen: set[int] = set()
+    for _ in range(2):  # a daemon may fork and exit during the first pass
+        for pid in [pid for pid in namespace_processes.of(namespace) if pid not in seen]:
+            seen.add(pid)
+            ours = visible_listeners.numbers(procfs.open_files_limit(pid)) if is_container else ()
+            try:
+                sockets = procfs.sockets(pid)
+            except OSError:  # it has exited
+                continue
+            for number, inode in sockets.items():
+                if number not in ours:
+                    yield inode, Descriptor(pid, number)
+
+
+def find_in_family(tid: int, number: int, inode: int) -> Descriptor | None:
+    """Look for a thread's socket only where one fork() puts it: at the same number in its parent and children."""
+    relatives = procfs.read_text(f"/proc/{tid}/task/{tid}/children").split()
+    with suppress(IndexError):  # the thread has exited
+        relatives.insert(0, procfs.read_text(f"/proc/{tid}/stat").rpartition(")")[2].split()[1])
+    descriptors = (Descriptor(int(pid), number) for pid in relatives)
+    return next((descriptor for descriptor in descriptors if descriptor.has(inode)), None)

@@ -1,0 +1,152 @@
+"""Makes a listener's socket options available to other workers, and to the worker that replaces this one.
+
+The program listens on a Unix socket. Its options are stored in a file for the next worker. The common ones are also
+set on the TCP socket that it originally bound (`native`), which the supervisor holds. They are read back from that if
+there is no file: a released version wrote none, or the listener has come from another run directory.
+
+SO_RCVBUF is also published, because it sets the receive window in a handshake that the client's worker makes
+(`transports.acceptors`). It is stored as the target of a symbolic link below the run directory, which is the current
+directory.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from contextlib import suppress
+from socket import IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET
+from typing import Any
+
+import msgpack
+
+from appswitch.linux.sockets import sockopt
+from appswitch.linux.sockets.sockopt import SO_BUF_LOCK, SO_OOBINLINE, SO_RCVBUF, SO_RCVLOWAT, SO_REUSEADDR, SO_SNDBUF
+from appswitch.linux.sockets.view import View, view
+from appswitch.model.service import Service
+from appswitch.table.codec import encode_service, read_service
+from appswitch.table.connections.ends import Options
+from appswitch.trap.program import read_options
+from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options
+
+#: Options that accepted sockets inherit, as (level, name, size in bytes). All zeros is their default.
+_INHERITED = (
+    (SOL_SOCKET, socket.SO_KEEPALIVE, 4),
+    (SOL_SOCKET, socket.SO_LINGER, 8),
+    (SOL_SOCKET, socket.SO_RCVTIMEO, 16),
+    (SOL_SOCKET, socket.SO_SNDTIMEO, 16),
+)
+#: The kernel does not report which options were set, so these are compared with those of a new socket.
+_COMPARED = {
+    *((SOL_SOCKET, name) for name in (SO_REUSEADDR, socket.SO_REUSEPORT, SO_OOBINLINE, SO_RCVLOWAT)),
+    *((IPPROTO_IP, name) for name in (socket.IP_TOS, socket.IP_TTL)),
+    *((IPPROTO_IPV6, name) for name in (socket.IPV6_TCLASS, socket.IPV6_UNICAST_HOPS)),
+    *((IPPROTO_TCP, name) for name in (socket.TCP_NODELAY, socket.TCP_MAXSEG, socket.TCP_CORK, socket.TCP_CONGESTION)),
+    *((IPPROTO_TCP, name) for name in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)),
+    *((IPPROTO_TCP, name) for name in (socket.TCP_DEFER_ACCEPT, socket.TCP_USER_TIMEOUT, socket.TCP_FASTOPEN)),
+    (IPPROTO_TCP, sockopt.TCP_NOTSENT_LOWAT),
+}
+RECEIVE_BUFFER = (SOL_SOCKET, SO_RCVBUF)
+#: The buffer options, each with its bit in SO_BUF_LOCK.
+BUFFER_LOCKS = {(SOL_SOCKET, SO_SNDBUF): 1, RECEIVE_BUFFER: 2}
+
+
+def take_inherited(sock: View, options: Options) -> list[tuple[int, int, bytes]]:
+    """Return the non-default options that accepted sockets inherit from this listener (tcp(7)).
+
+    Those of `options` that a Unix socket supports are moved to the result.
+    """
+    values = ((level, name, sock.getsockopt(level, name, size)) for level, name, size in _INHERITED)
+    inherited = [(level, name, value) for level, name, value in values if any(value)]
+    return inherited + [(*key, options.pop(key)) for key in SUPPORTED_BY_UNIX.intersection(options)]
+
+
+def save(listener: Listener, key: tuple[int, int], value: bytes) -> None:
+    """Save an option that the program has set successfully after listen()."""
+    if listener.native >= 0 and (key in _COMPARED or key in BUFFER_LOCKS):
+        apply_options(view(listener.native), {key: value})
+    persist(listener)
+
+
+def persist(listener: Listener) -> None:
+    """Write what the next worker cannot learn from the listener's sockets. Another worker's listener is skipped."""
+    if listener.native < 0:
+        return
+    options, path = list(listener.options.items()), _state_path(listener.cookie)
+    state = encode_service(listener.row), options, listener.inherited, listener.holder, listener.replaced_cookie
+    try:
+        with open(f"{path}.new", "wb") as file:
+            file.write(msgpack.packb(state))
+        os.rename(f"{path}.new", path)
+    except OSError:  # the disk is full
+        forget(listener.cookie)
+
+
+def forget(cookie: int) -> None:
+    """Remove the file of the listener with this SO_COOKIE."""
+    for path in (_state_path(cookie), f"{_state_path(cookie)}.new"):
+        with suppress(OSError):
+            os.unlink(path)
+
+
+def last_row(cookie: int) -> Service | None:
+    """Return the row that a listener had in the service table, even if it has been shut down since."""
+    return read_service(state[0]) if (state := _read_state(cookie)) else None
+
+
+def _read_state(cookie: int) -> tuple[Any, ...]:
+    with suppress(OSError), open(_state_path(cookie), "rb") as file:
+        return tuple(msgpack.unpackb(file.read(), use_list=False))
+    return ()
+
+
+def _state_path(cookie: int) -> str:
+    return f"state/listener-{cookie}"
+
+
+def recover(listener: Listener) -> None:
+    """Restore the options of a listener that an earlier worker created."""
+    if listener.native < 0:
+        return
+    if state := _read_state(listener.cookie):
+        _, items, inherited, holder, listener.replaced_cookie, *_ = state
+        listener.holder = listener.holder if listener.holder[0] else holder
+        options, listener.inherited = dict(items), list(inherited)
+    else:
+        options = _changed_options(view(listener.native), listener.family)
+        listener.inherited = take_inherited(view(listener.native), options)
+    listener.options = options | listener.options  # a successor may have set some before the listener became its own
+    publish_window(listener.cookie, listener.options)
+
+
+def _changed_options(native: View, family: int) -> Options:
+    """Return the common options in which a socket differs from a new one."""
+    with socket.socket(family) as new:
+        defaults = read_options(new, _COMPARED)
+    options = {key: value for key, value in read_options(native, _COMPARED).items() if value != defaults.get(key)}
+    locks = native.getsockopt(SOL_SOCKET, SO_BUF_LOCK)
+    options |= read_options(native, (key for key, bit in BUFFER_LOCKS.items() if locks & bit))
+    return options
+
+
+def publish_window(cookie: int, options: Options) -> None:
+    """Publish the receive buffer size of the listener with this SO_COOKIE, unless it has the default."""
+    if RECEIVE_BUFFER in options:
+        withdraw_window(cookie)
+        with suppress(OSError):  # the disk is full, so its connections may be slow
+            os.symlink(options[RECEIVE_BUFFER].hex(), _window_path(cookie))
+
+
+def withdraw_window(cookie: int) -> None:
+    with suppress(OSError):
+        os.unlink(_window_path(cookie))
+
+
+def read_window(cookie: int) -> bytes | None:
+    try:
+        return bytes.fromhex(os.readlink(_window_path(cookie)))
+    except OSError:
+        return None
+
+
+def _window_path(cookie: int) -> str:
+    return f"state/window-{cookie}"  # as in native/core/transports/local.c

@@ -1,0 +1,146 @@
+"""Lets `policy apply --cut`, which ends newly denied connections, inspect those that no program has accepted yet.
+
+Only a worker can see into an accept queue: it takes each connection out and puts it back at the end, which preserves
+the order. The requesting process (`fetch`) gets copies from the worker (`QueueExport`), so nothing is lost if it dies.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack, closing, suppress
+from itertools import islice
+
+from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.sockets.view import view
+from appswitch.peer import handoff
+from appswitch.peer.handoff import Note
+from appswitch.trap.calls import accept
+from appswitch.trap.program import cookie_of, namespace_of
+from appswitch.trap.worker import Worker
+
+TIMEOUT = 10.0
+_BATCH = 64
+#: One queued connection on the wire: the server's program, and the Note with its addresses.
+_ITEM = struct.Struct("=IB16sH16sHQ")
+_DONE = b"."
+
+#: A descriptor of the server's socket, valid until the next item is read; the server's program; the virtual addresses.
+Queued = tuple[int, int, Note]
+
+
+def socket_name(worker: int) -> str:
+    """Return the name of a worker's socket in the switch's state directory."""
+    return f"queues-{worker}"
+
+
+def fetch(state_dir: str, worker: int, listener: int | None = None, length: int = 0) -> Iterator[Queued]:
+    """Yield the `length` connections in the accept queue of `listener`; without one, those that wait for space.
+
+    Raises OSError if the worker does not send all of them.
+    """
+    with ExitStack() as stack:
+        directory = os.open(state_dir, os.O_PATH)  # its path may be too long for a socket address
+        stack.callback(os.close, directory)
+        sock = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+        sock.settimeout(TIMEOUT)
+        sock.connect(f"/proc/self/fd/{directory}/{socket_name(worker)}")
+        socket.send_fds(sock, [length.to_bytes(4)], [] if listener is None else [listener])
+        while True:
+            data, fds, _, _ = socket.recv_fds(sock, _BATCH * _ITEM.size, _BATCH)
+            try:
+                if data == _DONE:
+                    return
+                if not data or len(data) != len(fds) * _ITEM.size:
+                    raise OSError(errno.EPROTO, "the worker's answer is incomplete")
+                for fd, (program, *note) in zip(fds, _ITEM.iter_unpack(data), strict=True):
+                    yield fd, program, Note(*note)
+            finally:
+                for fd in fds:
+                    os.close(fd)
+
+
+class QueueExport:
+    """The worker's side. It never blocks. On any failure it closes the connection, which the other side reports."""
+
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
+        self._sock = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+        path = f"state/{socket_name(worker.settings.index)}"
+        with suppress(FileNotFoundError):
+            os.unlink(path)
+        with suppress(OSError):  # a full disk must not keep a worker from starting
+            self._sock.bind(path)
+            self._sock.listen()
+            Acceptor(worker.events, self._sock.fileno(), self._admit, worker.handle_fd_shortage).start()
+
+    def _admit(self, fd: int, _address: object) -> None:
+        client = socket.socket(fileno=fd)
+        # The directory keeps other users out. An accepted socket has its client's namespace: this rejects programs.
+        if namespace_of(client) != namespace_of(self._sock):
+            client.close()
+            return
+
+        def on_request(_events: int) -> None:
+            self._worker.events.unwatch(client, handle)
+            with client, suppress(OSError):
+                self._answer(client)
+
+        handle = self._worker.events.watch(client.fileno(), on_request)
+
+    def _answer(self, client: socket.socket) -> None:
+        client.setblocking(False)
+        client.setsockopt(socket.SOL_SOCKET, self._worker.buffers.option, handoff.SEND_BUFFER)
+        data, fds, flags, _ = socket.recv_fds(client, 4, 1)
+        try:
+            if flags & socket.MSG_CTRUNC:
+                return
+            held = ((fd, row.program, note) for fd, (row, note) in self._worker.backlog_waiters.held.items())
+            with closing(self._rotate(fds[0], int.from_bytes(data)) if fds else held) as items:
+                while _send_batch(client, items):
+                    pass
+            client.send(_DONE, socket.MSG_NOSIGNAL)
+        finally:
+            for fd in fds:
+                os.close(fd)
+
+    def _rotate(self, fd: int, length: int) -> Generator[Queued, None, None]:
+        """Yield each connection in a listener's queue, and put it back afterwards."""
+        worker, sock = self._worker, view(fd)
+        if (listener := worker.listeners.of(cookie_of(sock), sock)) is None:
+            raise OSError(errno.EINVAL, "not a listener")
+        with suppress(accept.ShutDown):
+            for _ in range(length):
+                _require_spare_descriptors()
+                if (taken := accept.dequeue(worker, sock)) is None:
+                    return
+                server_fd, note = taken
+                try:
+                    yield server_fd, listener.program, note
+                finally:
+                    accept.put_back(worker, listener, server_fd, note)
+
+
+def _require_spare_descriptors() -> None:
+    """Raise OSError unless three descriptors are free. Without them, a dequeued connection would be lost."""
+    with ExitStack() as stack:
+        for _ in range(3):
+            stack.callback(os.close, os.eventfd(0))
+
+
+def _send_batch(client: socket.socket, items: Iterator[Queued]) -> bool:
+    """Send the next batch of connections. Returns False if there were none."""
+    data, copies = [], []
+    try:
+        for fd, program, note in islice(items, _BATCH):
+            copies.append(os.dup(fd))
+            data.append(_ITEM.pack(program, *note))
+        if copies:
+            socket.send_fds(client, data, copies)
+        return bool(copies)
+    finally:
+        for fd in copies:
+            os.close(fd)

@@ -1,0 +1,1 @@
+"""The worker's connects and questions to other hosts."""

@@ -1,0 +1,147 @@
+"""Passes the connections that a worker has accepted, but not yet delivered, to the worker that replaces it.
+
+They travel in the buffer of a socket pair, one for each program, which the supervisor holds. Reading removes them, so
+each is delivered once, and no copy stays behind to delay its close.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Any
+
+from appswitch.features.apps.worker.opened_arrivals import OpenedPorts
+from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
+from appswitch.linux.sockets.view import view
+from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import reset, socket_of
+from appswitch.table.codec import encode_service, read_service
+from appswitch.table.connections.ends import UNIX
+from appswitch.trap.calls import accept
+from appswitch.trap.inbound.arrivals import Arrivals
+from appswitch.trap.inbound.published_arrivals import PublishedPorts
+from appswitch.trap.inspection.socket_finder import SocketFinder
+from appswitch.trap.sockets import Listener
+from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.transports import full_queue
+from appswitch.trap.worker import Worker
+
+#: A message is one descriptor with the JSON of [listener's cookie, what it waits for, details...]. It waits for the
+#: peer host's identity header, queue space, or the `Note` with its virtual addresses. Upgrades must keep this format.
+_HEADER, _QUEUE_SPACE, _NOTE = "header", "room", "note"
+#: A client of `--open` waits for a route, and has no listener yet.
+_ROUTE = "route"
+#: A local connection waits for space at any worker's listener. Its details are the listener's row and the `Note`. If
+#: the client is still connecting, its socket's cookie and the arguments of its `SocketFinder` follow.
+_LOCAL = "local"
+_PREFIX = "undelivered-"
+
+
+def save(
+    worker: Worker, supervisor: SupervisorLink, arrivals: Arrivals, published: PublishedPorts, opened: OpenedPorts
+) -> None:
+    """Hand all undelivered connections to the supervisor. Call this just before the process exits."""
+    by_program = defaultdict(list)
+    for listener, fd, details in _undelivered(worker, arrivals, published):
+        if listener is not None:
+            by_program[listener.program].append((fd, json.dumps([listener.cookie, *details]).encode()))
+    for program_number, fd, details in _local(worker):
+        by_program[program_number].append((fd, json.dumps([0, _LOCAL, *details]).encode()))
+    for host_port, fd in opened.undelivered():
+        if (program := opened.program_at(host_port)) is not None:
+            by_program[program].append((fd, json.dumps([0, _ROUTE]).encode()))
+    for number, items in by_program.items():
+        writer, reader = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+        with writer, reader:
+            writer.setsockopt(socket.SOL_SOCKET, worker.buffers.option, 4 << 20)
+            with suppress(OSError):  # those that fit are still worth keeping
+                for fd, data in items:
+                    send_with_fds(writer, data, [fd])
+            # The pid keeps a late `forget` of the previous key from dropping this one.
+            supervisor.store(f"{_PREFIX}{number}-{os.getpid()}", number, [reader.fileno()])
+
+
+def _undelivered(
+    worker: Worker, arrivals: Arrivals, published: PublishedPorts
+) -> Iterator[tuple[Listener | None, int, list[Any]]]:
+    """Yield (listener, descriptor, details) for each. The listener is None if it is closed, or another worker's."""
+    listeners = worker.listeners
+    for inbound in arrivals.headers.waiting:
+        yield listeners.get(inbound.group), inbound.sock.fileno(), [_HEADER, inbound.received.hex()]
+    held = [(fd, row, note) for fd, (row, note) in worker.backlog_waiters.held.items()]
+    for fd, row, note in [*held, *published.held()]:
+        if note.kind != UNIX:
+            yield listeners.get(row.cookie), fd, [_QUEUE_SPACE, *_encode_note(note)]
+    for fd, path in worker.receiver.late_carriers.items():
+        yield listeners.at_path(path), fd, [_NOTE]
+
+
+def _local(worker: Worker) -> Iterator[tuple[int, int, list[Any]]]:
+    """Yield (program, descriptor, details) for each Unix pair, and each connection for another worker's listener."""
+    connects = (each for each in worker.connecting.values() if isinstance(each, full_queue.QueuedConnect))
+    connecting = {connect.theirs.fileno(): connect for connect in connects}
+    for fd, (row, note) in worker.backlog_waiters.held.items():
+        details = [encode_service(row).hex(), _encode_note(note)]
+        if (connect := connecting.get(fd)) is not None:
+            yield connect.end.program, fd, [*details, connect.end.cookie, connect.finder.arguments()]
+        elif worker.programs and (note.kind == UNIX or worker.listeners.get(row.cookie) is None):
+            yield min(worker.programs), fd, details  # any of this worker's programs leads to its successor
+
+
+def _encode_note(note: Note) -> list[Any]:
+    return [value.hex() if isinstance(value, bytes) else value for value in note]
+
+
+def _decode_note(fields: list[Any]) -> Note:
+    return Note._make(bytes.fromhex(value) if isinstance(value, str) else value for value in fields)
+
+
+def take(supervisor: SupervisorLink, stored: dict[str, list[int]]) -> list[tuple[int, bytes]]:
+    """Remove the connections that earlier workers saved from a program's `stored` descriptors, for `resume`."""
+    items = []
+    for key in [key for key in stored if key.startswith(_PREFIX)]:
+        with socket.socket(fileno=stored.pop(key)[0]) as reader:
+            while (message := receive_with_fds(reader, socket.MSG_DONTWAIT, 1))[0]:
+                items += [(fd, message[0]) for fd in message[1]]
+        supervisor.forget(key)
+    return items
+
+
+def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, data: bytes) -> None:
+    """Continue delivering one connection. The program's listeners must have been recovered first."""
+    cookie, *details = json.loads(data)
+    listener = worker.listeners.get(cookie)
+    if details[0] == _ROUTE:
+        opened.admit(fd)
+    elif details[0] == _LOCAL:
+        _resume_local(worker, fd, *details[1:])
+    elif listener is None:
+        reset(socket_of(fd))
+    elif details[0] == _NOTE:
+        accept.await_late_note(worker, fd)
+    elif details[0] == _QUEUE_SPACE:
+        arrivals.deliver(worker, listener, socket_of(fd), _decode_note(details[1:]))
+    else:
+        try:
+            address = view(fd).getpeername()[:2]
+        except OSError:  # the peer has reset it
+            os.close(fd)
+            return
+        arrivals.admit(worker, listener, socket_of(fd), address, bytes.fromhex(details[1]))
+
+
+def _resume_local(
+    worker: Worker, fd: int, encoded_row: str, fields: list[Any], cookie: int = 0, finder: Sequence[Any] = ()
+) -> None:
+    row, note = read_service(bytes.fromhex(encoded_row)), _decode_note(fields)
+    if (end := worker.ends.get(cookie)) is not None:
+        theirs = socket.socket(fileno=fd)
+        full_queue.QueuedConnect(worker, row, note, end, theirs, SocketFinder(*finder), lambda row, code: None)
+        return
+    if not cookie:
+        full_queue.put(worker, row, fd, note)
+    os.close(fd)

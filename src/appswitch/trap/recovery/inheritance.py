@@ -1,0 +1,46 @@
+"""Passes a program's socket records (`End`) and unanswered calls, in a memfd, to a worker in another run directory.
+
+That happens when the switch goes down while programs keep running, and again when the next switch adopts them.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from typing import Any
+
+from appswitch.table.connections.ends import End
+
+
+def key_of(program: int) -> str:
+    """Return the key under which the supervisor stores the file until a worker has read it."""
+    return f"inherited-{program}"
+
+
+def encode(end: End) -> list[Any]:
+    names = [(address.hex(), port) for address, port in (end.local, end.peer)]
+    options = [(*key, value.hex()) for key, value in end.options.items()]
+    return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed, options, end.binding]
+
+
+def write(ends: list[list[Any]], threads: list[int]) -> int:
+    """Return a memfd with these encoded ends, and the threads that wait for an answer."""
+    fd = os.memfd_create("appswitch-inherited")
+    with open(fd, "w", encoding="ascii", closefd=False) as file:
+        json.dump([ends, threads], file)
+    return fd
+
+
+def read(fd: int) -> tuple[list[End], list[int]]:
+    """Return the ends and threads in a file from `write`, and close it."""
+    with open(fd, encoding="ascii") as file:
+        file.seek(0)
+        encoded, threads = json.load(file)
+    ends = []
+    for cookie, program, kind, family, server, names, closed, *rest in encoded:
+        local, peer = ((bytes.fromhex(address), port) for address, port in names)
+        ends.append(End(cookie, program, kind, family, server, local, peer, in_progress=not server, closed=closed))
+        options, ends[-1].binding = rest or ((), 0)  # released versions pass neither
+        for level, name, value in options:
+            ends[-1].options[level, name] = bytes.fromhex(value)
+    return ends, threads

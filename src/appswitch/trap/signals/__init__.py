@@ -1,0 +1,1 @@
+"""Keeps the results of trapped calls right when a signal interrupts them."""

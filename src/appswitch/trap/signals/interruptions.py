@@ -1,0 +1,85 @@
+"""Remembers the calls of one program that a signal has ended after the worker had acted on them.
+
+Usually the answer then fails, and the repeated call gets the same result. But in about one such case in a hundred,
+seccomp reports success although the thread has already stopped waiting. `calls.restarts` recognizes those restarts
+where a second call would fail. Nothing can recognize them for accept(), so a program that takes signals during its
+calls gets new descriptors in one atomic step for a while (`trap.answering.new_descriptors`).
+"""
+
+from __future__ import annotations
+
+import errno
+import time
+from collections.abc import Callable
+from typing import NamedTuple, TypeVar
+
+from appswitch.linux.arch import NR
+from appswitch.linux.syscalls.seccomp import Call
+
+T = TypeVar("T")
+
+#: Seconds after an interruption during which more are expected. The period grows each time that it was too short.
+_FIRST_PERIOD = 10.0
+_PERIOD_GROWTH = 4
+_MAX_THREADS = 4096
+#: The errors of a handler that gave up because its call was gone, and those that only report a socket's state.
+_NOT_REPEATED = (errno.ENOENT, errno.ENOBUFS, errno.EFAULT, errno.EBADF, errno.EISCONN, errno.EALREADY)
+
+
+class LostConnect(NamedTuple):
+    """The descriptor argument of a connect(), and the errno or 0 that its thread did not receive."""
+
+    number: int
+    error: int
+
+
+class TakenError(NamedTuple):
+    """An SO_ERROR that the worker has cleared from the socket with this cookie, and whether it seemed to arrive."""
+
+    cookie: int
+    error: int
+    is_delivered: bool
+
+
+class Interruptions:
+    """The results that a program's threads may ask for again. The dictionaries are keyed by thread."""
+
+    __slots__ = ("_period", "connects", "errors", "expected_until", "on_note", "repeated", "restarts")
+
+    def __init__(self) -> None:
+        self.connects: dict[int, LostConnect] = {}
+        self.errors: dict[int, TakenError] = {}
+        #: The number and the socket's cookie of the last call that `calls.restarts` took for a restart.
+        self.repeated: dict[int, tuple[int, int]] = {}
+        #: The id of the last call that a signal tracer has announced as a restart.
+        self.restarts: dict[int, int] = {}
+        self.on_note: Callable[[Call], None] = lambda call: None
+        #: The monotonic time until which further interruptions are likely.
+        self.expected_until = 0.0
+        self._period = 0.0
+
+    def note(self, call: Call, error: int = errno.ENOENT) -> None:
+        """Record that a call was gone when it should get this errno, or 0. The default stands for no result."""
+        self.expect_more()
+        self.on_note(call)
+        if call.nr == NR.connect and error not in _NOT_REPEATED:
+            remember_for_thread(self.connects, call, LostConnect(call.a0, error))
+
+    def expect_more(self) -> None:
+        """Record that a signal has just interrupted some call."""
+        now = time.monotonic()
+        if now >= self.expected_until:
+            self._period = self._period * _PERIOD_GROWTH or _FIRST_PERIOD
+        self.expected_until = now + self._period
+
+    def take_connect(self, call: Call) -> int | None:
+        """Forget the thread's lost connect(), and return its result if this call is for the same descriptor."""
+        lost = self.connects.pop(call.tid, None)
+        return lost.error if lost is not None and lost.number == call.a0 else None
+
+
+def remember_for_thread(records: dict[int, T], call: Call, record: T) -> None:
+    """Store a record for the calling thread. The oldest makes room, because threads exit unnoticed."""
+    if len(records) >= _MAX_THREADS:
+        del records[next(iter(records))]
+    records[call.tid] = record

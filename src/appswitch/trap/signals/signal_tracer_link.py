@@ -1,0 +1,141 @@
+"""A worker's side of the link to a program's signal tracer (`trap.tracer.signal_tracer`)."""
+
+from __future__ import annotations
+
+import itertools
+import socket
+import time
+from functools import partial
+
+from appswitch.channel import signal_tracer_protocol as protocol
+from appswitch.channel.signal_tracer_protocol import TracerPacket
+from appswitch.linux import libc
+from appswitch.linux.arch import NR
+from appswitch.linux.events import continue_timer
+from appswitch.linux.process import pidfd, procfs
+from appswitch.linux.sockets.view import View, view
+from appswitch.linux.syscalls import ptrace
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.peer import handoff
+from appswitch.peer.tcp import state_of
+from appswitch.trap.answering import answers
+from appswitch.trap.answering.waiting_calls import WaitingCall
+from appswitch.trap.options import KERNEL
+from appswitch.trap.program import TrappedProgram, as_int, cookie_of, remember
+from appswitch.trap.worker import Worker
+
+#: Seconds for which a debugger waits for the tracer to detach.
+_DETACH_TIMEOUT = continue_timer.MAX_STOP + 2.0
+#: The maximum number of packets that are handled before other events.
+_MAX_BATCH = 64
+_TCP_SYN_SENT = 2
+_TCP_CLOSE = 7
+
+
+class SignalTracerLink:
+    """Implements `program.SignalTracer`, and owns the socket `link`. It removes itself when the tracer dies."""
+
+    def __init__(self, worker: Worker, program: TrappedProgram, link: int) -> None:
+        self._worker = worker
+        self._program = program
+        self._link = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET, 0, link)
+        self._stop_watching = worker.events.on_readable(link, self._on_readable)
+        #: The ptrace() calls that wait for the tracer to detach, by request.
+        self._debuggers: dict[TracerPacket, WaitingCall] = {}
+        self._serials = itertools.count(time.monotonic_ns())  # answers to the previous worker may still arrive
+        #: The cookies of the program's own Unix sockets whose connect() has reached the kernel.
+        self._native_connects: set[int] = set()
+        #: The cookies for `owes_interruption`.
+        self._owed: set[int] = set()
+        if program.is_recovered:  # a worker cannot interrupt threads that have a tracer
+            protocol.send(self._link, TracerPacket(protocol.RECOVER))
+
+    def attach(self, tid: int) -> None:
+        protocol.send(self._link, TracerPacket(protocol.ATTACH, tid))
+
+    def admit_debugger(self, call: Call) -> None:
+        target = 0 if call.a0 == ptrace.TRACEME else as_int(call.a1)
+        request = TracerPacket(protocol.DETACH, call.tid, target, next(self._serials))
+        waiting = self._worker.pending.park(self._program, call)
+        self._debuggers[request] = waiting
+        waiting.at_end(lambda: self._debuggers.pop(request))
+        waiting.until(time.monotonic() + _DETACH_TIMEOUT, partial(self._program.proceed, call))
+        if not protocol.send(self._link, request):
+            self._on_detached(request)
+
+    def on_native_connect(self, call: Call, cookie: int) -> None:
+        def record() -> None:
+            # The kernel reports success for an answer even if a signal has just made the thread discard it.
+            if not procfs.signal_masks(call.tid).deliverable and not procfs.is_stopped_by_tracer(call.tid):
+                remember(self._native_connects, cookie)
+
+        answers.queued.append(record)
+
+    def owes_interruption(self, cookie: int) -> bool:
+        is_owed = cookie in self._owed
+        self._owed.discard(cookie)
+        return is_owed
+
+    def close(self) -> None:
+        self._program.signal_tracer = None
+        self._stop_watching()
+        self._link.close()
+        for request in list(self._debuggers):
+            self._on_detached(request)
+
+    def _on_readable(self) -> None:
+        for _ in range(_MAX_BATCH):
+            try:
+                packet = protocol.receive(self._link)
+            except EOFError:
+                self.close()
+                return
+            match packet:
+                case None:
+                    return
+                case TracerPacket(protocol.WAS_WAITING, tid, number, call=system_call):
+                    protocol.send(self._link, packet._replace(value=self._was_waiting(tid, system_call, number)))
+                case TracerPacket(protocol.RESTARTED, tid, is_ignored):
+                    self._program.failed_calls.on_restart(tid)
+                    if is_ignored:
+                        self._worker.pending.keep_deadline(tid)
+                case TracerPacket(protocol.DETACH):
+                    self._on_detached(packet)
+
+    def _on_detached(self, request: TracerPacket) -> None:
+        if (waiting := self._debuggers.get(request)) is not None:
+            waiting.resume(partial(self._program.proceed, waiting.call))
+
+    def _was_waiting(self, tid: int, system_call: int, number: int) -> bool:
+        """Return whether a stopped thread's blocking connect() or accept() was waiting for more than this worker."""
+        if self._program.options.generator == KERNEL:  # it traps neither call
+            return True
+        was_parked = False
+        if (parked := self._worker.pending.by_thread.get(tid)) is not None:
+            was_parked = (parked.call.nr, as_int(parked.call.a0)) == (system_call, number)
+            parked.is_pending()  # this cancels it, so that it is not taken for a later call
+        if (copy := pidfd.copy_of(tid, number)) < 0:
+            return True
+        with libc.closing_fd(copy):
+            if system_call == NR.connect:
+                return self._was_connecting(view(copy), was_parked)
+            return was_parked or not handoff.poll_now(copy)
+
+    def _was_connecting(self, sock: View, was_parked: bool) -> bool:
+        worker = self._worker
+        try:
+            cookie = cookie_of(sock)
+        except OSError:  # another thread has replaced the socket
+            return False
+        under_way = (self._native_connects, worker.connecting, worker.background, worker.table_waiters.held)
+        if any(cookie in cookies for cookies in under_way):
+            return True
+        try:
+            state = state_of(sock)
+        except OSError:  # it is not TCP
+            return False
+        if state == _TCP_CLOSE and was_parked:
+            if self.owes_interruption(cookie):  # the restart has not begun it either
+                return True
+            remember(self._owed, cookie)  # it waits for a full accept queue, and after EINTR nothing would connect it
+        return state == _TCP_SYN_SENT
