@@ -14,7 +14,7 @@ from appswitch.cli.output import report, short_time
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.files import audit_log
-from appswitch.switch import membership
+from appswitch.router import membership
 
 _MAX_SINCE = 1e12
 

@@ -25,7 +25,8 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import StopSwitch
 from appswitch.linux import storage
 from appswitch.linux.host import journal
-from appswitch.switch import logfile, membership
+from appswitch.router import membership
+from appswitch.switch import logfile
 from appswitch.switch.settings.spec import SWITCH_SETTINGS
 
 _RESTART_SIGNAL = signal.SIGUSR2

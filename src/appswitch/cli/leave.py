@@ -10,7 +10,7 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import LeaveCluster
 from appswitch.features.secure.files import identity_files, trust_file
-from appswitch.switch import membership
+from appswitch.router import membership
 
 
 def main(values: Values) -> int:

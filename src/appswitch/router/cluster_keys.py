@@ -27,8 +27,8 @@ from appswitch.gossip.node import Node
 from appswitch.model.telemetry.event import of_keys
 from appswitch.router.key_changes import KeyChanges
 from appswitch.router.members import Members
+from appswitch.router.membership import Membership
 from appswitch.router.replication import Replication
-from appswitch.switch.membership import Membership
 from appswitch.table.telemetry import events
 
 log = logging.getLogger("appswitch.router")

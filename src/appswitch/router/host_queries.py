@@ -1,6 +1,6 @@
 """Forwards control requests between hosts, for commands that query or change other hosts of the cluster.
 
-Local processes send requests to the router's Unix socket (switch/other_hosts.py), and they travel over gossip's TCP
+Local processes send requests to the router's Unix socket (router/other_hosts.py), and they travel over gossip's TCP
 connections. The receiving router checks the user's permission and passes each request to its own control socket.
 It answers only the requests in `other_hosts.OPERATIONS`, with the rights of the user who asks.
 """
@@ -22,7 +22,7 @@ from appswitch.gossip import queries, tags
 from appswitch.gossip.member import Member
 from appswitch.gossip.node import Node
 from appswitch.gossip.sockets import STREAM_ERRORS
-from appswitch.switch import other_hosts
+from appswitch.router import other_hosts
 
 _MAX_CONCURRENT = 128
 #: The maximum size of one host's reply, in bytes.

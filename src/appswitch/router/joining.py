@@ -20,9 +20,9 @@ from appswitch.gossip.node import Node
 from appswitch.gossip.refused import GossipRefused, NameTaken, TooLarge
 from appswitch.model.secure import tunnel
 from appswitch.router.members import Members
+from appswitch.router.membership import Address, Membership
 from appswitch.router.policy_gate import PolicyGate
 from appswitch.router.replication import Replication
-from appswitch.switch.membership import Address, Membership
 
 log = logging.getLogger("appswitch.router")
 

@@ -13,13 +13,13 @@ from contextlib import suppress
 from dataclasses import replace
 
 from appswitch.channel import messages
+from appswitch.cluster.member_list import MemberList
 from appswitch.cluster.mirror import Mirror
 from appswitch.features.secure.router.trust import Trust
 from appswitch.gossip.member import Member, MemberState
 from appswitch.gossip.node import Node
 from appswitch.model.secure import tunnel
-from appswitch.switch.member_list import MemberList
-from appswitch.switch.membership import MAX_PEERS, Address, Membership
+from appswitch.router.membership import MAX_PEERS, Address, Membership
 from appswitch.table.cluster.records import STANDBY
 from appswitch.table.store import Table
 

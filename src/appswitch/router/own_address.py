@@ -10,8 +10,8 @@ from dataclasses import replace
 
 from appswitch.control.errors import SwitchError
 from appswitch.linux.network import addresses
-from appswitch.switch import membership
-from appswitch.switch.membership import Address, HostAddresses, Membership
+from appswitch.router import membership
+from appswitch.router.membership import Address, HostAddresses, Membership
 
 log = logging.getLogger("appswitch.router")
 

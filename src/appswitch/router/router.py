@@ -26,6 +26,7 @@ import appswitch.late_import  # noqa: F401 (must come first)
 from appswitch import __version__
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
+from appswitch.cluster.member_list import SERF, VERSION
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
@@ -39,20 +40,18 @@ from appswitch.gossip import queries, sync_messages, tags
 from appswitch.gossip.member import Member, MemberEvent, MemberState
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
-from appswitch.router import native_ports
+from appswitch.router import membership, native_ports
 from appswitch.router.cluster_keys import ClusterKeys
 from appswitch.router.failover import Failover
 from appswitch.router.host_queries import HostQueries
 from appswitch.router.joining import ClusterJoiner, JoinError, explain_bind_errors
 from appswitch.router.members import Members
+from appswitch.router.membership import Membership
 from appswitch.router.own_address import OwnAddress
 from appswitch.router.policy_gate import PolicyGate
 from appswitch.router.replication import Replication
 from appswitch.router.serf import PORT_TAG, SerfMember
 from appswitch.router.supervisor_channel import SupervisorChannel
-from appswitch.switch import membership
-from appswitch.switch.member_list import SERF, VERSION
-from appswitch.switch.membership import Membership
 from appswitch.table.cluster import poke
 from appswitch.table.cluster.trust import CLONED, DEPARTURE, REQUESTED, RETURNED
 from appswitch.table.store import Table

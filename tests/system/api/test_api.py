@@ -14,8 +14,8 @@ import pytest
 
 from appswitch.client import ApiError, Client, GapWarning
 from appswitch.control.requests import ListFlows
+from appswitch.router.other_hosts import ON_BEHALF
 from appswitch.switch.api.routes import ROUTES, ApiRoute, follow
-from appswitch.switch.other_hosts import ON_BEHALF
 from support.hosts import Hosts
 from support.modes import MODES, MYSELF, ORDINARY, Person
 from support.needs import need

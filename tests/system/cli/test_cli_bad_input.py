@@ -17,8 +17,8 @@ from appswitch.cli.settings import sources, startup
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.model.identity import Refusal, check_address, check_name, check_tags
-from appswitch.switch import membership
 from appswitch.switch.program_request import check_request
+from appswitch.switch.settings.cluster import resolve_membership
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec
 from appswitch.text import number
 from appswitch.text.diagnostics import one_line
@@ -99,7 +99,7 @@ def read_settings(values: options.Values, environ: dict[str, str]) -> None:
 
 @given(st.dictionaries(st.sampled_from([setting.attribute for setting in CLUSTER_SETTINGS]), NEARLY))
 def test_any_join_request_is_accepted_or_refused(given: dict[str, str]) -> None:
-    told(lambda: membership.resolve(ClusterSpec.from_request(given), None, lambda: "this-host"))
+    told(lambda: resolve_membership(ClusterSpec.from_request(given), None, lambda: "this-host"))
 
 
 @given(st.dictionaries(st.sampled_from([*SETTINGS]), NEARLY))

@@ -12,8 +12,8 @@ from unittest.mock import Mock
 from appswitch.control.paths import RunDir
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import NodeSettings
+from appswitch.router import other_hosts
 from appswitch.router.host_queries import HostQueries
-from appswitch.switch import other_hosts
 from support.modes import ORDINARY_ID
 from support.policies import SERVE, apply, outcome
 from support.program import wait_until

@@ -15,7 +15,7 @@ from appswitch.control.validation import parse
 from appswitch.linux.events import clock
 from appswitch.model.telemetry import event
 from appswitch.model.telemetry.flow import Flow
-from appswitch.switch import other_hosts
+from appswitch.router import other_hosts
 from appswitch.switch.queries import history, traffic
 from appswitch.switch.queries.view import View
 from appswitch.table.store import Table

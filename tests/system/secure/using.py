@@ -12,7 +12,7 @@ from appswitch.features.secure.files import trust_file
 from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.header.keys import KeyRing
 from appswitch.model.secure import tunnel
-from appswitch.switch import membership
+from appswitch.router import membership
 from appswitch.table.store import Table
 from support.hosts import PATIENCE
 from support.needs import need

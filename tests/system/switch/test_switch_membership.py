@@ -13,9 +13,10 @@ import pytest
 from appswitch.cluster.ring import Ring
 from appswitch.cluster.serf import SerfSettings
 from appswitch.control.errors import SwitchError
-from appswitch.router import joining
-from appswitch.switch import address_range, membership
-from appswitch.switch.membership import Membership
+from appswitch.router import joining, membership
+from appswitch.router.membership import Membership
+from appswitch.switch import address_range
+from appswitch.switch.settings.cluster import resolve_membership
 from appswitch.switch.settings.spec import ClusterSpec
 
 SERF = SerfSettings(bytes(16), (bytes(32), bytes(16)), 7947, (("10.0.0.9", 7946),))
@@ -85,9 +86,9 @@ def test_a_damaged_file_says_how_to_recover(tmp_path: Path, damage: dict) -> Non
 
 def test_the_token_of_the_first_join_never_replaces_later_keys() -> None:
     request = ClusterSpec.from_request({"token": NEW.token(("127.0.0.1", 7942), []), "interface": "127.0.0.1"})
-    rotated = replace(membership.resolve(request, None, lambda: "a"), ring=Ring.initial(b"k" * 32))
-    assert membership.resolve(request, rotated, str).continues(rotated)
-    assert not membership.resolve(request, replace(rotated, token_key=""), str).continues(rotated)
+    rotated = replace(resolve_membership(request, None, lambda: "a"), ring=Ring.initial(b"k" * 32))
+    assert resolve_membership(request, rotated, str).continues(rotated)
+    assert not resolve_membership(request, replace(rotated, token_key=""), str).continues(rotated)
 
 
 def test_reconnecting_goes_on_after_the_first_member_has_answered(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,8 +20,8 @@ from appswitch.model.address import pack
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.secure.reservation import SHUTDOWN_TIME, EndedClaims, Reservation, excess, settle
-from appswitch.switch import membership
-from appswitch.switch.membership import Membership
+from appswitch.router import membership
+from appswitch.router.membership import Membership
 from appswitch.switch.supervisor.membership_file import MembershipFile
 from appswitch.table import names
 from appswitch.table.cluster.records import MAX_VALUE_SIZE

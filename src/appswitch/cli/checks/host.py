@@ -23,7 +23,8 @@ from appswitch.linux.host import probe
 from appswitch.linux.isolation import control_groups, program_cgroup
 from appswitch.linux.process import access
 from appswitch.model.identity import Refusal
-from appswitch.switch import membership, startup
+from appswitch.router import membership
+from appswitch.switch import startup
 from appswitch.switch.policy import health
 from appswitch.trap import core
 

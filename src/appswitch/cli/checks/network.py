@@ -19,8 +19,10 @@ from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
 from appswitch.model.secure import tunnel_health
 from appswitch.model.virtual_ip import DEFAULT_RANGE
-from appswitch.switch import address_range, membership
-from appswitch.switch.settings.spec import GOSSIP_PORT, ClusterSpec, SwitchSpec
+from appswitch.router import membership
+from appswitch.router.membership import GOSSIP_PORT
+from appswitch.switch import address_range
+from appswitch.switch.settings.spec import ClusterSpec, SwitchSpec
 
 #: The timeout of a probe in seconds, and the maximum number of cluster members that are probed, in parallel.
 PROBE_TIMEOUT, MAX_PROBED_MEMBERS = 3, 64

@@ -13,6 +13,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from appswitch.cli.output import Row
+from appswitch.cluster import member_list
 from appswitch.control import requests
 from appswitch.control.requests import AskHosts, ListFlows, ListPrograms
 from appswitch.model import domains
@@ -26,7 +27,6 @@ from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.service import program_of
 from appswitch.model.telemetry.flow import ALLOWED, DEFAULT_LIMIT, DENIED, FAILED, MAX_LIMIT, PASSED, REFUSED
-from appswitch.switch import member_list
 from appswitch.switch.policy.inventory import parties
 from appswitch.text.names import format_names
 

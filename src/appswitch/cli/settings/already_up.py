@@ -20,9 +20,9 @@ from appswitch.control import capabilities, client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetStatus, JoinCluster, ServeMetrics, SyncSettings, UpgradeSwitch
+from appswitch.router.membership import SavedOption, saved_options
 from appswitch.switch import address_range
 from appswitch.switch.fd_store import EARLIER_FORMATS, FORMAT
-from appswitch.switch.membership import SavedOption, saved_options
 from appswitch.switch.settings.effective import actual_socket
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec, SwitchSpec
 

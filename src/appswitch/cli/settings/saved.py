@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from appswitch.cli.settings.sources import Config, SettingSource
 from appswitch.control.errors import SwitchError
-from appswitch.switch.membership import SavedOption
+from appswitch.router.membership import SavedOption
 from appswitch.switch.settings.spec import SETTINGS, SWITCH_SETTINGS
 
 #: The value of --reset that resets every setting.

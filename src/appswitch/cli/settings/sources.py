@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from appswitch.cli.options import Option, UsageError, Values
 from appswitch.cli.settings import file as settings_file
 from appswitch.control.errors import SwitchError
-from appswitch.switch.membership import ENVIRONMENT, FLAG
+from appswitch.router.membership import ENVIRONMENT, FLAG
 from appswitch.switch.settings.spec import SETTINGS, ClusterSpec, Setting, SwitchSpec
 
 CONFIG = Option("--config", "FILE", "settings in TOML (default: see `appswitch config --help`)")

@@ -14,7 +14,9 @@ from appswitch.linux.host import cpus
 from appswitch.linux.network import addresses
 from appswitch.model.options.exposure import ANY4, ANY6
 from appswitch.model.serving.placement import MAX_DEFAULT_WORKERS
-from appswitch.switch import address_range, membership
+from appswitch.router import membership
+from appswitch.switch import address_range
+from appswitch.switch.settings.cluster import default_host_name, resolve_membership
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.settings.parsers import group_id
 from appswitch.switch.settings.spec import SWITCH_SETTINGS, ClusterSpec, SwitchSpec
@@ -53,7 +55,7 @@ def with_cluster(settings: Settings, config: Config) -> Settings:
             raise config.error(role, "a gateway is a member of a cluster: add --join TOKEN, or --node-interface")
         return settings.with_value(SwitchSpec.network, network)
     check_interfaces(config)
-    member = membership.resolve(config.cluster, last, lambda: membership.default_name(settings.run_dir), network)
+    member = resolve_membership(config.cluster, last, lambda: default_host_name(settings.run_dir), network)
     settings = settings.with_value(SwitchSpec.network, network if has_range else address_range.of_cluster(member.label))
     rejoining = member.continues(last)
     if member.secure and (token := config.cluster.token) and returns_with_token(config, settings.membership_path):

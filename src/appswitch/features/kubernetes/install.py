@@ -27,7 +27,8 @@ from appswitch.features.kubernetes import host, obstacles
 from appswitch.features.secure.files import trust_file
 from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.linux import storage
-from appswitch.switch import membership, startup
+from appswitch.router import membership
+from appswitch.switch import startup
 from appswitch.switch.cleanup import remove_run_dir
 
 HOME = Path("/opt/appswitch")

@@ -17,7 +17,7 @@ from appswitch.features.containers.engines import containerd as containerd_setti
 from appswitch.features.containers.engines.settings import ENGINES, installed
 from appswitch.features.kubernetes import host, install
 from appswitch.features.secure.files import trust_file
-from appswitch.switch import membership
+from appswitch.router import membership
 
 
 def tear_down(containerd_socket: str, settings: Mapping[str, str]) -> None:

@@ -19,6 +19,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any
 
+from appswitch.cluster import member_list
 from appswitch.control.requests import ListPrograms
 from appswitch.model.address import is_link_local, is_loopback, pack, show, unpack
 from appswitch.model.containers.container import grantee
@@ -28,7 +29,7 @@ from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import remote_client
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.service import TCP, Service
-from appswitch.switch import member_list, other_hosts
+from appswitch.router import other_hosts
 from appswitch.switch.policy import inventory
 from appswitch.switch.policy.cut_sockets import Address
 from appswitch.switch.policy.cut_verdict import PeerCandidate

@@ -16,7 +16,7 @@ from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Refusal, check_tags
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
-from appswitch.switch import other_hosts
+from appswitch.router import other_hosts
 from appswitch.switch.policy import users
 from appswitch.switch.queries.view import View
 from appswitch.table.cluster import gateways

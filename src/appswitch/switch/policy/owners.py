@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from appswitch.cluster import member_list
 from appswitch.model import capabilities
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity, Refusal
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
-from appswitch.switch import member_list
 from appswitch.switch.policy import users
 from appswitch.switch.program_request import ProgramRequest
 from appswitch.switch.registry import ProgramEntry

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ClusterQuery
-from appswitch.switch import other_hosts
+from appswitch.router import other_hosts
 from appswitch.switch.queries.view import View
 from appswitch.table.store import Table
 

@@ -6,13 +6,14 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
+from appswitch.cluster import member_list
 from appswitch.model import states
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.secure import tunnel_health
 from appswitch.model.service import Service
-from appswitch.switch import member_list, published_ports
-from appswitch.switch.membership import NO_ADDRESS_PROBLEM
+from appswitch.router.membership import NO_ADDRESS_PROBLEM
+from appswitch.switch import published_ports
 from appswitch.switch.policy import exchange, health, owners
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.containers import blocked_hosts

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from appswitch import __version__
+from appswitch.cluster import member_list
 from appswitch.cluster.ownership import RowCheck
 from appswitch.control import capabilities
 from appswitch.control.requests import Inspect, ListPrograms, ResolveTarget
@@ -26,7 +27,7 @@ from appswitch.model.containers import engine_tags
 from appswitch.model.identity import Tags
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.model.states import DENIED, UP
-from appswitch.switch import logfile, member_list, published_ports, unserved_programs
+from appswitch.switch import logfile, published_ports, unserved_programs
 from appswitch.switch.policy import exchange
 from appswitch.switch.policy import health as policy_health
 from appswitch.switch.queries import inspection, port_owners, resolution

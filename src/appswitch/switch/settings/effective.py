@@ -12,7 +12,7 @@ from typing import Any
 
 from appswitch.control.paths import RunDir
 from appswitch.model.cluster.gateway import GatewaySettings
-from appswitch.switch.membership import Membership, SavedOption
+from appswitch.router.membership import Membership, SavedOption
 from appswitch.switch.settings.spec import SWITCH_SETTINGS, SwitchSpec
 
 #: These have no key of their own in the keeper's state. The gateway's settings are nested under "gateway", the log

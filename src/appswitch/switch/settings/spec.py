@@ -14,14 +14,13 @@ from appswitch.model.cluster.gateway import DEFAULT_MAX_CONNECTIONS
 from appswitch.model.identity import Refusal
 from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE
+from appswitch.router.membership import DEFAULT_TIMINGS, GOSSIP_PORT
 from appswitch.switch.registry import PER_USER
 from appswitch.switch.settings import parsers
 from appswitch.text.command_line import Option
 from appswitch.trap.options import ALLOW, AUTO, EGRESS, TRANSPORTS
 
 T = TypeVar("T")
-GOSSIP_PORT = 7942
-DEFAULT_TIMINGS = "lan"
 
 
 class Setting(Option, Generic[T]):

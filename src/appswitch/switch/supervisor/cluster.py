@@ -32,8 +32,10 @@ from appswitch.model import states
 from appswitch.model.cluster.failover import grace_seconds
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.serving import draining
-from appswitch.switch import address_range, membership
-from appswitch.switch.membership import Membership
+from appswitch.router import membership
+from appswitch.router.membership import Membership
+from appswitch.switch import address_range
+from appswitch.switch.settings.cluster import default_host_name, differing_flags, resolve_membership
 from appswitch.switch.settings.spec import ClusterSpec
 from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -228,11 +230,11 @@ class Cluster:
     def _join(self, spec: ClusterSpec, *, rejoin: bool) -> None:
         if self.membership is None:
             saved = membership.load(self.membership_path)
-            name = partial(membership.default_name, self._run_dir)
-            settings = membership.resolve(spec, saved, name, self._network)
+            name = partial(default_host_name, self._run_dir)
+            settings = resolve_membership(spec, saved, name, self._network)
             self.begin(settings, must_join=spec.token is not None)
             return
-        settings = membership.resolve(spec, self.membership, lambda: "")
+        settings = resolve_membership(spec, self.membership, lambda: "")
         if settings.label != self.membership.label:
             raise SwitchError("this switch is in another cluster: run `appswitch leave` first")
         if settings.enrollment:
@@ -244,7 +246,7 @@ class Cluster:
             )
         adjusted = replace(self.membership, tunnel_mtu=settings.tunnel_mtu, tunnel_ports=settings.tunnel_ports)
         if replace(settings, seeds=()) != replace(adjusted, seeds=()):
-            flags = settings.differing_flags(adjusted)
+            flags = differing_flags(settings, adjusted)
             raise SwitchError(
                 f"this switch is a member with other settings ({', '.join(flags)}): to change them, run "
                 "`appswitch down`, then `appswitch up` with the new ones"

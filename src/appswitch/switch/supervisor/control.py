@@ -14,7 +14,7 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.model.identity import Refusal
-from appswitch.switch import other_hosts
+from appswitch.router import other_hosts
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.programs import descriptors

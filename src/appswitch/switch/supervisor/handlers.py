@@ -17,7 +17,7 @@ from appswitch.features.containers.supervisor import containers
 from appswitch.features.kubernetes.agent_requests import NodeAgent
 from appswitch.features.secure.supervisor import reservations_query
 from appswitch.linux.process import priority
-from appswitch.switch import membership, other_hosts
+from appswitch.router import membership, other_hosts
 from appswitch.switch.queries import history, queries, traffic
 from appswitch.switch.queries.view import View
 from appswitch.switch.settings.effective import Settings, actual_socket

@@ -12,8 +12,8 @@ from dataclasses import replace
 
 from appswitch.control.errors import SwitchError
 from appswitch.linux.events.timers import Timer
-from appswitch.switch import membership
-from appswitch.switch.membership import Membership
+from appswitch.router import membership
+from appswitch.router.membership import Membership
 
 log = logging.getLogger("appswitch.supervisor")
 

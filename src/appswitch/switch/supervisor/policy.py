@@ -14,8 +14,8 @@ from typing import Any
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManagePolicy
-from appswitch.features.secure.files.trust_file import path_beside
 from appswitch.linux.events.timers import Timer
+from appswitch.router.membership import sibling_path
 from appswitch.switch.policy import exchange, requests, users
 from appswitch.switch.policy.store import Store
 from appswitch.switch.processes import Exit, kill, reap
@@ -36,7 +36,7 @@ class PolicyUpdates:
 
     def __init__(self, context: SupervisorContext, cluster: Cluster, view: Callable[[], View]) -> None:
         self._run_dir, self._loop, self._forks = context.run_dir, context.loop, context.forks
-        self._cluster, self._view, self._path = cluster, view, path_beside(cluster.membership_path, "policy")
+        self._cluster, self._view, self._path = cluster, view, sibling_path(cluster.membership_path, "policy")
         self._is_requested = self._adopted = False
         #: The pidfd of the running update.
         self._running: int | None = None

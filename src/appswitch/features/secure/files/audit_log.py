@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.control.paths import is_same_file
-from appswitch.features.secure.files.trust_file import path_beside
+from appswitch.router.membership import sibling_path
 
 log = logging.getLogger("appswitch.audit")
 
@@ -88,7 +88,7 @@ def _parse(line: bytes) -> dict[str, str] | None:
 
 
 def _path(membership_path: str, *, refusals: bool) -> str:
-    return path_beside(membership_path, "audit-refused" if refusals else "audit").removesuffix(".json") + ".log"
+    return sibling_path(membership_path, "audit-refused" if refusals else "audit").removesuffix(".json") + ".log"
 
 
 def _append(path: str, data: bytes, *, durable: bool) -> None:

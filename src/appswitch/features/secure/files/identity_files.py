@@ -13,7 +13,7 @@ from contextlib import suppress
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.files import reservation_file, trust_file
 from appswitch.linux import storage
-from appswitch.switch import membership
+from appswitch.router import membership
 
 _STAGED_SUFFIX = ".joining"
 

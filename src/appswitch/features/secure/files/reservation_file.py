@@ -7,9 +7,9 @@ import os
 from typing import NamedTuple
 
 from appswitch.control.errors import SwitchError
-from appswitch.features.secure.files import trust_file
 from appswitch.linux import storage
 from appswitch.model.secure.reservation import Reservation
+from appswitch.router.membership import sibling_path
 
 _FORMAT = 1
 
@@ -27,7 +27,7 @@ class SavedReservations(NamedTuple):
 
 
 def path_beside(membership_path: str) -> str:
-    return trust_file.path_beside(membership_path, "reservations")
+    return sibling_path(membership_path, "reservations")
 
 
 def load(path: str, label: str) -> SavedReservations | None:

@@ -18,6 +18,7 @@ from typing import Any
 from appswitch.control.errors import SwitchError
 from appswitch.linux import storage
 from appswitch.model.secure import tunnel
+from appswitch.router.membership import sibling_path
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -51,10 +52,9 @@ class TrustState:
     rotating_admin: str = ""
 
 
-def path_beside(membership_path: str, name: str = "trust") -> str:
-    """Return the path of another state file: that of the membership file, with `name` in place of "cluster"."""
-    before, _, after = membership_path.rpartition("cluster")
-    return f"{before}{name}{after}"
+def path_beside(membership_path: str) -> str:
+    """Return the path of the trust file that belongs to this membership file."""
+    return sibling_path(membership_path, "trust")
 
 
 def device_name(membership_path: str) -> str:

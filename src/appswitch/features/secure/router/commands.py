@@ -30,7 +30,7 @@ from appswitch.features.secure.trust.certificates import CertifiedHost
 from appswitch.features.secure.trust.ledger import ENCRYPTING, ENFORCED
 from appswitch.features.secure.trust.signing import Untrusted, fingerprint
 from appswitch.features.secure.trust.statements import HostRemoval
-from appswitch.switch.membership import Address
+from appswitch.router.membership import Address
 from appswitch.switch.policy.exchange import HEAD
 from appswitch.table import changes
 from appswitch.text.names import format_names

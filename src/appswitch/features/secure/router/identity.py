@@ -19,7 +19,7 @@ from appswitch.features.secure.trust.ledger import Ledger
 from appswitch.features.secure.trust.signing import Signer, Untrusted
 from appswitch.features.secure.trust.statements import level_of
 from appswitch.features.secure.trust.succession import Succession
-from appswitch.switch.membership import Membership
+from appswitch.router.membership import Membership
 
 
 class HostCredentials:

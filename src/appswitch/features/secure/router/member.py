@@ -35,7 +35,7 @@ from appswitch.features.secure.trust.signing import Untrusted
 from appswitch.linux.network.wireguard import TunnelError, WireGuardDevice
 from appswitch.model.secure import tunnel
 from appswitch.model.secure.tunnel_health import DOWN
-from appswitch.switch.membership import MAX_SEEDS, Address, HostAddresses, Membership
+from appswitch.router.membership import MAX_SEEDS, Address, HostAddresses, Membership
 from appswitch.switch.policy.exchange import HEAD
 from appswitch.table import changes
 from appswitch.table.store import Table

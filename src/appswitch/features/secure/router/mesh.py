@@ -21,7 +21,7 @@ from appswitch.linux.firewall import tunnel_rules
 from appswitch.linux.network import addresses, routes, wireguard
 from appswitch.linux.network.wireguard import TunnelError, WireGuardDevice, WireGuardPeer
 from appswitch.model.secure import path_mtu, tunnel
-from appswitch.switch.membership import Membership
+from appswitch.router.membership import Membership
 from appswitch.table.cluster.records import Records
 from appswitch.table.compiled import GATES
 

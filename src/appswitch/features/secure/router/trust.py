@@ -35,7 +35,7 @@ from appswitch.features.secure.trust import ledger, signing
 from appswitch.features.secure.trust.signing import Untrusted
 from appswitch.linux.network import wireguard
 from appswitch.model.secure import tunnel, tunnel_health
-from appswitch.switch.membership import FOUNDER, NO_ADDRESS_PROBLEM, Membership
+from appswitch.router.membership import FOUNDER, NO_ADDRESS_PROBLEM, Membership
 from appswitch.table.cluster.trust import AUTHORITY, FAULTS, PROBLEMS, UNREACHED
 from appswitch.table.store import Table
 

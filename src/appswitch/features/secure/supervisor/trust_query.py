@@ -6,13 +6,13 @@ from contextlib import closing
 from typing import Any
 
 import appswitch.late_import  # noqa: F401 (must come first)
+from appswitch.cluster import member_list
 from appswitch.control.paths import RunDir
 from appswitch.features.secure.files import trust_file
 from appswitch.features.secure.router import connections
 from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.features.secure.trust.ledger import STAGES
 from appswitch.features.secure.trust.signing import fingerprint
-from appswitch.switch import member_list
 from appswitch.table.cluster.trust import PROBLEMS
 from appswitch.table.store import Table
 

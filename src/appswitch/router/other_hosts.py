@@ -7,6 +7,7 @@ import socket
 from collections.abc import Mapping
 from typing import Any, NotRequired, TypedDict
 
+from appswitch.cluster import member_list
 from appswitch.control import wire
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import (
@@ -21,7 +22,6 @@ from appswitch.control.requests import (
 )
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
-from appswitch.switch import member_list
 from appswitch.table.store import Table
 
 #: The only operations that one host may request of another.
