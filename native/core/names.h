@@ -22,7 +22,7 @@
         X(report) X(send_answers) \
     CLASS(TrappedProgram) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \
         X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
-        X(connection_ports) X(engine) X(failed_calls) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
+        X(connection_ports) X(network) X(failed_calls) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
     CLASS(RecordLog) X(_end) X(_map) \
     CLASS(OrderedDict) X(popitem) \
     CLASS(SeccompGenerator) X(fd) \
@@ -38,7 +38,7 @@
     CLASS(NameDependency) AT(NameDependency, stamp, 0) AT(NameDependency, hosts, 1) AT(NameDependency, slots, 2) \
     CLASS(Stamp) AT(Stamp, position, 0) AT(Stamp, value, 1) \
     CLASS(Grants) X(stamps) X(used_at) \
-    CLASS(EngineNetwork) X(diag) \
+    CLASS(ProgramNetwork) X(diag) \
     CLASS(ByEngine) X(no_listener) \
     CLASS(ProgramBalancer) X(_rotations) X(count) X(order) X(turns) \
     CLASS(Rotation) AT(Rotation, service, 1) AT(Rotation, orders, 2) AT(Rotation, has_ipv6_host, 3) \

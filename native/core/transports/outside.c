@@ -96,11 +96,11 @@ static int socket_as(uid_t uid, int family)
 static int open_socket(const struct attempt *attempt)
 {
     uid_t uid = (uid_t)GET_INT(GET(attempt->call->program, identity), uid);
-    Object network = GET(attempt->call->program, engine);
-    if (network == Py_None)
+    Object diag = GET(GET(attempt->call->program, network), diag);
+    if (diag == Py_None)
         return socket_as(uid, attempt->family);
     int home = (int)as_int(CACHED(own_namespace));
-    int engine = ioctl((int)as_int(C_METHOD(GET(network, diag), fileno)), SIOCGSKNS);
+    int engine = ioctl((int)as_int(C_METHOD(diag, fileno)), SIOCGSKNS);
     if (engine < 0 || setns(own(engine), CLONE_NEWNET))
         return -1;
     int sock = socket_as(uid, attempt->family);

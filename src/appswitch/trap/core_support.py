@@ -23,7 +23,6 @@ from types import FunctionType, ModuleType
 
 import lmdb
 
-from appswitch.features.containers.worker.engine_network import EngineNetwork
 from appswitch.header import connection
 from appswitch.header.keys import HeaderKey, KeyRing
 from appswitch.header.window import Windows
@@ -60,7 +59,7 @@ from appswitch.trap.answering import answers, new_descriptors, waiting_calls
 from appswitch.trap.answering.backlog_waiters import BacklogWaiters
 from appswitch.trap.answering.table_waiters import TableWaiters
 from appswitch.trap.answering.wake_ups import WakeUps
-from appswitch.trap.calls import accept, connect, listen, waiting
+from appswitch.trap.calls import accept, connect, listen, wait_for
 from appswitch.trap.decisions import Decisions, EgressPlan, ProgramBalancer, Rotation
 from appswitch.trap.events import Events
 from appswitch.trap.generators.seccomp import SeccompGenerator
@@ -69,6 +68,7 @@ from appswitch.trap.inspection import epolls, sigpipe
 from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
 from appswitch.trap.listeners.accepting import BlockedAccepts
 from appswitch.trap.listeners.listeners import Listeners
+from appswitch.trap.network import ProgramNetwork
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.other_hosts import handshakes, remote_connect
 from appswitch.trap.program import TrappedProgram, as_int, read_options
@@ -100,7 +100,7 @@ CLASSES = (
     sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, frozenset,
     OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket,
     worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp,
-    EgressPlan, NameDependency, Stamp, Grants, ByEngine, EngineNetwork, RecordLog, OrderedDict, WakeUps,
+    EgressPlan, NameDependency, Stamp, Grants, ByEngine, ProgramNetwork, RecordLog, OrderedDict, WakeUps,
 )  # fmt: skip
 
 #: The counters' indexes, in the order of `enum counter` in native/core/worker/worker.h.
@@ -135,7 +135,7 @@ host_family = remote_connect.host_family
 inherit = accept.inherit
 is_hidden_socket = lru_cache(maxsize=1024)(connect.is_hidden_socket)
 dies_of_sigpipe = sigpipe.dies_of_sigpipe
-wait_target = waiting.wait_target
+wait_target = wait_for.wait_target
 memory = worker_memory.monitor
 never_lent = epoll.never_lent
 pattern = lru_cache(maxsize=4096)(connection.pattern)

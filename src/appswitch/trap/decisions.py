@@ -72,8 +72,9 @@ class Decisions:
                 if addresses is not None and max(map(self._table.generation, addresses)) <= valid_at_version:
                     self._known[key] = version, decision, dependencies
                     return decision
-        container = None if program.engine is None else program.engine.container
-        caller = Caller(program.identity, program.options.egress, container, program.number, program.restriction)
+        caller = Caller(
+            program.identity, program.options.egress, program.container, program.number, program.restriction
+        )
         decision, dependencies = self._routes.connect(caller, destination, port)
         if len(self._known) >= _MAX_DECISIONS:
             self.forget()

@@ -1,9 +1,10 @@
 """The main loop of a worker process.
 
 It receives the trapped calls of its programs, and passes them to the handlers in `calls`. It also attaches and detaches
-programs as the supervisor directs, and recovers their state after the previous worker died. If the optional C extension
-(`_core`) is available, that runs the loop and passes back the calls that it declines. A *generator* delivers a
-program's calls, by seccomp or ptrace. An *end* is the record of one connected socket.
+programs as the supervisor directs. If the optional C extension (`_core`) is available, that runs the loop and passes
+back the calls that it declines. A *generator* delivers a program's calls, by seccomp or ptrace.
+
+Features take part through `extension.WorkerExtension`. What a worker inherits from its predecessor is in `recovery`.
 """
 
 from __future__ import annotations
@@ -15,35 +16,28 @@ import os
 import select
 import signal
 import socket
-import time
 from collections import deque
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import chain
 from typing import NoReturn
 
 from appswitch.channel import codec, messages
-from appswitch.features.apps.worker.opened_arrivals import OpenedPorts
-from appswitch.features.containers.worker.engine_network import EngineNetwork
-from appswitch.features.kernel.worker import bound_sockets, inbound
-from appswitch.features.kernel.worker.programs import KernelCalls, KernelGenerator
-from appswitch.linux.arch import NUMBERS
 from appswitch.linux.events import signalfd
-from appswitch.linux.process import priority, procfs
+from appswitch.linux.process import priority
 from appswitch.linux.process.sink import Sink
 from appswitch.linux.storage import reserve
-from appswitch.linux.syscalls import ptrace
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.cluster.node import LocalNode
-from appswitch.model.containers.container import NOBODY
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.serving.wait_budget import WaitBudget
 from appswitch.table.connections import end_index
-from appswitch.table.connections.ends import INITIAL_SIZE, TCP
+from appswitch.table.connections.ends import INITIAL_SIZE
 from appswitch.table.telemetry.counters import Counters
 from appswitch.trap import core, core_support
-from appswitch.trap.answering import new_descriptors, waiting_calls
-from appswitch.trap.calls import HANDLERS, accept, detached_route, socket_32_bits
+from appswitch.trap.answering import waiting_calls
+from appswitch.trap.calls import BY_NUMBER, accept
+from appswitch.trap.extension import Feature, NewExtension, needed_by
 from appswitch.trap.generators import Generator
 from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.generators.seccomp import SeccompGenerator
@@ -51,39 +45,33 @@ from appswitch.trap.health.monitor import HealthMonitor
 from appswitch.trap.idle import IdleReport
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
-from appswitch.trap.inspection import accepted_sockets
 from appswitch.trap.listeners.queue_export import QueueExport
-from appswitch.trap.options import KERNEL, PTRACE, ProgramOptions, WorkerSettings
+from appswitch.trap.options import PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.recovery import handover, inheritance
-from appswitch.trap.recovery.call_state import CallState
-from appswitch.trap.recovery.touched_log import TouchedLog
+from appswitch.trap.recovery.restart import Recovery
 from appswitch.trap.signals.signal_tracer_link import SignalTracerLink
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.tracing.generator import TracingGenerator
 from appswitch.trap.transports import remote
-from appswitch.trap.worker import Worker
+from appswitch.trap.worker import Handler, Worker
 
 log = logging.getLogger("appswitch.worker")
 
-#: Seconds to wait for interrupted threads to stop, and between later attempts to detach from the rest.
-_RESTART_TIMEOUT, _DETACH_RETRY_INTERVAL = 0.05, 0.2
 #: Exited programs are detached in batches of this size, a millisecond or two each, so that calls are served in between.
 _DETACH_BATCH = 8
-_BY_NUMBER = {NUMBERS[name]: handler for name, handler in HANDLERS.items() if name in NUMBERS}
-_BY_NUMBER |= dict.fromkeys(socket_32_bits.NUMBERS, socket_32_bits.refuse)
-_TRAPPED = {*_BY_NUMBER, NUMBERS["socket"]}
 
 
 def _unknown(_: Worker, program: TrappedProgram, call: Call) -> None:
-    program.fail(call, errno.ENOSYS)  # the filter is not ours, so another client of the control socket installed it
+    """Fail a call of a refused program, or one trapped by a filter that another client of the control socket made."""
+    program.fail(call, errno.ENOSYS)
 
 
 class ListenerReactions:
     """Implements `worker.Reactions`: connects one worker's events to their handlers."""
 
     def __init__(self) -> None:
-        self.arrivals, self.published = Arrivals(), PublishedPorts()
+        self.arrivals = Arrivals()
+        self.published = PublishedPorts()
         self.queue_ready = accept.resume
         self.real_port_acceptor = self.arrivals.new_acceptor
         self.row_changed = self.published.changed
@@ -94,46 +82,37 @@ class ListenerReactions:
 class WorkerLoop:
     """Serves the supervisor's messages and the programs' trapped calls."""
 
-    def __init__(self, supervisor: SupervisorLink, settings: WorkerSettings) -> None:
+    def __init__(
+        self, supervisor: SupervisorLink, settings: WorkerSettings, extensions: Sequence[NewExtension]
+    ) -> None:
         self._supervisor = supervisor
         reactions = ListenerReactions()
-        self._published, self._arrivals = reactions.published, reactions.arrivals
+        self._published = reactions.published
         if core.unavailable_reason() is None:
             from appswitch.trap import _core
 
             reactions.arrivals.on_ready = partial(_core.arrive, reactions.arrivals)
         self._worker = Worker(self._supervisor, settings, reactions)
         self._events = self._worker.events
-        self._opened = OpenedPorts(self._worker)
+        self._extensions = [new(self._worker, supervisor) for new in extensions]
+        self._worker.listen_delays += [extension.delay_listen for extension in self._extensions]
         self._monitor = HealthMonitor(self._worker)
-        self._kernel = KernelCalls(self._worker, supervisor)
         self._queue_export = QueueExport(self._worker)
         self._idle = IdleReport(self._worker, supervisor)
-        self._call_state = CallState(self._worker)
-        self._touched = TouchedLog(settings.touched, self._worker.programs, self._worker.table.program)
+        self._recovery = Recovery(self._worker, supervisor, reactions.arrivals, self._published, self._extensions)
+        #: The programs whose calls the main loop reads itself, by the descriptors of their generators.
         self._by_fd: dict[int, TrappedProgram] = {}
         #: Event handles of the programs that are not in `_by_fd`, by program.
         self._watches: dict[int, int] = {}
         #: Programs that have exited, but are not detached yet.
         self._exited: deque[TrappedProgram] = deque()
-        #: The descriptors that the supervisor held for the previous worker, by program and key.
-        self._stored: dict[int, dict[str, list[int]]] = {}
+        #: The handlers of the programs that do not have the usual ones, by program and system call number.
+        self._handlers: dict[int, Mapping[int, Handler]] = {}
         #: Limits on how long the worker waits for each user's tracers.
         self._wait_budgets: dict[int, WaitBudget] = {}
-        #: The sockets that the previous worker left connecting, while it made the real connections on others.
-        self._placeholders = detached_route.left_over(self._worker)
-        #: The cookies of the local TCP connections that the previous worker accepted, by program.
-        self._accepted_before: dict[int, list[int]] = {}
-        for end in self._worker.ends:
-            if end.server and end.kind == TCP:
-                self._accepted_before.setdefault(end.program, []).append(end.cookie)
 
     def _exit(self) -> NoReturn:
-        for connect in list(self._worker.background.values()):
-            self._events.guard(connect.splice)  # the gateway relays it; the next worker recovers only pending ones
-        self._events.send_answers()
-        self._events.guard(handover.save, self._worker, self._supervisor, self._arrivals, self._published, self._opened)
-        self._events.guard(self._call_state.save)
+        self._recovery.save()
         os._exit(0)
 
     def run(self, terminated: int) -> NoReturn:
@@ -179,7 +158,7 @@ class WorkerLoop:
         worker.pending.end()
 
     def _answer(self, program: TrappedProgram, call: Call) -> None:
-        handlers = self._kernel.handlers if program.options.generator == KERNEL else _BY_NUMBER
+        handlers = self._handlers.get(program.number, BY_NUMBER)
         self._worker.handle(handlers.get(call.nr, _unknown), program, call)
 
     # attaching and detaching programs ---------------------------------------------------------------
@@ -197,19 +176,19 @@ class WorkerLoop:
             return
         match message:
             case messages.Keep(key, fds, number):
-                self._stored.setdefault(number, {})[key] = fds
+                self._recovery.keep(number, key, fds)
             case messages.AttachProgram():
                 self._attach(message)
             case messages.AttachSignalTracer(number, link):
                 self._attach_signal_tracer(number, link)
             case messages.ReleaseListener(cookie):
-                self._kernel.release(cookie)
+                for extension in self._extensions:
+                    extension.release_listener(cookie)
                 self._worker.listeners.release(cookie)
             case messages.AdoptListener(number, cookie) if program := self._worker.programs.get(number):
                 self._adopt_listener(program, cookie)
             case messages.DetachProgram(number):
-                for fd in chain.from_iterable(self._stored.pop(number, {}).values()):
-                    os.close(fd)  # of a listener that it has not lived to adopt
+                self._recovery.discard(number)
                 if program := self._worker.programs.get(number):
                     self._stop_receiving(program)
                     self._detach_soon(program)
@@ -220,7 +199,8 @@ class WorkerLoop:
                     for fd in ports:
                         os.close(fd)
             case messages.ClosePorts(number, places):
-                self._opened.forget(number, places)
+                for extension in self._extensions:
+                    extension.close_ports(number, places)
                 self._published.withdraw(self._worker, number, places)
             case messages.Synchronize(request):
                 self._supervisor.send(messages.Synchronized(request))
@@ -256,28 +236,38 @@ class WorkerLoop:
                 program.generator = TracingGenerator(program, self._worker, Sink(message.trace))
             except OSError as error:
                 log.error("program %d cannot be traced: %s", program.number, error)
-        if message.container is not None:
-            assert message.engine is not None
-            program.engine, program.acting_uid = EngineNetwork(message.container, message.engine), NOBODY
-            containers = (other for other in self._worker.programs.values() if other.engine is not None)
-            if sibling := next((other for other in containers if other.owns(program.diag)), None):
-                program.join(sibling)
-        self._worker.programs[program.number] = program
-        self._touched.attach(program)
+        if missing := needed_by(message, options) - {extension.provides for extension in self._extensions}:
+            self._refuse(program, message, missing)
+        else:
+            self._admit(program, message)
         self._idle.programs_changed()
-        if message.fallback is not None:
-            self._kernel.attach(program, message.hooks, message.fallback, message.tcp_tables)
-        if message.again:  # an earlier worker served this program
-            self._recover(program)
-        elif program.number in self._stored:  # it has inherited listeners
-            self._recover_listeners(program, self._stored.pop(program.number))
-        if options.allows_signal_tracer:
+        self._watch(program)
+        self._supervisor.send(messages.Attached(program.number))
+
+    def _admit(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
+        for extension in self._extensions:
+            extension.attach(program, message)
+            if (handlers := extension.handlers(program)) is not None:
+                self._handlers[program.number] = handlers
+        self._worker.programs[program.number] = program
+        self._recovery.attach(program, again=message.again)
+        if program.options.allows_signal_tracer:
             program.failed_calls.watch(partial(self._on_failed_call, program), self._worker.pending.is_handling)
         if message.signal_tracer is not None:
             self._attach_signal_tracer(program.number, message.signal_tracer)
         self._start_serving(program, message)
-        self._watch(program)
-        self._supervisor.send(messages.Attached(program.number))
+
+    def _refuse(self, program: TrappedProgram, message: messages.AttachProgram, missing: set[Feature]) -> None:
+        """Fail every call of a program that needs a missing feature, because the core would skip its checks."""
+        names = " and ".join(sorted(feature.value for feature in missing))
+        log.error("program %d is refused: this switch runs without %s", program.number, names)
+        self._handlers[program.number] = {}
+        self._worker.programs[program.number] = program
+        self._recovery.discard(program.number)
+        optional = message.runner, message.engine, message.fallback, message.signal_tracer
+        for fd in (*message.ports, *message.hooks, *message.tcp_tables, *optional):
+            if fd is not None:
+                os.close(fd)
 
     def _attach_signal_tracer(self, number: int, link: int) -> None:
         if (program := self._worker.programs.get(number)) is None:  # it has exited meanwhile
@@ -298,7 +288,10 @@ class WorkerLoop:
             uid = message.identity.uid
             budget = self._wait_budgets.setdefault(uid, WaitBudget(is_owner=uid == os.geteuid()))
             return PtraceGenerator(message.listener, self._events, budget)
-        return (KernelGenerator if options.generator == KERNEL else SeccompGenerator)(message.listener)
+        for extension in self._extensions:
+            if (generator := extension.generator(options, message.listener)) is not None:
+                return generator
+        return SeccompGenerator(message.listener)
 
     def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
         """Start a program's health checks, and accept on its ports of the host."""
@@ -306,82 +299,25 @@ class WorkerLoop:
         self._open_ports(program, dict(zip(message.places, message.ports, strict=True)))
 
     def _open_ports(self, program: TrappedProgram, ports: dict[PublishedSocket, int]) -> None:
-        """Take ownership of ports of the host: opened or forwarded ones (`by_host`), and those of `--expose`."""
+        """Take ownership of ports of the host. Those that no extension takes are the ports of `--expose`."""
+        for extension in self._extensions:
+            extension.open_ports(program, ports)
         for endpoint in [endpoint for endpoint in ports if endpoint.by_host]:
-            self._opened.add(program.number, endpoint, ports.pop(endpoint))
+            log.error("port %s is refused: this switch runs without %s", endpoint, Feature.OPENED_PORTS.value)
+            os.close(ports.pop(endpoint))
         self._published.publish(self._worker, program, ports)
-
-    def _recover(self, program: TrappedProgram) -> None:
-        """Restore a program's listeners and connections after the previous worker died, and restart its open calls."""
-        program.is_recovered = True
-        program.epolls.on_create()  # only the previous worker saw its epoll_create() calls
-        stored = self._stored.pop(program.number, {})
-        self._recover_ends(program, stored)
-        self._call_state.restore(program)
-        undelivered = handover.take(self._supervisor, stored)
-        if fds := stored.pop(bound_sockets.key_of(program.number), None):
-            self._kernel.bound_sockets[program.number].resume(*fds)
-        self._recover_listeners(program, stored)
-        self._worker.retag(program, program.identity.tags)  # the previous worker may have missed new tags
-        self._events.guard(detached_route.recover, self._worker, program, self._placeholders)
-        for fd, data in undelivered:
-            self._events.guard(handover.resume, self._worker, self._arrivals, self._opened, fd, data)
-        new_descriptors.recover(self._worker, program)
-        self._restart_calls(self._worker.pending.left_over(self._worker.pending_installs.left_over_threads()))
-        if program.generator.has_unanswered():
-            # The previous worker died before it could record this call's thread.
-            self._restart_calls(program.threads())
-
-    def _recover_listeners(self, program: TrappedProgram, stored: dict[str, list[int]], passed: int = 0) -> None:
-        unix_listeners = inbound.take_stored(stored)
-        self._worker.listeners.recover(program, stored, passed)
-        if program.options.generator == KERNEL:
-            self._kernel.recover(program, unix_listeners)
 
     def _adopt_listener(self, program: TrappedProgram, cookie: int) -> None:
         """Serve a listener that the supervisor has moved to a program from its predecessor."""
-        self._recover_listeners(program, self._stored.pop(program.number, {}), cookie)
+        self._recovery.adopt_listeners(program, cookie)
         self._monitor.update_refusing(program.number)
         if (listener := self._worker.listeners.get(cookie)) is not None:
             self._worker.listeners.changed(listener.row)
 
-    def _recover_ends(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
-        worker = self._worker
-        if fds := stored.pop(accepted_sockets.key_of(program.number), None):
-            worker.accepted.resume(program, *fds)
-        else:
-            worker.accepted.untracked.update(self._accepted_before.get(program.number, ()))
-        self._accepted_before.pop(program.number, None)
-        if fds := stored.pop(inheritance.key_of(program.number), None):
-            ends, threads = inheritance.read(*fds)
-            for end in ends:
-                if end.server and end.kind == TCP and program.accepted < 0:
-                    worker.accepted.untracked.add(end.cookie)
-                if worker.ends.get(end.cookie) is None:
-                    worker.ends.add(end)
-                    worker.bound_clients.add(end)
-                    worker.ends.persist_closed(end.cookie, end.closed)
-            self._restart_calls(threads)
-            self._supervisor.forget(inheritance.key_of(program.number))
-
-    def _restart_calls(self, tids: list[int]) -> None:
-        """Make threads repeat their trapped calls, by attaching ptrace briefly. Those that moved on are skipped."""
-        remaining = [tid for tid in tids if procfs.system_call(tid) in _TRAPPED and ptrace.interrupt(tid)]
-        deadline = time.monotonic() + _RESTART_TIMEOUT
-        while (remaining := [tid for tid in remaining if not ptrace.release(tid)]) and time.monotonic() < deadline:
-            time.sleep(0.001)
-        self._detach_threads(remaining)
-
-    def _detach_threads(self, remaining: list[int]) -> None:
-        """Keep trying to detach from threads that are blocked in the kernel, on memory that their program controls."""
-        remaining = [tid for tid in remaining if not ptrace.release(tid)]
-        if remaining:
-            self._events.call_later(_DETACH_RETRY_INTERVAL, lambda: self._detach_threads(remaining))
-
     def _watch(self, program: TrappedProgram) -> None:
         """Start receiving a program's calls. The main loop reads only plain seccomp; others get a callback."""
         fd = program.generator.fd
-        if type(program.generator) is SeccompGenerator:
+        if type(program.generator) is SeccompGenerator and program.number not in self._handlers:
             self._by_fd[fd] = program
             self._events.add_listener(fd)
         else:
@@ -422,10 +358,11 @@ class WorkerLoop:
 
     def _detach(self, program: TrappedProgram) -> None:
         self._monitor.detach(program)
-        self._kernel.detach(program)
+        for extension in self._extensions:
+            extension.detach(program)
         self._worker.forget_program(program)
         self._published.forget(self._worker, program)
-        self._opened.forget(program.number)
+        self._handlers.pop(program.number, None)
         program.close()
         self._idle.programs_changed()
 
@@ -438,12 +375,12 @@ def reserve_files(settings: WorkerSettings) -> None:
     reserve(f"{settings.run_dir}/state/{end_index.FILE_NAME}", end_index.SIZE)
 
 
-def run(control: socket.socket, settings: WorkerSettings) -> NoReturn:
+def run(control: socket.socket, settings: WorkerSettings, extensions: Sequence[NewExtension]) -> NoReturn:
     """Serve traps until the supervisor closes `control`, or SIGTERM."""
     # SIGTERM is read between calls, because it must not interrupt the handover of a socket (docs/operating.md).
     terminated = signalfd.block_all(signal.SIGTERM)
     priority.raise_priority()  # programs wait for the worker, which competes with busy processes
-    loop = WorkerLoop(SupervisorLink(control), settings)
+    loop = WorkerLoop(SupervisorLink(control), settings, extensions)
     # The fast path creates no reference cycles, so collect rarely, and skip the objects that exist now.
     gc.freeze()
     gc.set_threshold(100_000, 50, 50)

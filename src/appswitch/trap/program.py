@@ -5,6 +5,7 @@ A *cookie* is a socket's SO_COOKIE. A descriptor's `number` is the one in the pr
 
 from __future__ import annotations
 
+import _socket
 import errno
 import mmap
 import os
@@ -15,19 +16,20 @@ from functools import partial
 from socket import SOL_SOCKET, socket
 from typing import Protocol
 
-from appswitch.features.containers.worker.engine_network import EngineNetwork
 from appswitch.linux.isolation import namespace, program_cgroup
 from appswitch.linux.process import namespace_processes, pidfd, procfs, procmem
 from appswitch.linux.record_log import RecordLog
 from appswitch.linux.sockets.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.sockets.view import View, release, view
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity
 from appswitch.model.routing import granting
 from appswitch.trap.addresses.port_range import open_range
 from appswitch.trap.answering import answers
 from appswitch.trap.generators import Generator
 from appswitch.trap.inspection.epolls import Epolls
+from appswitch.trap.network import HOST_NETWORK, ProgramNetwork
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.signals.failed_calls import FailedCalls
 from appswitch.trap.signals.interruptions import Interruptions
@@ -50,7 +52,7 @@ def cookie_of(sock: View) -> int:
     return int.from_bytes(raw, "little")
 
 
-def namespace_of(sock: View | socket) -> bytes:
+def namespace_of(sock: View | _socket.socket) -> bytes:
     """Return SO_NETNS_COOKIE (Linux 5.14), which identifies the network namespace in which the socket was created."""
     cookie: bytes = sock.getsockopt(SOL_SOCKET, SO_NETNS_COOKIE, 8)
     return cookie
@@ -173,7 +175,9 @@ class TrappedProgram:
         self._groups: dict[int, int] = {}  # each thread's process id
         self.epolls = Epolls(self.group, self._fdinfo_file)
         self._fdinfo: dict[tuple[int, int], int] = {}  # open fdinfo files, by thread and descriptor number
-        self.engine: EngineNetwork | None = None  # for a container: the namespace that its engine made
+        #: Where its outside connections are made. An extension may replace this, and set `container`, in `attach`.
+        self.network: ProgramNetwork = HOST_NETWORK
+        self.container: Container | None = None
         #: The user whose privileges apply when options are set for the program.
         self.acting_uid = identity.uid
         self.signal_tracer: SignalTracerHandle | None = None
@@ -187,8 +191,7 @@ class TrappedProgram:
 
     def close(self) -> None:
         self.members.discard(self.number)
-        if self.engine is not None:
-            self.engine.close()
+        self.network.close()
         self.forget_threads()
         for fd, _ in self.undelivered.values():
             os.close(fd)
@@ -258,7 +261,7 @@ class TrappedProgram:
         finally:
             release(sock)
 
-    def owns(self, sock: View | socket) -> bool:
+    def owns(self, sock: View | _socket.socket) -> bool:
         """Return whether a socket belongs to the program's own namespace, rather than to the host's or a nested one."""
         return namespace_of(sock) == self._namespace
 

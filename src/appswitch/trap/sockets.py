@@ -7,6 +7,7 @@ connection there starts with an *identity header*, which names the client and is
 from __future__ import annotations
 
 import _socket
+import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -16,6 +17,7 @@ from typing import NamedTuple
 from appswitch.header.connection import Header
 from appswitch.header.window import Windows
 from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.libc import libc
 from appswitch.linux.sockets import sockopt
 from appswitch.linux.sockets.sockopt import SO_GENERIC, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, SO_REUSEADDR
 from appswitch.model.address import pack
@@ -114,3 +116,12 @@ class Listener:
     host_ports: frozenset[object] | None = None  # where its program publishes it (`ProgramOptions.host_ports`)
     #: Verified identity headers, by the bytes that repeat. On a match, C code checks only the MAC and the counter.
     admitted: dict[bytes, Admitted] = field(default_factory=dict)
+
+
+def release_port(native: int) -> None:
+    """Let other sockets bind the port of a closed listener, although a container may keep a copy of its socket.
+
+    This must work when the worker has no free descriptor, so it creates no socket object.
+    """
+    on = struct.pack("i", 1)
+    libc.setsockopt(native, SOL_SOCKET, SO_REUSEADDR, on, len(on))

@@ -19,7 +19,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol
 
-from appswitch.features.kernel.worker.compiled_maps import CompiledMaps
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.process import epoll, procfs
 from appswitch.linux.sockets import sock_diag
@@ -139,7 +138,8 @@ class Worker:
         self.wake_ups: Final = WakeUps(self.events)  # chooses on which processor programs resume
         self.pending_binds = PendingBinds(settings.pending + ".bind")
         self.pending_installs: Final = PendingInstalls(f"{settings.run_dir}/state/installs-{settings.index}")
-        self.compiled_maps = CompiledMaps(self.table, self.pending)  # waits for BPF maps to follow the table
+        #: The extensions' `delay_listen`.
+        self.listen_delays: list[Callable[[TrappedProgram, Call], bool]] = []
         self.diag = sock_diag.open_socket()
         self.hosts: Final = Hosts()  # this host's cluster membership, and the state of the other hosts
         self.egress_gateways = EgressGateways(self.table)
@@ -210,7 +210,7 @@ class Worker:
                     self.table.put_service(listener.row)
                 except OSError as error:
                     self.table_failed(error)
-            if program.engine is not None:  # new tags, or a detour, may open or close its ports on its engine's network
+            if program.container is not None:  # new tags, or a detour, may open or close ports on its network
                 self.listeners.changed(listener.row)
 
     def handle(self, handler: Handler, program: TrappedProgram, call: Call) -> None:

@@ -26,7 +26,9 @@ def directory(tmp_path, monkeypatch):
 def program(number):
     identity = Identity("web", VIP, (), os.geteuid())
     options = ProgramOptions(exclusive_ports=True)
-    return SimpleNamespace(number=number, members={number}, identity=identity, options=options, engine=None, group=int)
+    return SimpleNamespace(
+        number=number, members={number}, identity=identity, options=options, container=None, group=int
+    )
 
 
 def claim(claims, number, sock, port):

@@ -11,12 +11,14 @@ from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.options.exposure import LISTEN_WARNING_DELAY, Exposure
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
+from appswitch.trap.network import HOST_NETWORK
 
 
 def test_an_unserved_published_port_is_logged_after_a_delay(caplog: pytest.LogCaptureFixture) -> None:
     exposure = Exposure("127.0.0.1", 8098, 81)
     program: Any = SimpleNamespace(
-        engine=None,
+        container=None,
+        network=HOST_NETWORK,
         number=7,
         identity=Identity("web", pack("100.64.1.1"), (), 0),
         options=SimpleNamespace(expose=(exposure,)),

@@ -19,7 +19,7 @@ from appswitch.trap.calls import host_loopback
 def test_a_port_that_changes_hands_during_the_connect_is_refused(monkeypatch, listener, use, is_delivered):
     to, refusal, delivered = MachinePort(pack("127.0.0.1"), 5432, MACHINE), Refuse("nothing listens"), []
     attempt = MagicMock()
-    attempt.program.engine = attempt.program.options.health = None
+    attempt.program.container = attempt.program.options.health = None
     attempt.worker.machine_ports.lookup.return_value = to
     attempt.worker.machine_ports.listener.return_value = listener
     attempt.worker.table.own_ports.get.return_value = SimpleNamespace(kind=use)

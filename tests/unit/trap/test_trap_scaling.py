@@ -68,7 +68,7 @@ def test_sweeps_get_rarer_as_other_workers_have_more_sockets(tmp_path):
 def test_a_sweep_lists_only_the_busy_containers_and_one_more(monkeypatch):
     listed = []
     monkeypatch.setattr(sock_diag, "tcp_cookies", lambda diag: listed.append(diag) or set())
-    programs = {n: Stub(identity=Stub(vip=n), engine=Stub(cookie=n, diag=n)) for n in range(1, 100)}
+    programs = {n: Stub(identity=Stub(vip=n), container=Stub(), network=Stub(cookie=n, diag=n)) for n in range(1, 100)}
     ends = [*(end(n, n) for n in programs), *(end(1000 + n, 50) for n in range(MIN_NEW_ENDS))]
     live = LiveEnds(None, "host", programs, Stub(untracked=())).cookies(ends)
     assert listed == ["host", 1, 50]

@@ -32,6 +32,7 @@ from appswitch.model.telemetry.flow import NO_LISTENER
 from appswitch.relay.packets import packets
 from appswitch.switch import logfile
 from appswitch.switch.fd_store import FdStore, StoredItem, drop, with_prefix
+from appswitch.switch.features import Features
 from appswitch.switch.registry import ProgramEntry, entries_of
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot
@@ -71,12 +72,14 @@ class _LocalLink(SupervisorLink):
 class Standby(WorkerLoop):
     """The event loop of the standby process. `switch` is the run directory of the switch that went down."""
 
-    def __init__(self, directory: StandbyDirectory, switch: RunDir, settings: WorkerSettings) -> None:
+    def __init__(
+        self, directory: StandbyDirectory, switch: RunDir, settings: WorkerSettings, features: Features
+    ) -> None:
         self._directory, self._switch = directory, switch
         self._fd_store: FdStore = {}
         #: The descriptor and event watch of each program's network device, by program number.
         self._devices: dict[int, tuple[int, int]] = {}
-        super().__init__(_LocalLink(self._fd_store, self._on_forgotten), settings)
+        super().__init__(_LocalLink(self._fd_store, self._on_forgotten), settings, features.worker)
         self._worker.decide = lambda program, destination, port: Refuse(NO_LISTENER)
         self._worker.listeners.changed = lambda row: None  # container ports are not published
 
@@ -94,8 +97,8 @@ class Standby(WorkerLoop):
     def _adopt_program(self, entry: ProgramEntry, stored: dict[str, list[int]]) -> None:
         """Attach one program, without `--wait-for` and health checks. `stored` has its last worker's descriptors."""
         self._fd_store[f"program/{entry.number}"] = entry.stored_item()
-        self._stored[entry.number] = stored
         for key, fds in stored.items():
+            self._recovery.keep(entry.number, key, fds)
             self._supervisor.store(key, entry.number, fds)
         [fd] = entry.fds["device"]
         self._devices[entry.number] = fd, self._events.watch(fd, partial(self._refuse_packet, entry))
@@ -179,7 +182,12 @@ def _remove_cgroup(cgroup_fd: int) -> None:
 
 
 def run(
-    snapshot: Snapshot, directory: StandbyDirectory, listener: socket.socket, switch: RunDir, settings: WorkerSettings
+    snapshot: Snapshot,
+    directory: StandbyDirectory,
+    listener: socket.socket,
+    switch: RunDir,
+    settings: WorkerSettings,
+    features: Features,
 ) -> NoReturn:
     """Serve until a switch adopts the programs, the last one exits, or SIGTERM arrives."""
     sigterm_fd = signalfd.block_all(signal.SIGTERM)
@@ -191,4 +199,4 @@ def run(
     logging.root.handlers.clear()
     logfile.configure(directory.run_dir.log, logging.WARNING)
     Path(directory.run_dir.pids).write_bytes(array("Q", [*snapshot.pids, os.getpid()]))
-    Standby(directory, switch, settings).serve(snapshot, listener, sigterm_fd)
+    Standby(directory, switch, settings, features).serve(snapshot, listener, sigterm_fd)

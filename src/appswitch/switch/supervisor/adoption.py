@@ -90,7 +90,7 @@ def _start_standby(context: SupervisorContext, snapshot: Snapshot, run_dir: RunD
                 snapshot.restore_listeners(context.run_dir, directory.run_dir, table)
             if run_dir is not None:
                 directory.take_mounted(run_dir)
-            body = partial(process.run, snapshot, directory, listener, context.run_dir, settings)
+            body = partial(process.run, snapshot, directory, listener, context.run_dir, settings, context.features)
             keep = [*descriptors(snapshot.items), directory.fd, listener.fileno()]
             pid = context.forks.fork(process.NAME, body, keep)
         on_failure.pop_all()

@@ -69,7 +69,7 @@ def is_held_by_connections(program: TrappedProgram, sock: View, name: Name) -> b
     address, port = name
     if port not in program.connection_ports and not program.is_recovered:
         return False
-    if program.engine is not None:
+    if program.container is not None:
         return True
     users = [user for user in sock_diag.tcp_port_users(program.diag, port) if overlaps(sock, address, user.address)]
     return bool(users) and all(user.is_connection for user in users)
@@ -166,5 +166,5 @@ class BoundClients:
 
     def _host_sockets(self, program: TrappedProgram, port: int = 0) -> set[int]:
         """Return the open TCP sockets of the namespaces in which this program's connections leave the host."""
-        namespaces = [self._diag] if program.engine is None else [self._diag, program.engine.diag]
+        namespaces = [self._diag] if program.network.diag is None else [self._diag, program.network.diag]
         return {cookie for diag in namespaces for cookie in sock_diag.tcp_cookies(diag, port=port)}

@@ -100,7 +100,7 @@ class PortClaims:
                 inode=os.fstat(sock.fileno()).st_ino,
                 listener_inode=0 if listener is None else os.fstat(listener.fileno()).st_ino,
                 namespace=procfs.network_namespace(call.tid),
-                is_container=program.engine is not None,
+                is_container=program.container is not None,
                 pid=program.group(call.tid),
                 number=as_int(call.a0),
             )

@@ -95,7 +95,7 @@ class ReservedPorts:
     def _closing_at(self, program: TrappedProgram, port: int) -> list[_Closing]:
         # A container's port may be held for a sibling that has exited. Waiting for a stranger's does no harm.
         at_port = (item for item in self._closing.values() if item.port == port)
-        return [item for item in at_port if item.program == program.number or program.engine is not None]
+        return [item for item in at_port if item.program == program.number or program.container is not None]
 
 
 def reserve_with(native: View, program: TrappedProgram, listener: Listener) -> None:

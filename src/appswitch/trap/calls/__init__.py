@@ -8,8 +8,9 @@ like the original. `or_nested` adds a second handler for sockets of namespaces t
 
 from __future__ import annotations
 
+from appswitch.linux.arch import NUMBERS
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.trap.calls import accept, bind, connect, ioctl, listen, names, nested, options
+from appswitch.trap.calls import accept, bind, connect, ioctl, listen, names, nested, options, socket_32_bits
 from appswitch.trap.calls.nested import or_nested
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Handler, Worker
@@ -44,3 +45,6 @@ HANDLERS: dict[str, Handler] = {
     "ioctl": ioctl.ioctl,
     "ptrace": _ptrace,
 }
+#: The handlers by this architecture's system call numbers.
+BY_NUMBER = {NUMBERS[name]: handler for name, handler in HANDLERS.items() if name in NUMBERS}
+BY_NUMBER |= dict.fromkeys(socket_32_bits.NUMBERS, socket_32_bits.refuse)

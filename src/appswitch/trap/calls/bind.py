@@ -135,7 +135,7 @@ def _is_only_left_over(worker: Worker, program: TrappedProgram, call: Call, sock
 
 def _lacks_privilege(program: TrappedProgram, call: Call, sock: Borrowed, port: int) -> bool:
     """Return whether a container may not bind this port. If we bind it, the kernel checks our capability instead."""
-    is_privileged = program.engine is not None and 0 < port < program.engine.first_unprivileged_port
+    is_privileged = 0 < port < program.network.first_unprivileged_port
     return is_privileged and not capabilities.has(call.tid, capabilities.NET_BIND_SERVICE, sock.fileno())
 
 
@@ -201,7 +201,7 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
     else:
         with _recording_bind(worker, sock, cookie):
             code = _claim_and_bind_udp(worker, program, call, sock, raw)
-            if port and not code and program.engine is not None:
+            if port and not code and program.container is not None:
                 _open_at_engine(worker, program, call, sock)
                 return
             if port and not code:

@@ -18,9 +18,8 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SO_REUSEADDR, SOL_SOCKET
 
-from appswitch.features.containers.worker import fallback
 from appswitch.linux.process import procfs
-from appswitch.linux.sockets import sock_diag, sockaddr
+from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.sockopt import SO_ERROR
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack, unpack
@@ -37,12 +36,12 @@ from appswitch.table.connections.ends import HIDDEN_REUSE, REMOTE, TCP, UNIX, En
 from appswitch.trap import memory, options
 from appswitch.trap.addresses import bound_ports, link_local
 from appswitch.trap.answering import answers
-from appswitch.trap.calls import detached_route, host_loopback, restarts, unknown_port, waiting
+from appswitch.trap.calls import detached_route, host_loopback, restarts, unknown_port, wait_for
 from appswitch.trap.calls.accept import deliver_established
 from appswitch.trap.listeners.listener_options import RECEIVE_BUFFER, read_window
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, remember
 from appswitch.trap.sockets import Listener
-from appswitch.trap.transports import egress, full_queue, remote, tcp, unix
+from appswitch.trap.transports import egress, fallback, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt, loopback_address, raw_connect
 from appswitch.trap.transports.background import BackgroundConnect
 from appswitch.trap.transports.gateway import GatewayConnect
@@ -104,8 +103,8 @@ def connect_to(
             _execute(attempt, destination, port, decision)
             return
         if program.options.wait_for:
-            destination = waiting.wait_target(worker, program, destination, port)
-            if waiting.hold(attempt, destination, port, raw or b"", retry):
+            destination = wait_for.wait_target(worker, program, destination, port)
+            if wait_for.hold(attempt, destination, port, raw or b"", retry):
                 return
         _route(attempt, destination, port)
 
@@ -307,7 +306,7 @@ def _asks_other_hosts(
     """Continue in the background and return True if a program on another host may just have opened the port."""
     program = attempt.program
     asked = unknown_port.address_to_ask(attempt.worker, program, destination, port, decision)
-    if asked is None or _engine_listens(program, destination, port):
+    if asked is None or program.network.has_loopback_listener(destination, port):
         return False
     _, visible = vip_and_destination(program.identity, destination)
     source = attempt.bound_source(asked) if attempt.binding else b""
@@ -318,27 +317,11 @@ def _asks_other_hosts(
 
 def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
     """Return whether this is a container's own DNS server. It may run one if it keeps its engine's resolvers."""
-    engine = attempt.program.engine
-    if engine is None or not engine.container.owns_port_53 or destination == _DOCKER_DNS:
+    container = attempt.program.container
+    if container is None or not container.owns_port_53 or destination == _DOCKER_DNS:
         return False
-    engine_namespace = attempt.worker.table.engine_namespaces.of(
-        engine.container
-    )  # its addresses on the engine's networks
-    return is_loopback(destination) or (
-        engine_namespace is not None and engine_namespace.attachment(destination) is not None
-    )
-
-
-def _engine_listens(program: TrappedProgram, destination: bytes, port: int) -> bool:
-    """Return whether a container outside AppSwitch, but in the same pod, listens on this loopback port."""
-    if program.engine is None or not is_loopback(destination):
-        return False
-    if program.options.is_confined and (destination == _DOCKER_DNS or port == _DNS_PORT):
-        return False  # a DNS server there would forward any name; Docker's listens at a random port
-    try:
-        return port in sock_diag.tcp_ports_listening(program.engine.diag)
-    except OSError:
-        return False
+    own = attempt.worker.table.engine_namespaces.of(container)  # has its addresses on the engine's networks
+    return is_loopback(destination) or (own is not None and own.attachment(destination) is not None)
 
 
 def _in_background(attempt: Attempt, destination: bytes, port: int) -> BackgroundConnect:
@@ -348,7 +331,7 @@ def _in_background(attempt: Attempt, destination: bytes, port: int) -> Backgroun
 
 def _refuse_unless_unlisted(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) -> None:
     """Refuse, unless a listener is not in the table: an unmanaged container's or the machine's."""
-    if _engine_listens(attempt.program, destination, port):
+    if attempt.program.network.has_loopback_listener(destination, port):
         egress.connect(attempt, destination, port, attempt.flow(destination, port)._replace(transport="egress"))
     elif (rejection := host_loopback.connect(attempt, destination, port, refusal)) is not None:
         _reject(attempt, destination, port, rejection)

@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from functools import partial
 
-from appswitch.features.containers.worker.fallback import FallbackConnect
 from appswitch.linux.events import clock
 from appswitch.linux.isolation import namespace
 from appswitch.linux.sockets import placeholder, sock_diag
@@ -27,6 +26,7 @@ from appswitch.trap.program import TrappedProgram, read_options
 from appswitch.trap.transports import detached_egress, remote
 from appswitch.trap.transports.attempt import flow_of
 from appswitch.trap.transports.background import BackgroundConnect, DetachedConnect
+from appswitch.trap.transports.fallback import FallbackConnect
 from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.worker import Worker
 
@@ -87,7 +87,7 @@ def resolve(connect: BackgroundConnect, started_at: int, thread: int = 0) -> Non
         connect.worker.balancer.count(rows)
         remote.dial(connect, decision, port, rows, started_at)
 
-    direct = partial(detached_egress.dial, connect, started_at) if connect.program.engine is None else None
+    direct = partial(detached_egress.dial, connect, started_at) if connect.program.container is None else None
     execute(connect, started_at, to_service, direct, thread=thread)
 
 

@@ -74,7 +74,7 @@ def _decide(
     worker: Worker, program: TrappedProgram, thread: int, destination: bytes, port: int, refusal: Refuse
 ) -> tuple[MachinePort, Direct] | Deny | Refuse:
     """Return the machine's port to connect to, or else the rejection, which is explained to the user if notable."""
-    if program.engine is not None or not (to := worker.machine_ports.lookup(program.identity, destination, port)):
+    if program.container is not None or not (to := worker.machine_ports.lookup(program.identity, destination, port)):
         return refusal
     caller, access = Caller(program.identity, program.options.egress), worker.table.policy.access()
     route = host_loopback.decide(caller, program.options.host_port, to, access, program.explained_ports)

@@ -17,7 +17,6 @@ import time
 from contextlib import closing
 from socket import AF_INET, AF_INET6, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
-from appswitch.features.containers.worker import visible_listeners
 from appswitch.linux.process import credentials, pidfd
 from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.sockopt import SO_PRIORITY
@@ -183,9 +182,7 @@ def _create_listener(
 
 def _reply_when_listening(worker: Worker, program: TrappedProgram, call: Call, listener: Listener) -> None:
     _, port = listener.name
-    # Test suites bind port 0 and count their descriptors. Nothing looks for the process of such a port.
-    if program.engine is not None and (program.identity.vip, port) not in worker.pending_binds.recent_ports:
-        visible_listeners.show(program, call, listener.native, port)
+    program.network.on_listen(call, listener.native, port)
     listen_barrier.reply_when_reachable(worker, program, call, listener.row)
 
 

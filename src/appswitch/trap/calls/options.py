@@ -300,7 +300,7 @@ def _emulated_socket(
         end = worker.end_of(cookie, sock) if setting else end_or_blank(worker, program, sock)
         if end is not None:
             asks_destination = not setting and name == sockopt.SO_ORIGINAL_DST and is_netfilter(level, name)
-            if asks_destination and program.engine is not None and program.engine.contains(sock):
+            if asks_destination and program.network.tracks_original_destination(sock):
                 return None  # a proxy asks where a connection led before a rule in that namespace redirected it
             if end.kind in HOST_NETWORK_KINDS and (is_netfilter(level, name) or (level, name) in _BINDING):
                 raise Failure(errno.EPERM)  # these would act on the host

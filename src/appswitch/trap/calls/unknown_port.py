@@ -37,7 +37,7 @@ def address_to_ask(
         return None
     table = worker.table
     if isinstance(decision, DirectUnlessServed | ByGateway) or (isinstance(decision, Deny) and decision.outside):
-        if program.engine is not None:  # its way out is the engine's network, which is not dialled in the background
+        if program.container is not None:  # its way out is the engine's network, which is not dialled in the background
             return None
         host = redirects.find(table, program.identity, None, destination, port, TCP)
         return host.destination if isinstance(host, ToHost) else None
@@ -56,8 +56,7 @@ def _stays_on_host(worker: Worker, program: TrappedProgram, address: bytes, port
     """Return whether one of the program's own addresses leads to its container alone, or already to a host port."""
     if is_link_local6(address):
         return True
-    if program.engine is not None:
-        container = program.engine.container
+    if (container := program.container) is not None:
         return container.private and (container.exclusive or is_loopback(address))
     if not (program.options.host_port and is_loopback(address)):
         return False

@@ -124,7 +124,7 @@ class HealthMonitor:
         worker = self._worker
         for program in worker.programs.values():
             self.update_refusing(program.number)
-            if program.options.expose or program.engine is not None:
+            if program.options.expose or program.container is not None:
                 for row in worker.table.services(program.number, TCP):
                     worker.listeners.changed(row)
 

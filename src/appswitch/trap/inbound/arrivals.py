@@ -160,11 +160,7 @@ def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tup
     if ring is None or (listener.row.state == DOWN and listener.real_port_fd < 0):  # its replay windows are gone
         return size, None
     program = worker.programs.get(listener.row.program)
-    engine_namespace = (
-        None
-        if program is None or program.engine is None
-        else worker.table.engine_namespaces.of(program.engine.container)
-    )
+    engine_namespace = None if program is None else worker.table.engine_namespaces.of(program.container)
     header = verify(data[:size], ring, listener.row, listener.windows, engine_namespace)
     check_source(worker.table, source, header.party)
     return size, header

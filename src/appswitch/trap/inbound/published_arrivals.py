@@ -24,16 +24,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from socket import SO_REUSEADDR, SOL_SOCKET
 
-from appswitch.features.containers.worker import engine_ports
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets.sockopt import SO_ACCEPTCONN
 from appswitch.linux.sockets.view import View, release, view
 from appswitch.model.address import pack
-from appswitch.model.containers.container import Container
 from appswitch.model.options.exposure import (
     LISTEN_WARNING_DELAY,
     PublishedSocket,
-    server_address,
     unserved_port_warning,
 )
 from appswitch.model.service import TCP, Service
@@ -42,6 +39,7 @@ from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import reset, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.inbound.ingress_delivery import deliver
+from appswitch.trap.network import HOST_NETWORK, ProgramNetwork
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
@@ -94,7 +92,7 @@ class PublishedPorts:
             published.programs.add(program.number)
             published.table_version = -1  # discards the cached backends
             self._update_listening(worker, published)
-        if program.engine is not None:
+        if program.network is not HOST_NETWORK:
             for row in worker.table.services(program.number, TCP):
                 self.changed(worker, row)
         if ports:
@@ -124,7 +122,7 @@ class PublishedPorts:
     def _add(self, worker: Worker, published: PublishedPort) -> PublishedPort:
         on_accept = partial(self._on_accept, worker, published)
         update = partial(self._update_listening, worker, published)
-        run_accept = partial(engine_ports.accept_as_server, worker, published.engine_program, published.endpoint.port)
+        run_accept = partial(_network(worker, published).run_accept, published.endpoint.port)
         published.acceptor = Acceptor(
             worker.events,
             published.sock.fileno(),
@@ -151,21 +149,19 @@ class PublishedPorts:
 
     def changed(self, worker: Worker, row: Service) -> None:
         """Update the ports of a listener that was added or removed."""
-        self._bind_for_container(worker, row)
+        self._bind_in_own_network(worker, row)
         for published in list(self._by_service.get((row.vip, row.port), ())):
             self._update_listening(worker, published)
 
-    def _bind_for_container(self, worker: Worker, row: Service) -> None:
+    def _bind_in_own_network(self, worker: Worker, row: Service) -> None:
         program = worker.programs.get(row.program)
-        if program is None or program.engine is None:
+        if program is None:
             return
-        for endpoint in engine_ports.addresses_to_bind(
-            program.engine.container, program.engine.engine_namespace(worker.table), row
-        ):
+        for endpoint in program.network.addresses_to_expose(row):
             if (row.vip, endpoint, row.program) in self._ports:
                 continue
             try:
-                sock = view(program.engine.bind(endpoint))
+                sock = view(program.network.bind(endpoint))
                 self._add(worker, PublishedPort(endpoint, row.vip, sock, row.program)).programs.add(row.program)
             except OSError as error:
                 log.error("%s of %s is not open at its engine's address: %s", endpoint, row.name, error.strerror)
@@ -233,26 +229,19 @@ class PublishedPorts:
         client = pack(host)
         published.held_for = None
         backends = self._backends(worker, published)
-        container = _container(worker, published)
+        network = _network(worker, published)
         if backends:
-            if container is None:
-                backends = worker.flows.admit_outsider(client, backends)
-            else:
-                backends = engine_ports.admit(worker, container, sock, (client, port), backends)
+            backends = network.admit(worker.flows, sock, (client, port), backends)
             if not backends:
                 reset(sock)
                 return True
         ordered = worker.balancer.order_for(backends, client)
-        if container is not None and container.in_pod:
-            ordered = ordered or backends  # it is drained, but the kubelet would restart it if its probes failed
+        if network.ignores_health():
+            ordered = ordered or backends
         worker.balancer.count(ordered)
 
         def note_for(row: Service) -> Note:
-            if container is None:
-                local = server_address(row, client)
-            else:
-                local = engine_ports.local_address(container, row, sock, client)
-            return Note(INGRESS, client, port, local, row.port)
+            return Note(INGRESS, client, port, network.local_address(row, sock, client), row.port)
 
         if (full := deliver(worker, sock, client, ordered, note_for)) is None:  # delivered
             return True
@@ -298,21 +287,19 @@ def _is_reserved(worker: Worker, published: PublishedPort) -> bool:
     )
 
 
-def _container(worker: Worker, published: PublishedPort) -> Container | None:
+def _network(worker: Worker, published: PublishedPort) -> ProgramNetwork:
     program = worker.programs.get(published.engine_program)
-    return None if program is None or program.engine is None else program.engine.container
+    return HOST_NETWORK if program is None else program.network
 
 
 def _is_backend(worker: Worker, row: Service, published: PublishedPort) -> bool:
     if not published.engine_program:
         return row.state in OPEN and published.endpoint.is_for(row) and _publishes(worker, row.program, published)
-    container = _container(worker, published)
+    network = _network(worker, published)
     return (
-        container is not None
-        and row.program == published.engine_program
-        and (row.state in OPEN or container.in_pod)  # Kubernetes decides when a pod gets connections
-        and published.endpoint
-        in engine_ports.addresses_to_bind(container, worker.table.engine_namespaces.of(container), row)
+        row.program == published.engine_program
+        and (row.state in OPEN or network.ignores_health())
+        and published.endpoint in network.addresses_to_expose(row)
     )
 
 

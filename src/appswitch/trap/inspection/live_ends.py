@@ -10,10 +10,10 @@ from __future__ import annotations
 import socket
 from collections.abc import Mapping
 
-from appswitch.features.containers.worker import engine_network
 from appswitch.linux.sockets import sock_diag
 from appswitch.table.connections.ends import HOST_NETWORK_KINDS, TCP, UNIX, Ends
 from appswitch.table.store import Table
+from appswitch.trap import network
 from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
 from appswitch.trap.program import TrappedProgram
 
@@ -91,11 +91,11 @@ class LiveEnds:
             if end.kind in HOST_NETWORK_KINDS:
                 by_program.setdefault(end.program, set()).add(end.cookie)
         if not by_program.keys() <= self._programs.keys():  # any container may have the sockets of an exited program
-            return engine_network.tcp_cookies(each.engine for each in self._programs.values())
+            return network.tcp_cookies(each.network for each in self._programs.values())
         # A listener's connections can pass to the other programs of its virtual IP.
-        vips = {program.identity.vip for program in self._programs.values() if program.engine is not None}
+        vips = {program.identity.vip for program in self._programs.values() if program.container is not None}
         owners = {number: own for number, own in by_program.items() if self._programs[number].identity.vip in vips}
         chosen = self._engine_sweep.choose(owners)
         vips = {self._programs[number].identity.vip for number in chosen}
-        live = engine_network.tcp_cookies(each.engine for each in self._programs.values() if each.identity.vip in vips)
+        live = network.tcp_cookies(each.network for each in self._programs.values() if each.identity.vip in vips)
         return live.union(*(own for number, own in owners.items() if number not in chosen))

@@ -12,9 +12,9 @@ import functools
 import struct
 from socket import socket
 
-from appswitch.features.containers.worker import engine_network
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.sockets.view import View
+from appswitch.trap.network import namespaces_in_use
 from appswitch.trap.program import Failure, namespace_of, nested_namespaces
 
 _SIOCGIFINDEX = 0x8933
@@ -57,7 +57,7 @@ def is_in_switch_namespace(sock: View) -> bool:
 
 
 def _is_outside(namespace: bytes) -> bool:
-    return namespace == _host_namespace() or namespace in engine_network.by_cookie
+    return namespace == _host_namespace() or namespace in namespaces_in_use
 
 
 def device_index(sock: View) -> int:

@@ -7,10 +7,13 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.features.containers.worker import visible_listeners
 from appswitch.linux.process import namespace_processes, pidfd, procfs
 
 _PREFIX = "socket:["
+#: The number of copies of its listeners that a container's process can get, so that tools such as `lsof` find them.
+MAX_COPIES = 32
+#: The descriptor number that those copies stay below.
+_COPY_LIMIT = 1024
 
 
 class Descriptor(NamedTuple):
@@ -34,13 +37,19 @@ class Descriptor(NamedTuple):
             return False
 
 
+def copy_numbers(limit: int) -> range:
+    """Return the descriptor numbers that copies of listeners can have in a process that may open `limit` files."""
+    end = min(limit, _COPY_LIMIT)
+    return range(end - MAX_COPIES, end)
+
+
 def sockets_in(namespace: int, is_container: bool) -> Iterator[tuple[int, Descriptor]]:
     """Yield the inode and descriptor of each socket of a network namespace's processes, oldest process first."""
     seen: set[int] = set()
     for _ in range(2):  # a daemon may fork and exit during the first pass
         for pid in [pid for pid in namespace_processes.of(namespace) if pid not in seen]:
             seen.add(pid)
-            ours = visible_listeners.numbers(procfs.open_files_limit(pid)) if is_container else ()
+            ours = copy_numbers(procfs.open_files_limit(pid)) if is_container else ()
             try:
                 sockets = procfs.sockets(pid)
             except OSError:  # it has exited

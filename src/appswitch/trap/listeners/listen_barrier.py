@@ -22,7 +22,7 @@ _FIRST_INTERVAL = 0.001
 
 def reply_when_reachable(worker: Worker, program: TrappedProgram, call: Call, row: Service) -> None:
     """Answer a listen() once the programs of its name can reach the listener, on this host and on others."""
-    reply = partial(worker.compiled_maps.reply_when_current, program, call)
+    reply = partial(reply_when_local, worker, program, call)
     if not _must_wait(worker, program, row):
         reply()
         return
@@ -42,11 +42,19 @@ def reply_when_reachable(worker: Worker, program: TrappedProgram, call: Call, ro
     ask(_FIRST_INTERVAL)
 
 
+def reply_when_local(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Answer a listen() once this host's programs can reach the listener. That is now, unless an extension delays it."""
+    for delay in worker.listen_delays:
+        if delay(program, call):
+            return
+    program.reply(call)
+
+
 def _must_wait(worker: Worker, program: TrappedProgram, row: Service) -> bool:
     table = worker.table
     if not row.epoch or not any(claim.host for claim in table.claims(row.vip)):
         return False
-    if program.engine is not None and program.engine.container.private:  # replicas that share no localhost
+    if program.container is not None and program.container.private:  # replicas that share no localhost
         return False
     # The rows come first, because a port is recorded as its row is deleted.
     has_other_rows = len(table.lookup(row.vip, row.port)[0]) > 1

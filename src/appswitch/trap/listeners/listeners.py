@@ -25,7 +25,6 @@ from itertools import islice
 from typing import Final
 
 from appswitch.channel import messages
-from appswitch.features.containers.worker import visible_listeners
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import View, view
@@ -45,7 +44,7 @@ from appswitch.trap.inspection.close_watch import CloseWatch
 from appswitch.trap.listeners import listener_options, orphans, shared_listeners
 from appswitch.trap.listeners.accepting import BlockedAccepts
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
-from appswitch.trap.sockets import Listener
+from appswitch.trap.sockets import Listener, release_port
 from appswitch.trap.supervisor_link import SupervisorLink
 
 log = logging.getLogger("appswitch.worker")
@@ -362,7 +361,7 @@ class Listeners:
         self._withdraw(*removed)
         for listener in removed:
             if listener.native >= 0:
-                visible_listeners.release_port(listener.native)
+                release_port(listener.native)
                 os.close(listener.native)
                 listener.native = -1
             listener_options.forget(listener.cookie)

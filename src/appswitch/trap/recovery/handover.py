@@ -14,7 +14,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
-from appswitch.features.apps.worker.opened_arrivals import OpenedPorts
 from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
 from appswitch.linux.sockets.view import view
 from appswitch.peer.handoff import Note
@@ -22,6 +21,7 @@ from appswitch.peer.tcp import reset, socket_of
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import UNIX
 from appswitch.trap.calls import accept
+from appswitch.trap.extension import WorkerExtension
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.inspection.socket_finder import SocketFinder
@@ -32,8 +32,10 @@ from appswitch.trap.worker import Worker
 
 #: A message is one descriptor with the JSON of [listener's cookie, what it waits for, details...]. It waits for the
 #: peer host's identity header, queue space, or the `Note` with its virtual addresses. Upgrades must keep this format.
-_HEADER, _QUEUE_SPACE, _NOTE = "header", "room", "note"
-#: A client of `--open` waits for a route, and has no listener yet.
+_HEADER = "header"
+_QUEUE_SPACE = "room"
+_NOTE = "note"
+#: A client that an extension has accepted, as at a port of `--open`, waits for a route, and has no listener yet.
 _ROUTE = "route"
 #: A local connection waits for space at any worker's listener. Its details are the listener's row and the `Note`. If
 #: the client is still connecting, its socket's cookie and the arguments of its `SocketFinder` follow.
@@ -42,7 +44,11 @@ _PREFIX = "undelivered-"
 
 
 def save(
-    worker: Worker, supervisor: SupervisorLink, arrivals: Arrivals, published: PublishedPorts, opened: OpenedPorts
+    worker: Worker,
+    supervisor: SupervisorLink,
+    arrivals: Arrivals,
+    published: PublishedPorts,
+    extensions: Sequence[WorkerExtension],
 ) -> None:
     """Hand all undelivered connections to the supervisor. Call this just before the process exits."""
     by_program = defaultdict(list)
@@ -51,9 +57,9 @@ def save(
             by_program[listener.program].append((fd, json.dumps([listener.cookie, *details]).encode()))
     for program_number, fd, details in _local(worker):
         by_program[program_number].append((fd, json.dumps([0, _LOCAL, *details]).encode()))
-    for host_port, fd in opened.undelivered():
-        if (program := opened.program_at(host_port)) is not None:
-            by_program[program].append((fd, json.dumps([0, _ROUTE]).encode()))
+    for extension in extensions:
+        for program_number, fd in extension.save():
+            by_program[program_number].append((fd, json.dumps([0, _ROUTE]).encode()))
     for number, items in by_program.items():
         writer, reader = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         with writer, reader:
@@ -111,12 +117,13 @@ def take(supervisor: SupervisorLink, stored: dict[str, list[int]]) -> list[tuple
     return items
 
 
-def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, data: bytes) -> None:
+def resume(worker: Worker, arrivals: Arrivals, extensions: Sequence[WorkerExtension], fd: int, data: bytes) -> None:
     """Continue delivering one connection. The program's listeners must have been recovered first."""
     cookie, *details = json.loads(data)
     listener = worker.listeners.get(cookie)
     if details[0] == _ROUTE:
-        opened.admit(fd)
+        if not any(extension.resume(fd) for extension in extensions):
+            reset(socket_of(fd))
     elif details[0] == _LOCAL:
         _resume_local(worker, fd, *details[1:])
     elif listener is None:
@@ -137,7 +144,8 @@ def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, dat
 def _resume_local(
     worker: Worker, fd: int, encoded_row: str, fields: list[Any], cookie: int = 0, finder: Sequence[Any] = ()
 ) -> None:
-    row, note = read_service(bytes.fromhex(encoded_row)), _decode_note(fields)
+    row = read_service(bytes.fromhex(encoded_row))
+    note = _decode_note(fields)
     if (end := worker.ends.get(cookie)) is not None:
         theirs = socket.socket(fileno=fd)
         full_queue.QueuedConnect(worker, row, note, end, theirs, SocketFinder(*finder), lambda row, code: None)

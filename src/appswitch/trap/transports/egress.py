@@ -13,20 +13,18 @@ import os
 import select
 import socket
 from collections.abc import Callable
-from contextlib import closing, nullcontext
-from functools import partial
-from socket import SOCK_STREAM, SOL_SOCKET
+from contextlib import closing
+from socket import SOL_SOCKET
 
-from appswitch.linux.firewall import firewall_copy
 from appswitch.linux.network import routes
-from appswitch.linux.process import credentials
 from appswitch.linux.sockets import sockaddr
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.model.address import is_loopback
+from appswitch.model.address import is_link_local6, is_loopback
 from appswitch.model.telemetry.flow import Flow
 from appswitch.peer.handoff import Note
 from appswitch.table.connections.ends import EGRESS
 from appswitch.trap.answering.waiting_calls import deadline_of
+from appswitch.trap.network import ProgramNetwork
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.sockets import apply_options, name_of
 from appswitch.trap.transports.attempt import Attempt, loopback_address, raw_connect
@@ -47,17 +45,8 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow, check: 
     worker, program, call = attempt.worker, attempt.program, attempt.call
     source = shown_source(program, destination)
     attempt.check_unique(source, destination, port)
-    is_filtered = program.engine is not None and program.engine.is_filtered(worker.table)
-    if is_filtered:
-        _update_rules(worker, program)
-    with nullcontext() if program.engine is None else program.engine.entered():
-        address = _address(attempt.family, destination, port)
-        create = partial(_socket.socket, attempt.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
-        if is_filtered:
-            new = credentials.call_as(credentials.of_thread(call.tid), create)
-        else:
-            new = credentials.create_as(program.identity.uid, create)
-    with closing(new):
+    with closing(program.network.create_socket(attempt.family, program.identity.uid, call)) as new:
+        address = _address(program.network, attempt.family, destination, port)
         nonblocking = attempt.copy_settings(new)
         apply_options(new, options := attempt.options())
         fcntl.fcntl(new.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
@@ -86,24 +75,17 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow, check: 
 
 def shown_source(program: TrappedProgram, destination: bytes) -> bytes | None:
     """Return the address that the program sees as its own on such a connection, or None if that is the real one."""
-    is_engine_first = program.engine is not None and program.engine.container.engine_first
+    is_engine_first = program.container is not None and program.container.engine_first
     return None if is_engine_first or is_loopback(destination) else program.identity.source_for(destination)
 
 
-def _update_rules(worker: Worker, program: TrappedProgram) -> None:
-    """Apply the firewall rules that a container has just added, before the supervisor notices them. Raises Failure."""
-    assert program.engine is not None
+def _address(network: ProgramNetwork, family: int, destination: bytes, port: int) -> bytes:
+    """Encode the destination. A link-local address gets the network's interface, because the program sees only one."""
+    if not is_link_local6(destination):
+        return sockaddr.encode(family, destination, port)
     try:
-        state_dir = f"{worker.settings.run_dir}/state"
-        firewall_copy.copy_rules(program.diag.fileno(), program.engine.diag.fileno(), state_dir)
-    except OSError:
-        raise Failure(errno.EACCES) from None
-
-
-def _address(family: int, destination: bytes, port: int) -> bytes:
-    """Encode the destination. A link-local address gets the host's interface, because the program sees only one."""
-    try:
-        scope = routes.scope_id(destination)
+        with network.entered():
+            scope = routes.scope_id(destination)
     except OSError as error:
         raise Failure(error.errno or errno.ENETUNREACH) from None
     return sockaddr.encode(family, destination, port, scope)

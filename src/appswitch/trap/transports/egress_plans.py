@@ -42,8 +42,8 @@ def prepare(worker: Worker, program: TrappedProgram, destination: bytes, port: i
         decision = next(cluster_ip.choices(decision, (destination, port), 0, decide)).decision
     if not isinstance(decision, Direct | ByEngine) or is_link_local6(destination):
         return None
-    flow, engine = flow_of(worker, program, destination, port).decided(decision), program.engine
-    if flow.verdict != ALLOWED or (engine is not None and engine.is_filtered(worker.table)):
+    flow = flow_of(worker, program, destination, port).decided(decision)
+    if flow.verdict != ALLOWED or program.network.is_filtered():
         return None  # each such connect needs an audit entry, or the container's current firewall rules
     plan = EgressPlan(
         entry=entries[0][1],

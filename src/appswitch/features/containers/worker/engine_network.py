@@ -1,4 +1,4 @@
-"""Gives access to the network namespace that a container engine created for a container.
+"""Implements a container's `ProgramNetwork`: the network namespace that its engine has created.
 
 No program runs in that namespace. The worker listens there, and makes the container's outside connections from there.
 """
@@ -6,81 +6,136 @@ No program runs in that namespace. The worker listens there, and makes the conta
 from __future__ import annotations
 
 import _socket
+import errno
 import os
 import socket
-from collections.abc import Iterable
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any
 
+from appswitch.features.containers.worker import engine_ports, visible_listeners
+from appswitch.linux.firewall import firewall_copy
 from appswitch.linux.isolation import other_namespace
+from appswitch.linux.process import credentials
 from appswitch.linux.sockets import ports, sock_diag
-from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.address import is_loopback, pack
 from appswitch.model.containers import detours
-from appswitch.model.containers.container import Container
+from appswitch.model.containers.container import DOCKER_DNS, Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.options.exposure import PublishedSocket
-from appswitch.table.store import Table
+from appswitch.model.service import Service
+from appswitch.table.telemetry.outcomes import Outcomes
+from appswitch.trap.network import ProgramNetwork, namespaces_in_use
+from appswitch.trap.program import Failure, TrappedProgram, namespace_of
+from appswitch.trap.worker import Worker
 
-#: The engines' namespaces by SO_NETNS_COOKIE, with an entry for each program. Their sockets count as the host's.
-by_cookie: dict[bytes, list[EngineNetwork]] = {}
+_DNS_PORT = 53
+_DOCKER_DNS = pack(DOCKER_DNS)
 
 
-class EngineNetwork:
-    """One program's handle on its engine's network namespace."""
+class EngineNetwork(ProgramNetwork):
+    """The handle of program `number` on its engine's network namespace."""
 
-    def __init__(self, container: Container, fd: int) -> None:
+    diag: socket.socket
+
+    def __init__(self, worker: Worker, number: int, container: Container, fd: int) -> None:
         """Take over `fd`, a socket in that namespace. It is shared, so this opens its own sock_diag socket instead."""
-        self.container = container
         try:
             with other_namespace.of_socket(fd):
-                self.diag = sock_diag.open_socket()
-                self.first_unprivileged_port = ports.first_unprivileged()
+                diag = sock_diag.open_socket()
+                first_unprivileged_port = ports.first_unprivileged()
         finally:
             os.close(fd)
-        self.cookie = self.diag.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
-        by_cookie.setdefault(self.cookie, []).append(self)
-        self._engine_namespace: tuple[int, EngineNamespace | None] = -1, None
+        super().__init__(diag, namespace_of(diag), first_unprivileged_port)
+        self._worker = worker
+        self._number = number
+        self._container = container
+        self._cached_record: tuple[int, EngineNamespace | None] = -1, None
+        namespaces_in_use[self.cookie] += 1
 
-    def engine_namespace(self, table: Table) -> EngineNamespace | None:
+    def close(self) -> None:
+        self.diag.close()
+        namespaces_in_use[self.cookie] -= 1
+        if not namespaces_in_use[self.cookie]:
+            del namespaces_in_use[self.cookie]
+
+    @property
+    def _program(self) -> TrappedProgram:
+        return self._worker.programs[self._number]
+
+    def _record(self) -> EngineNamespace | None:
         """Return the namespace's record, which is cached for one version of the table."""
-        if self._engine_namespace[0] != (version := table.version()):
-            self._engine_namespace = version, table.engine_namespaces.of(self.container)
-        return self._engine_namespace[1]
+        table = self._worker.table
+        if self._cached_record[0] != (version := table.version()):
+            self._cached_record = version, table.engine_namespaces.of(self._container)
+        return self._cached_record[1]
 
-    def is_filtered(self, table: Table) -> bool:
-        """Return whether the namespace may have firewall rules, which can match the creator of a socket."""
-        return (
-            engine_namespace := self.engine_namespace(table)
-        ) is not None and engine_namespace.detour in detours.FILTERED
-
-    def contains(self, sock: _socket.socket) -> bool:
-        return sock.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8) == self.cookie
+    # connecting to the outside ----------------------------------------------------------------------
 
     def entered(self) -> AbstractContextManager[None]:
         return other_namespace.of_socket(self.diag.fileno())
 
-    def bind(self, endpoint: PublishedSocket) -> int:
-        """Return a TCP socket that is bound in the namespace. Raises OSError."""
-        family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
-        with self.entered(), socket.socket(family) as sock:
-            sock.setblocking(False)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # an exec may reuse a port that was just closed
-            if family == socket.AF_INET6:
-                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            sock.bind((endpoint.address, endpoint.port))
-            return sock.detach()
+    def is_filtered(self) -> bool:
+        record = self._record()
+        return record is not None and record.detour in detours.FILTERED
 
-    def close(self) -> None:
-        self.diag.close()
-        by_cookie[self.cookie].remove(self)
-        if not by_cookie[self.cookie]:
-            del by_cookie[self.cookie]
+    def create_socket(self, family: int, uid: int, call: Call) -> _socket.socket:
+        """Create the socket in the namespace. If rules there may match its owner, that is the calling thread's user."""
+        if not self.is_filtered():
+            with self.entered():
+                return super().create_socket(family, uid, call)
+        self._update_rules()
+        create = partial(_socket.socket, family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
+        with self.entered():
+            return credentials.call_as(credentials.of_thread(call.tid), create)
 
+    def _update_rules(self) -> None:
+        """Apply the firewall rules that the container has just added, before the supervisor notices. Raises Failure."""
+        state_dir = f"{self._worker.settings.run_dir}/state"
+        try:
+            firewall_copy.copy_rules(self._program.diag.fileno(), self.diag.fileno(), state_dir)
+        except OSError:
+            raise Failure(errno.EACCES) from None
 
-def tcp_cookies(engines: Iterable[EngineNetwork | None]) -> set[int]:
-    """Return the SO_COOKIEs of the TCP sockets in the namespaces of these handles. Each is listed once."""
-    cookies: set[int] = set()
-    for engine in {each.cookie: each for each in engines if each is not None}.values():
-        with suppress(OSError):
-            cookies |= sock_diag.tcp_cookies(engine.diag)
-    return cookies
+    def tracks_original_destination(self, sock: _socket.socket) -> bool:
+        return namespace_of(sock) == self.cookie
+
+    def has_loopback_listener(self, destination: bytes, port: int) -> bool:
+        """Return whether a container outside AppSwitch, but in the same pod, listens on this loopback port."""
+        if not is_loopback(destination):
+            return False
+        if self._program.options.is_confined and (destination == _DOCKER_DNS or port == _DNS_PORT):
+            return False  # a DNS server there would forward any name; Docker's listens at a random port
+        try:
+            return port in sock_diag.tcp_ports_listening(self.diag)
+        except OSError:
+            return False
+
+    # exposing a listener ----------------------------------------------------------------------------
+
+    def on_listen(self, call: Call, native: int, port: int) -> None:
+        # Test suites bind port 0 and count their descriptors. Nothing looks for the process of such a port.
+        if (self._program.identity.vip, port) not in self._worker.pending_binds.recent_ports:
+            visible_listeners.show(self._program, call, native, port)
+
+    def addresses_to_expose(self, row: Service) -> list[PublishedSocket]:
+        return engine_ports.addresses_to_bind(self._container, self._record(), row)
+
+    def ignores_health(self) -> bool:
+        """Kubernetes decides when a pod gets connections, and the kubelet would restart it if its probes failed."""
+        return self._container.in_pod
+
+    def run_accept(self, port: int, accept: Callable[[], Any]) -> Any:
+        if self.is_filtered():
+            return engine_ports.accept_as_server(self._worker, self._number, port, accept)
+        return accept()
+
+    def admit(
+        self, flows: Outcomes, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]
+    ) -> list[Service]:
+        return engine_ports.admit(self._worker, self._container, sock, client, rows)
+
+    def local_address(self, row: Service, sock: _socket.socket, client: bytes) -> bytes:
+        return engine_ports.local_address(self._container, row, sock, client)

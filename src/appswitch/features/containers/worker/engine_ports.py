@@ -77,10 +77,7 @@ def admit(
 
 
 def accept_as_server(worker: Worker, number: int, port: int, accept: Callable[[], Any]) -> Any:
-    """Call `accept` as the user who serves a container's port, if firewall rules may match its replies by owner."""
-    program = worker.programs.get(number)
-    if program is None or program.engine is None or not program.engine.is_filtered(worker.table):
-        return accept()
+    """Call `accept` as the user who serves a container's port, because firewall rules may match its replies by owner."""
     for row in worker.table.services(number, TCP):
         if row.port == port and (listener := worker.listeners.get(row.cookie)) is not None:
             for thread in (*listener.waiting, *listener.accepted_by, listener.holder[0]):

@@ -8,35 +8,24 @@ cannot close that copy. It shuts the socket down with the listener, and lets the
 from __future__ import annotations
 
 import os
-import socket
-import struct
 from collections.abc import Collection
 from contextlib import suppress
 
-from appswitch.linux.libc import libc
 from appswitch.linux.process import procfs
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.trap.inspection.socket_holders import copy_numbers
 from appswitch.trap.program import Failure, TrappedProgram
 
-#: The number of copies that one process can get, and the descriptor number that they stay below.
-MAX_COPIES, _NUMBER_LIMIT = 32, 1024
 #: The number of free descriptors below the copies. Another thread must not reach the chosen one before it is filled.
 _MIN_FREE_BELOW = 512
-_ON = struct.pack("i", 1)
-
-
-def numbers(limit: int) -> range:
-    """Return the descriptor numbers that copies can have in a process that may open `limit` files."""
-    end = min(limit, _NUMBER_LIMIT)
-    return range(end - MAX_COPIES, end)
 
 
 def free_number(used: Collection[int], limit: int) -> int | None:
     """Return the descriptor number for a copy, in a process that may open `limit` files. None if there is no room."""
-    first = numbers(limit).start
+    first = copy_numbers(limit).start
     if first - sum(number < first for number in used) < _MIN_FREE_BELOW:
         return None
-    return next((number for number in reversed(numbers(limit)) if number not in used), None)
+    return next((number for number in reversed(copy_numbers(limit)) if number not in used), None)
 
 
 def show(program: TrappedProgram, call: Call, native: int, port: int) -> None:
@@ -47,11 +36,3 @@ def show(program: TrappedProgram, call: Call, native: int, port: int) -> None:
         if number is not None and not procfs.same_socket(call.tid, native):
             program.connection_ports.add(port)
             program.replace(call, native, number, True)
-
-
-def release_port(native: int) -> None:
-    """Let other sockets bind the port of a closed listener, although a copy of its native socket may remain.
-
-    This must work when the worker has no free descriptor, so it creates no socket object.
-    """
-    libc.setsockopt(native, socket.SOL_SOCKET, socket.SO_REUSEADDR, _ON, len(_ON))

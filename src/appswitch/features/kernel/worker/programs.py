@@ -11,16 +11,19 @@ import _socket
 import errno
 import os
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing
 from functools import partial
 from socket import AF_INET, AF_INET6, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
 
+from appswitch.channel.messages import AttachProgram
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.hooks import Hooks, new_id
 from appswitch.features.kernel.layout import Gate
 from appswitch.features.kernel.worker import inbound
 from appswitch.features.kernel.worker.bound_sockets import BoundSockets, new_twin, requested_address, twin_address
+from appswitch.features.kernel.worker.bound_sockets import key_of as bound_sockets_key
+from appswitch.features.kernel.worker.compiled_maps import CompiledMaps
 from appswitch.features.kernel.worker.inbound import KernelListener
 from appswitch.features.kernel.worker.outbound import FallbackPort
 from appswitch.features.kernel.worker.tcp_tables import TcpTables
@@ -39,9 +42,11 @@ from appswitch.trap.answering import new_descriptors
 from appswitch.trap.calls import HANDLERS, listen, restarts
 from appswitch.trap.calls.bind import bind_ephemeral, claiming_port, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
+from appswitch.trap.extension import Feature, WorkerExtension
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inspection.namespaces import is_in_switch_namespace
 from appswitch.trap.listeners import listen_barrier
+from appswitch.trap.options import KERNEL, ProgramOptions
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import name_of
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -57,40 +62,64 @@ class KernelGenerator(SeccompGenerator):
     __slots__ = ()
 
 
-class KernelCalls:
-    """A worker's programs that use the kernel generator. `handlers` maps system call numbers to their handlers."""
+class KernelCalls(WorkerExtension):
+    """A worker's programs that use the kernel generator."""
+
+    provides = Feature.KERNEL_GENERATOR
 
     def __init__(self, worker: Worker, supervisor: SupervisorLink) -> None:
         self._worker, self._supervisor = worker, supervisor
         self._host = procfs.network_namespace(os.getpid())
         self._hooks: dict[int, Hooks] = {}
         self._ports: dict[int, FallbackPort] = {}
-        self.bound_sockets: dict[int, BoundSockets] = {}
+        self._bound_sockets: dict[int, BoundSockets] = {}
         self._tcp_tables = TcpTables(worker)
         #: The listeners by real port.
         self._servers: dict[int, KernelListener] = {}
         #: The same by their listeners' cookies.
         self._server_of: dict[int, KernelListener] = {}
-        self.handlers: dict[int, Handler] = {
+        self._handlers: dict[int, Handler] = {
             NUMBERS["socket"]: self._make_socket,
             NUMBERS["bind"]: partial(self._dispatch, self._bind, HANDLERS["bind"]),
             NUMBERS["listen"]: partial(self._dispatch, self._listen, HANDLERS["listen"]),
             NUMBERS["ioctl"]: HANDLERS["ioctl"],
             NUMBERS["ptrace"]: HANDLERS["ptrace"],
         }
-        worker.compiled_maps.updated = self._sweep
+        self._compiled_maps = CompiledMaps(worker.table, worker.pending, self._sweep)
+        #: The stored Unix listeners of the program that is being recovered, by cookie.
+        self._unix_listeners: dict[int, list[int]] = {}
 
-    def attach(self, program: TrappedProgram, fds: Sequence[int], fallback: int, tcp_tables: Sequence[int]) -> None:
-        """Start serving a program. Takes ownership of the descriptors."""
-        hooks = self._hooks[program.number] = Hooks(fds)
-        self._ports[program.number] = FallbackPort(self._worker, program, hooks, fallback)
-        self.bound_sockets[program.number] = BoundSockets(program, hooks, self._supervisor)
-        self._tcp_tables.add(program.number, hooks, tcp_tables)
-        self._worker.compiled_maps.watch()
+    def generator(self, options: ProgramOptions, fd: int) -> KernelGenerator | None:
+        return KernelGenerator(fd) if options.generator == KERNEL else None
 
-    def recover(self, program: TrappedProgram, unix_listeners: dict[int, list[int]]) -> None:
-        """Serve the listeners of a previous worker or program. `unix_listeners` comes from `inbound.take_stored`."""
-        worker, hooks = self._worker, self._hooks[program.number]
+    def attach(self, program: TrappedProgram, message: AttachProgram) -> None:
+        if message.fallback is None:
+            return
+        hooks = self._hooks[program.number] = Hooks(message.hooks)
+        self._ports[program.number] = FallbackPort(self._worker, program, hooks, message.fallback)
+        self._bound_sockets[program.number] = BoundSockets(program, hooks, self._supervisor)
+        self._tcp_tables.add(program.number, hooks, message.tcp_tables)
+        self._compiled_maps.watch()
+
+    def handlers(self, program: TrappedProgram) -> Mapping[int, Handler] | None:
+        return self._handlers if program.options.generator == KERNEL else None
+
+    def delay_listen(self, program: TrappedProgram, call: Call) -> bool:
+        """Delay any program's listen() until the BPF maps have its listener."""
+        return self._compiled_maps.delay_reply(program, call)
+
+    def recover(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
+        if fds := stored.pop(bound_sockets_key(program.number), None):
+            self._bound_sockets[program.number].resume(*fds)
+        self._unix_listeners = inbound.take_stored(stored)
+
+    def listeners_recovered(self, program: TrappedProgram) -> None:
+        """Serve the listeners of a previous worker or program."""
+        if program.options.generator != KERNEL:
+            return
+        worker = self._worker
+        hooks = self._hooks[program.number]
+        unix_listeners = self._unix_listeners
         gates = {gate.instance: (port, gate.id) for port, gate in hooks.gates().items()}
         for row in worker.table.services(program.number, TCP):
             if (listener := worker.listeners.get(row.cookie)) is None or row.cookie in self._server_of:
@@ -117,12 +146,12 @@ class KernelCalls:
                     # The supervisor has closed its copies, unless it keeps the listener for a later program.
                     self._pop(server).close(shut_down=False)
             self._ports.pop(program.number).close()
-            self.bound_sockets.pop(program.number).close()
+            self._bound_sockets.pop(program.number).close()
             self._tcp_tables.remove(program.number)
             for fd in hooks.fds:
                 os.close(fd)
 
-    def release(self, cookie: int) -> None:
+    def release_listener(self, cookie: int) -> None:
         """Stop serving a listener, and leave its Unix listener open for a successor."""
         if (server := self._server_of.get(cookie)) is not None:
             self._pop(server).release()
@@ -179,7 +208,7 @@ class KernelCalls:
     def _bind(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
         raw, state = read_address(program, call), hooks.state(sock)
         raw = own_addresses.for_bind(self._worker.table, program.identity.vip, raw)
-        wanted_port, bound_sockets = int.from_bytes(raw[2:4]), self.bound_sockets[program.number]
+        wanted_port, bound_sockets = int.from_bytes(raw[2:4]), self._bound_sockets[program.number]
         if self._waits_for_port(program, call, wanted_port):
             return
         with closing(new_twin(program, sock, state)) as twin:
@@ -205,7 +234,7 @@ class KernelCalls:
 
     def _bind_twin(self, program: TrappedProgram, twin: _socket.socket, raw: bytes) -> None:
         if len(raw) >= sockaddr.IN_SIZE and not any(raw[2:4]):
-            bind_ephemeral(self._worker, program, twin, raw, self.bound_sockets[program.number])
+            bind_ephemeral(self._worker, program, twin, raw, self._bound_sockets[program.number])
         else:
             call_libc("bind", twin.fileno(), raw, len(raw))
 
@@ -215,7 +244,7 @@ class KernelCalls:
         for listener in worker.listeners.on_port(program, port):
             self._remove_if_closed(self._server_of.get(listener.cookie))
         if held := worker.listeners.reserved_ports.is_held(program, port):
-            retry = partial(worker.handle, self.handlers[call.nr], program, call)
+            retry = partial(worker.handle, self._handlers[call.nr], program, call)
             worker.listeners.reserved_ports.when_free(program, port, call, retry)
         return held
 
@@ -229,7 +258,7 @@ class KernelCalls:
             sock.listen(backlog)
             if is_foreign:
                 worker.listeners.claim(program)
-            worker.compiled_maps.reply_when_current(program, call)
+            listen_barrier.reply_when_local(worker, program, call)
             return
         if state.role != layout.LISTENER and not tcp.has_failed(sock):
             raise Failure(errno.EINVAL)

@@ -56,7 +56,7 @@ class Roles:
         )
 
     def _run_worker(self, index: int, channel: socket.socket) -> NoReturn:
-        trap_loop.run(channel, self.worker_settings(index))
+        trap_loop.run(channel, self.worker_settings(index), self._features.worker)
 
     def _run_relay(self, channel: socket.socket) -> NoReturn:
         table = Table(self._run_dir.table)  # LMDB allows one handle per process

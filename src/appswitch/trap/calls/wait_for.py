@@ -32,8 +32,7 @@ def wait_target(worker: Worker, program: TrappedProgram, destination: bytes, por
 
 
 def _vip_of(worker: Worker, program: TrappedProgram, name: str) -> bytes | None:
-    container = None if program.engine is None else program.engine.container
-    return names.vip_for(worker.table, program.options.linked(name), program.identity, container)
+    return names.vip_for(worker.table, program.options.linked(name), program.identity, program.container)
 
 
 def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Handler) -> bool:
@@ -90,11 +89,10 @@ def _is_awaited(attempt: Attempt, destination: bytes, port: int) -> bool:
     is_own_vip = vip == identity.vip
     if (instance := redirects.to_instance(attempt.worker.table, destination)) is not None:
         vip = instance.vip
-    if (engine := attempt.program.engine) is not None:
-        # The engine's resolver may have returned the address of a container (engine namespace) that is not listening
-        # yet.
+    if (container := attempt.program.container) is not None:
+        # The engine's resolver may have returned the address of a container that is not listening yet.
         engine_namespaces = attempt.worker.table.engine_namespaces
-        target = engine_namespaces.at(destination, own_namespace := engine_namespaces.of(engine.container))
+        target = engine_namespaces.at(destination, own_namespace := engine_namespaces.of(container))
         if target is not None and direct_source(identity, own_namespace, target, destination) is not None:
             vip = target.vip
     for name, awaited_port, expected in attempt.program.options.wait_for:

@@ -16,7 +16,7 @@ from __future__ import annotations
 import _socket
 import os
 import select
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from socket import MSG_DONTWAIT, MSG_NOSIGNAL, MSG_PEEK, SHUT_WR, SO_LINGER, SOL_SOCKET
@@ -36,7 +36,10 @@ from appswitch.model.service import Service
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import END_AT_CLOSE, loopback_pair, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
+from appswitch.trap.extension import Feature, WorkerExtension
 from appswitch.trap.inbound.ingress_delivery import deliver
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
 
 #: Seconds that a client may spend in each stage: sending its header, waiting for queue space, and reading an error.
@@ -82,11 +85,14 @@ class _StandIn(NamedTuple):
 _Stage = dict[_Client, None]
 
 
-class OpenedPorts:
+class OpenedPorts(WorkerExtension):
     """The ports that this worker's programs have opened, and the clients accepted there but not yet delivered."""
 
-    def __init__(self, worker: Worker) -> None:
-        self._worker, self._events = worker, worker.events
+    provides = Feature.OPENED_PORTS
+
+    def __init__(self, worker: Worker, _supervisor: SupervisorLink) -> None:
+        self._worker = worker
+        self._events = worker.events
         #: Each port's acceptor, and the programs that have opened it.
         self._ports: dict[PublishedSocket, tuple[Acceptor, set[int]]] = {}
         self._reading: _Stage = {}
@@ -96,14 +102,24 @@ class OpenedPorts:
         #: Whether a listener's server speaks first, by cookie. It probably does not if it has been sent HTTP or TLS.
         self._speaks_first: dict[int, bool] = {}
 
-    def add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
+    def open_ports(self, program: TrappedProgram, ports: dict[PublishedSocket, int]) -> None:
+        for endpoint in [endpoint for endpoint in ports if endpoint.by_host]:
+            self._add(program.number, endpoint, ports.pop(endpoint))
+
+    def close_ports(self, number: int, endpoints: Collection[PublishedSocket]) -> None:
+        self._forget(number, endpoints)
+
+    def detach(self, program: TrappedProgram) -> None:
+        self._forget(program.number)
+
+    def _add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
         """Take ownership of `fd` for program `number`. It replaces an earlier socket, which may have been shut down."""
-        acceptor = Acceptor(self._events, fd, lambda new, _: self.admit(new), self._worker.handle_fd_shortage)
+        acceptor = Acceptor(self._events, fd, lambda new, _: self._admit(new), self._worker.handle_fd_shortage)
         earlier_programs = self._close_port(endpoint) if endpoint in self._ports else set()
         self._ports[endpoint] = acceptor, earlier_programs | {number}
         acceptor.start()
 
-    def forget(self, number: int, endpoints: Collection[PublishedSocket] | None = None) -> None:
+    def _forget(self, number: int, endpoints: Collection[PublishedSocket] | None = None) -> None:
         """Remove a program from some ports, or all. Accepted clients stay, because they may be for another program."""
         for endpoint, (_, programs) in list(self._ports.items()):
             if endpoints is None or endpoint in endpoints:
@@ -111,7 +127,7 @@ class OpenedPorts:
             if not programs:
                 self._close_port(endpoint)
 
-    def program_at(self, host_port: int) -> int | None:
+    def _program_at(self, host_port: int) -> int | None:
         """Return any program of this worker that has opened the port."""
         return next((min(programs) for at, (_, programs) in self._ports.items() if at.host_port == host_port), None)
 
@@ -122,7 +138,7 @@ class OpenedPorts:
         os.close(acceptor.fd)
         return programs
 
-    def admit(self, fd: int) -> None:
+    def _admit(self, fd: int) -> None:
         """Take ownership of a connection from which nothing has been read."""
         sock = socket_of(fd)
         try:
@@ -136,9 +152,14 @@ class OpenedPorts:
             client.handle = self._events.watch(sock.fileno(), lambda events: self._peek(client, events), _MORE_DATA)
             client.pause_timer = self._events.call_later(_SILENCE, lambda: self._on_pause(client))
 
-    def undelivered(self) -> list[tuple[int, int]]:
-        """Return the host port and the descriptor of each client that another worker could `admit`."""
-        return [(client.host_port, client.sock.fileno()) for client in (*self._queued, *self._reading)]
+    def save(self) -> Iterator[tuple[int, int]]:
+        for client in (*self._queued, *self._reading):
+            if (program := self._program_at(client.host_port)) is not None:
+                yield program, client.sock.fileno()
+
+    def resume(self, fd: int) -> bool:
+        self._admit(fd)
+        return True
 
     # stages -----------------------------------------------------------------------------------------
 

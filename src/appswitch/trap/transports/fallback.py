@@ -21,6 +21,7 @@ from appswitch.model.routing.results import ByEngine, Direct, DirectFirst, Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT
 from appswitch.peer.handoff import Note
+from appswitch.trap.network import HOST_NETWORK
 from appswitch.trap.sockets import apply_options
 from appswitch.trap.transports import egress, remote
 from appswitch.trap.transports.attempt import Attempt, flow_of, raw_connect
@@ -136,10 +137,12 @@ class FallbackConnect(DetachedConnect):
 
     def _connect_by_engine(self, address: bytes, port: int) -> None:
         """Start connecting over the engine's network. Raises OSError."""
-        engine, events, family = self.program.engine, self.worker.events, self.end.family
-        if engine is None or engine.is_filtered(self.worker.table):  # rules may match the caller, who is unknown here
+        network = self.program.network
+        events = self.worker.events
+        family = self.end.family
+        if network is HOST_NETWORK or network.is_filtered():  # rules may match the caller, who is unknown here
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the engine's network cannot be used")
-        with engine.entered():
+        with network.entered():
             sock = _socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         with suppress(OSError):
             apply_options(sock, self.end.options)

@@ -1,0 +1,104 @@
+"""The interface by which a feature takes part in a worker. `appswitch.assembly` lists the implementations.
+
+The worker calls its extensions in the order of that list, when programs and their listeners come and go. Calls such as
+connect() and accept() never pass through them. An extension changes those for one program by giving it other `handlers`,
+or another network (`network.ProgramNetwork`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from enum import Enum
+from typing import ClassVar
+
+from appswitch.channel.messages import AttachProgram
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.options.exposure import PublishedSocket
+from appswitch.trap.generators import Generator
+from appswitch.trap.options import KERNEL, ProgramOptions
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.worker import Handler, Worker
+
+
+class Feature(Enum):
+    """What a program can need beyond the worker's core. The values appear in the log."""
+
+    CONTAINERS = "containers"
+    KERNEL_GENERATOR = "the kernel generator"
+    OPENED_PORTS = "opened ports"
+
+
+def needed_by(message: AttachProgram, options: ProgramOptions) -> set[Feature]:
+    """Return the features without which a program must not be served."""
+    is_needed = {
+        Feature.CONTAINERS: message.container is not None,
+        Feature.KERNEL_GENERATOR: options.generator == KERNEL,
+        Feature.OPENED_PORTS: any(place.by_host for place in message.places),
+    }
+    return {feature for feature in Feature if is_needed[feature]}
+
+
+class WorkerExtension:
+    """One feature's part of one worker. Each method is called for every program, and does nothing by default."""
+
+    provides: ClassVar[Feature]
+
+    # attaching --------------------------------------------------------------------------------------
+
+    def generator(self, options: ProgramOptions, fd: int) -> Generator | None:
+        """Return the generator that reads a new program's calls from `fd`, or None to leave that to the worker."""
+        return None
+
+    def attach(self, program: TrappedProgram, message: AttachProgram) -> None:
+        """Take ownership of the feature's descriptors in `message`. Called before the worker lists the program."""
+
+    def handlers(self, program: TrappedProgram) -> Mapping[int, Handler] | None:
+        """Return the handlers of an attached program by system call number, or None for the usual ones."""
+        return None
+
+    # ports and listeners ----------------------------------------------------------------------------
+
+    def open_ports(self, program: TrappedProgram, ports: dict[PublishedSocket, int]) -> None:
+        """Remove the ports of the host that the feature serves from `ports`, and take ownership of their sockets."""
+
+    def close_ports(self, number: int, endpoints: Collection[PublishedSocket]) -> None:
+        """Release ports of the host that a running program has lost to another."""
+
+    def delay_listen(self, program: TrappedProgram, call: Call) -> bool:
+        """Return True to answer a successful listen() later, because some clients cannot reach the listener yet."""
+        return False
+
+    def release_listener(self, cookie: int) -> None:
+        """Stop serving a listener, and leave it open: the supervisor is about to pass it to another program."""
+
+    # saving and recovering --------------------------------------------------------------------------
+
+    def save(self) -> Iterable[tuple[int, int]]:
+        """Return the clients that it has accepted, but not routed yet. Called when the worker exits in order.
+
+        Each is a program's number and a descriptor. That program's next worker passes the client to `resume`.
+        """
+        return ()
+
+    def resume(self, fd: int) -> bool:
+        """Take ownership of a client that the previous worker has saved. Return False if it is not the feature's."""
+        return False
+
+    def recover(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
+        """Remove the feature's descriptors from those that a previous worker or program has `stored`, and own them.
+
+        Called before the worker recovers the program's listeners from the rest.
+        """
+
+    def listeners_recovered(self, program: TrappedProgram) -> None:
+        """Finish what `recover` has begun, now that the worker has the program's listeners."""
+
+    # detaching --------------------------------------------------------------------------------------
+
+    def detach(self, program: TrappedProgram) -> None:
+        """Release what it holds for a program that has exited. Called before the worker drops its listeners."""
+
+
+#: Creates an extension in a new worker process.
+NewExtension = Callable[[Worker, SupervisorLink], WorkerExtension]

@@ -1,0 +1,38 @@
+"""Makes threads repeat the trapped calls that a dead worker has received, and can never answer.
+
+The kernel delivers a call only once. But a thread that is stopped by ptrace leaves its call, and makes it again when
+the tracer detaches. The program notices nothing.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+
+from appswitch.linux.arch import NUMBERS
+from appswitch.linux.process import procfs
+from appswitch.linux.syscalls import ptrace
+from appswitch.trap.calls import BY_NUMBER
+from appswitch.trap.events import Events
+
+#: Seconds to wait for interrupted threads to stop.
+_STOP_TIMEOUT = 0.05
+#: Seconds between later attempts to detach from the rest.
+_DETACH_RETRY_INTERVAL = 0.2
+_TRAPPED = {*BY_NUMBER, NUMBERS["socket"]}
+
+
+def restart(events: Events, tids: Iterable[int]) -> None:
+    """Restart the calls of these threads. Those that are not in a trapped call are skipped."""
+    remaining = [tid for tid in tids if procfs.system_call(tid) in _TRAPPED and ptrace.interrupt(tid)]
+    deadline = time.monotonic() + _STOP_TIMEOUT
+    while (remaining := [tid for tid in remaining if not ptrace.release(tid)]) and time.monotonic() < deadline:
+        time.sleep(0.001)
+    _detach(events, remaining)
+
+
+def _detach(events: Events, remaining: list[int]) -> None:
+    """Keep trying to detach from threads that are blocked in the kernel, on memory that their program controls."""
+    remaining = [tid for tid in remaining if not ptrace.release(tid)]
+    if remaining:
+        events.call_later(_DETACH_RETRY_INTERVAL, lambda: _detach(events, remaining))

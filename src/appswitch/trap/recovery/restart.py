@@ -1,0 +1,132 @@
+"""Saves a worker's state when it exits, and restores each program's state in the worker that replaces it.
+
+An *end* is the record of one connected socket. A *placeholder* is a socket that stays in SYN_SENT while the worker
+connects another.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from itertools import chain
+
+from appswitch.table.connections.ends import TCP
+from appswitch.trap.answering import new_descriptors
+from appswitch.trap.calls import detached_route
+from appswitch.trap.extension import WorkerExtension
+from appswitch.trap.inbound.arrivals import Arrivals
+from appswitch.trap.inbound.published_arrivals import PublishedPorts
+from appswitch.trap.inspection import accepted_sockets
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.recovery import handover, inheritance, open_calls
+from appswitch.trap.recovery.call_state import CallState
+from appswitch.trap.recovery.touched_log import TouchedLog
+from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.worker import Worker
+
+
+class Recovery:
+    """Holds what the previous worker has left, until the programs that it belongs to are attached."""
+
+    def __init__(
+        self,
+        worker: Worker,
+        supervisor: SupervisorLink,
+        arrivals: Arrivals,
+        published: PublishedPorts,
+        extensions: Sequence[WorkerExtension],
+    ) -> None:
+        self._worker = worker
+        self._supervisor = supervisor
+        self._arrivals = arrivals
+        self._published = published
+        self._extensions = extensions
+        self._call_state = CallState(worker)
+        self._touched = TouchedLog(worker.settings.touched, worker.programs, worker.table.program)
+        #: The descriptors that the supervisor held for the previous worker, by program and key.
+        self._stored: dict[int, dict[str, list[int]]] = {}
+        #: The placeholders that the previous worker left connecting.
+        self._placeholders = detached_route.left_over(worker)
+        #: The cookies of the local TCP connections that the previous worker accepted, by program.
+        self._accepted_before: dict[int, list[int]] = {}
+        for end in worker.ends:
+            if end.server and end.kind == TCP:
+                self._accepted_before.setdefault(end.program, []).append(end.cookie)
+
+    def save(self) -> None:
+        """Pass on what is not stored at every change. Call this just before the process exits."""
+        worker = self._worker
+        events = worker.events
+        for connect in list(worker.background.values()):
+            events.guard(connect.splice)  # the gateway relays it; the next worker recovers only pending ones
+        events.send_answers()
+        events.guard(handover.save, worker, self._supervisor, self._arrivals, self._published, self._extensions)
+        events.guard(self._call_state.save)
+
+    def keep(self, number: int, key: str, fds: list[int]) -> None:
+        """Take ownership of stored descriptors, which the supervisor sends ahead of their program or listener."""
+        self._stored.setdefault(number, {})[key] = fds
+
+    def discard(self, number: int) -> None:
+        """Close a program's stored descriptors, such as those of a listener that it has not lived to adopt."""
+        for fd in chain.from_iterable(self._stored.pop(number, {}).values()):
+            os.close(fd)
+
+    def attach(self, program: TrappedProgram, *, again: bool) -> None:
+        """Restore what is stored for a program. `again` says that an earlier worker has served it."""
+        self._touched.attach(program)
+        if again:
+            self._recover(program)
+        elif program.number in self._stored:  # it has inherited listeners
+            self.adopt_listeners(program)
+
+    def adopt_listeners(self, program: TrappedProgram, passed: int = 0) -> None:
+        """Serve the listeners that the supervisor has moved to a program. `passed` is one's cookie, if it runs already."""
+        self._recover_listeners(program, self._stored.pop(program.number, {}), passed)
+
+    def _recover(self, program: TrappedProgram) -> None:
+        """Restore a program's connections and listeners, and then restart its open calls."""
+        worker = self._worker
+        events = worker.events
+        program.is_recovered = True
+        program.epolls.on_create()  # only the previous worker saw its epoll_create() calls
+        stored = self._stored.pop(program.number, {})
+        self._recover_ends(program, stored)
+        self._call_state.restore(program)
+        undelivered = handover.take(self._supervisor, stored)
+        self._recover_listeners(program, stored)
+        worker.retag(program, program.identity.tags)  # the previous worker may have missed new tags
+        events.guard(detached_route.recover, worker, program, self._placeholders)
+        for fd, data in undelivered:
+            events.guard(handover.resume, worker, self._arrivals, self._extensions, fd, data)
+        new_descriptors.recover(worker, program)
+        open_calls.restart(events, worker.pending.left_over(worker.pending_installs.left_over_threads()))
+        if program.generator.has_unanswered():
+            # The previous worker died before it could record this call's thread.
+            open_calls.restart(events, program.threads())
+
+    def _recover_listeners(self, program: TrappedProgram, stored: dict[str, list[int]], passed: int = 0) -> None:
+        for extension in self._extensions:
+            extension.recover(program, stored)
+        self._worker.listeners.recover(program, stored, passed)
+        for extension in self._extensions:
+            extension.listeners_recovered(program)
+
+    def _recover_ends(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
+        worker = self._worker
+        if fds := stored.pop(accepted_sockets.key_of(program.number), None):
+            worker.accepted.resume(program, *fds)
+        else:
+            worker.accepted.untracked.update(self._accepted_before.get(program.number, ()))
+        self._accepted_before.pop(program.number, None)
+        if fds := stored.pop(inheritance.key_of(program.number), None):
+            ends, threads = inheritance.read(*fds)
+            for end in ends:
+                if end.server and end.kind == TCP and program.accepted < 0:
+                    worker.accepted.untracked.add(end.cookie)
+                if worker.ends.get(end.cookie) is None:
+                    worker.ends.add(end)
+                    worker.bound_clients.add(end)
+                    worker.ends.persist_closed(end.cookie, end.closed)
+            open_calls.restart(worker.events, threads)
+            self._supervisor.forget(inheritance.key_of(program.number))
