@@ -1,5 +1,10 @@
 """Lists the features that each process of a switch runs, in the order in which the core calls them."""
 
+from appswitch.features.apps.worker.localhost_routing import OpenedPorts
+from appswitch.features.containers.worker.extension import ContainerNetworks
+from appswitch.features.kernel.worker.programs import KernelCalls
 from appswitch.switch.features import Features
 
-FEATURES = Features()
+FEATURES = Features(
+    worker=(ContainerNetworks, KernelCalls, OpenedPorts),
+)

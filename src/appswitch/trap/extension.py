@@ -1,8 +1,8 @@
 """The interface by which a feature takes part in a worker. `appswitch.assembly` lists the implementations.
 
 The worker calls its extensions in the order of that list, when programs and their listeners come and go. Calls such as
-connect() and accept() never pass through them. An extension changes those for one program by giving it other `handlers`,
-or another network (`network.ProgramNetwork`).
+connect() and accept() never pass through them. An extension changes those for one program by giving it other
+`handlers`, or another network (`network.ProgramNetwork`).
 """
 
 from __future__ import annotations

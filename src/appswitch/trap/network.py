@@ -55,7 +55,7 @@ class ProgramNetwork:
         return credentials.create_as(uid, partial(_socket.socket, family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC, 0))
 
     def tracks_original_destination(self, sock: _socket.socket) -> bool:
-        """Return whether a rule of the network may have redirected a connection, so that the kernel knows from where."""
+        """Return whether the network's rules may have redirected the connection, so that SO_ORIGINAL_DST applies."""
         return False
 
     def has_loopback_listener(self, destination: bytes, port: int) -> bool:

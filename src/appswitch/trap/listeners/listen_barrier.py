@@ -43,7 +43,7 @@ def reply_when_reachable(worker: Worker, program: TrappedProgram, call: Call, ro
 
 
 def reply_when_local(worker: Worker, program: TrappedProgram, call: Call) -> None:
-    """Answer a listen() once this host's programs can reach the listener. That is now, unless an extension delays it."""
+    """Answer a listen() once this host's programs can reach the listener. Only an extension delays that."""
     for delay in worker.listen_delays:
         if delay(program, call):
             return

@@ -81,7 +81,7 @@ class Recovery:
             self.adopt_listeners(program)
 
     def adopt_listeners(self, program: TrappedProgram, passed: int = 0) -> None:
-        """Serve the listeners that the supervisor has moved to a program. `passed` is one's cookie, if it runs already."""
+        """Serve the listeners that the supervisor has moved to a program. A running one is `passed` one, by cookie."""
         self._recover_listeners(program, self._stored.pop(program.number, {}), passed)
 
     def _recover(self, program: TrappedProgram) -> None:

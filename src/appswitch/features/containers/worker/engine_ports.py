@@ -77,7 +77,7 @@ def admit(
 
 
 def accept_as_server(worker: Worker, number: int, port: int, accept: Callable[[], Any]) -> Any:
-    """Call `accept` as the user who serves a container's port, because firewall rules may match its replies by owner."""
+    """Call `accept` as the user who serves a container's port, since firewall rules may match its replies by owner."""
     for row in worker.table.services(number, TCP):
         if row.port == port and (listener := worker.listeners.get(row.cookie)) is not None:
             for thread in (*listener.waiting, *listener.accepted_by, listener.holder[0]):
