@@ -24,6 +24,7 @@ from appswitch.dns import resolv_conf
 from appswitch.dns.answers import NameDirectory, decide
 from appswitch.dns.forward import Forwarder, PortClosed, Stats
 from appswitch.features.containers.relay.pings import Pings
+from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.network import device, vnet
 from appswitch.linux.network.vnet import FINISHED
@@ -34,7 +35,6 @@ from appswitch.relay.dns.queries import Deliver, DnsQueries
 from appswitch.relay.dns.replies import MESSAGE_OFFSET, DnsReplyCache
 from appswitch.relay.dns.resolver_file import ResolverFile
 from appswitch.relay.dns.resolvers import Resolvers
-from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.packets import packets
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.kept_sockets import KeptSockets

@@ -17,7 +17,10 @@ from appswitch.linux import features, libc
 from appswitch.linux.process import procfs
 from appswitch.linux.process.capabilities import NET_BIND_SERVICE, SIOCGSKNS
 
-_CLONE_NEWNS, _CLONE_NEWUTS, _CLONE_NEWUSER, _CLONE_NEWNET = 0x00020000, 0x04000000, 0x10000000, 0x40000000
+_CLONE_NEWNS = 0x00020000
+_CLONE_NEWUTS = 0x04000000
+_CLONE_NEWUSER = 0x10000000
+CLONE_NEWNET = 0x40000000
 _MS_NOSUID, _MS_NODEV, _MS_BIND, _MS_REC, _MS_SLAVE = 0x2, 0x4, 0x1000, 0x4000, 0x80000
 _MNT_DETACH = 0x2
 # The new mount API. Its numbers are the same on all architectures; glibc has wrappers only since 2.36.
@@ -53,7 +56,7 @@ def enter(*, user: bool) -> None:
     try:
         if user and features.left_out(features.USER_NAMESPACES):
             raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))  # like a kernel without CONFIG_USER_NS
-        libc.call("unshare", _CLONE_NEWNET | _CLONE_NEWNS | (_CLONE_NEWUSER if user else 0))
+        libc.call("unshare", CLONE_NEWNET | _CLONE_NEWNS | (_CLONE_NEWUSER if user else 0))
         if user:
             # setgroups(2) must be given up before an ordinary user may map a group: user_namespaces(7).
             _write("/proc/self/setgroups", "deny")

@@ -9,8 +9,15 @@ from contextlib import suppress
 from typing import NamedTuple
 
 #: The numbers of fields in proc_pid_stat(5).
-STAT_PARENT, STAT_FLAGS, STAT_START_TIME, STAT_SIGIGNORE, STAT_SIGCATCH = 4, 9, 22, 33, 34
-STAT_CPU_TIMES, STAT_ARG_START, STAT_ARG_END = (14, 15, 16, 17), 48, 49
+STAT_PARENT = 4
+STAT_FLAGS = 9
+STAT_CPU_TIMES = (14, 15, 16, 17)
+STAT_START_TIME = 22
+STAT_SIGIGNORE = 33
+STAT_SIGCATCH = 34
+STAT_ARG_START = 48
+STAT_ARG_END = 49
+_NO_LOGIN = 0xFFFFFFFF
 _IGNORED_BY_DEFAULT = sum(1 << each - 1 for each in (signal.SIGCHLD, signal.SIGCONT, signal.SIGURG, signal.SIGWINCH))
 
 
@@ -88,6 +95,55 @@ def command(pid: int) -> list[str]:
     with suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:
         return file.read(4096).rstrip(b"\0").decode(errors="backslashreplace").split("\0")
     return []
+
+
+def process_name(pid: int) -> str:
+    """Return a process's name, which the process can change, or "" if it has exited."""
+    return read_text(f"/proc/{pid}/comm").strip()
+
+
+def arguments(pid: int) -> list[str]:
+    """Return a process's whole command line, in a form that can be executed again. Raises OSError."""
+    return _strings(pid, "cmdline")
+
+
+def environment(process: int | str) -> list[str]:
+    """Return the NAME=VALUE entries with which a process was started. Raises OSError."""
+    return _strings(process, "environ")
+
+
+def _strings(process: int | str, file_name: str) -> list[str]:
+    with open(f"/proc/{process}/{file_name}", "rb") as file:
+        return os.fsdecode(file.read()).split("\0")[:-1]
+
+
+def login_uid(pid: int) -> int | None:
+    """Return the user who logged in to a process's session, or None if there is none or it cannot be inspected."""
+    text = read_text(f"/proc/{pid}/loginuid")
+    return int(text) if text.isdigit() and int(text) != _NO_LOGIN else None
+
+
+def has_seccomp_filter(process: int | str) -> bool:
+    """Return whether a process runs under a seccomp filter. It does not if it has exited."""
+    return "\nSeccomp:\t2" in read_text(f"/proc/{process}/status")
+
+
+def parent(tid: int) -> int | None:
+    """Return the parent of a thread's process, or None if the thread has exited."""
+    try:
+        return stat_numbers(tid, STAT_PARENT)[0]
+    except (OSError, IndexError):
+        return None
+
+
+def children(tid: int) -> list[int]:
+    """Return the children that this thread has made, or [] if it has exited."""
+    return [int(pid) for pid in read_text(f"/proc/{tid}/task/{tid}/children").split()]
+
+
+def descriptors(process: int | str) -> list[int]:
+    """Return a process's descriptor numbers. Those of "self" include one that is closed by now. Raises OSError."""
+    return [int(number) for number in os.listdir(f"/proc/{process}/fd")]
 
 
 def open_fdinfo(tid: int, number: int) -> int:
@@ -237,6 +293,16 @@ def has_ipv6_address(tid: int, address: bytes, interface: int) -> bool:
     """Return whether the thread's network namespace has this address on the interface with this index."""
     rows = (line.split() for line in read_text(f"/proc/{tid}/net/if_inet6").splitlines())
     return any(row[0] == address.hex() and int(row[1], 16) == interface for row in rows)
+
+
+def has_device(process: int | str, device: str) -> bool:
+    """Return whether the process's network namespace has a device whose name ends like this."""
+    return f"{device}:" in read_text(f"/proc/{process}/net/dev")
+
+
+def boot_id() -> str:
+    """Return the random ID that the kernel chose when the machine booted, or "" if it cannot be read."""
+    return read_text("/proc/sys/kernel/random/boot_id").strip()
 
 
 def network_namespace(pid: int) -> int:

@@ -1,4 +1,4 @@
-"""The numbers of socket options, most of which Python's socket module does not name."""
+"""The numbers of socket options, TCP states and ports, most of which Python's socket module does not name."""
 
 #: SOL_SOCKET (asm-generic/socket.h).
 SO_REUSEADDR, SO_ERROR, SO_SNDBUF, SO_RCVBUF, SO_OOBINLINE, SO_PRIORITY = 2, 4, 7, 8, 10, 12
@@ -26,6 +26,20 @@ PMTUDISC_DONT = 0
 #: IPPROTO_TCP (linux/tcp.h).
 TCP_MD5SIG, TCP_REPAIR, TCP_ULP, TCP_MD5SIG_EXT, TCP_INQ, TCP_AO_FIRST, TCP_AO_LAST = 14, 19, 31, 32, 36, 38, 43
 TCP_NOTSENT_LOWAT = 25
+#: The states in TCP_INFO (linux/tcp_states.h).
+TCP_ESTABLISHED = 1
+TCP_SYN_SENT = 2
+TCP_CLOSE = 7
+TCP_LISTEN = 10
+
+DNS_PORT = 53
+#: The default range from which the kernel chooses a port (ip_local_port_range).
+FIRST_EPHEMERAL_PORT = 32768
+LAST_EPHEMERAL_PORT = 60999
+
+#: The requests of netdevice(7) that read a device's flags and its index.
+SIOCGIFFLAGS = 0x8913
+SIOCGIFINDEX = 0x8933
 #: The interface index of `lo` in every network namespace.
 LOOPBACK_INDEX = 1
 #: For SO_BINDTOIFINDEX: an interface index that no device has.

@@ -8,12 +8,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
+from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model import domains
 from appswitch.model.options.allow_list import NameMatch
 from appswitch.model.policy import by_name
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import EGRESS_DENIED
-from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes

@@ -13,12 +13,12 @@ from contextlib import suppress
 from appswitch.dns import addresses
 from appswitch.dns import message as dns
 from appswitch.dns.forward import OnAnswer
+from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model import domains
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.policy import by_name
 from appswitch.relay.dns.filtering import has_allow_list
-from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.program import RelayProgram
 from appswitch.table.outside import grants
 from appswitch.table.outside.grant_writer import GrantWriter

@@ -23,6 +23,7 @@ from appswitch.dns.answers import (
 )
 from appswitch.dns.forward import OnAnswer, Stats
 from appswitch.features.containers.relay import engine_first
+from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timers
 from appswitch.model.address import ANY, pack, unpack
 from appswitch.model.containers.container import Container
@@ -34,7 +35,6 @@ from appswitch.relay.dns.recent_answers import CONTAINER_LIFETIME, RecentAnswers
 from appswitch.relay.dns.recording import DnsRecording
 from appswitch.relay.dns.resolver_file import ResolverFile
 from appswitch.relay.dns.resolvers import Resolvers
-from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.program import RelayProgram
 from appswitch.table import instances, names
 from appswitch.table.store import Table

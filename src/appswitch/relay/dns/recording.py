@@ -11,10 +11,10 @@ from functools import cached_property, lru_cache
 from appswitch.dns import message as dns
 from appswitch.dns.addresses import name_text
 from appswitch.dns.lookups import Lookups
+from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timer, Timers
 from appswitch.model.identity import DOMAIN
 from appswitch.model.telemetry.flow import unresolved
-from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.program import RelayProgram
 from appswitch.table import names
 from appswitch.table.store import Table

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import time
 
+from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model.address import LOOPBACK4, is_loopback
 from appswitch.model.containers import detours
 from appswitch.model.routing.results import ByEngine, Deny, Direct
 from appswitch.model.routing.route import NO_GATEWAY
-from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.other_hosts.remote_conversations import DENIAL_TTL
 from appswitch.relay.program import RelayProgram
 from appswitch.table.routes import Routes
