@@ -21,10 +21,10 @@ from appswitch.cluster import keys
 from appswitch.cluster.key_usage import LIMIT, RENEWAL, KeyUsage
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import KeyRefused, Ring
-from appswitch.features.secure.router.trust import Trust
 from appswitch.gossip.member import MemberState
 from appswitch.gossip.node import Node
 from appswitch.model.telemetry.event import of_keys
+from appswitch.router.extension import ClusterSecurity
 from appswitch.router.key_changes import KeyChanges
 from appswitch.router.members import Members
 from appswitch.router.membership import Membership
@@ -73,10 +73,10 @@ class ClusterKeys:
             self._replication.broadcast(self._mirror.set_ring(ring))
             self.changes.recheck()
 
-    async def answer(self, request: messages.KeyRequest, trust: Trust) -> None:
+    async def answer(self, request: messages.KeyRequest, security: ClusterSecurity) -> None:
         """Carry out `appswitch key`, and send the reply to the supervisor."""
         try:
-            if error_text := trust.removal_error():
+            if error_text := security.removal_error():
                 raise KeyRefused(error_text)
             rows = await self.changes.answer(request.action, request.key, force=request.force)
             reply: dict[str, Any] = {"ok": True, "result": rows}

@@ -15,14 +15,14 @@ import stat
 from contextlib import closing, suppress
 
 from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.secure.router.trust import Trust
-from appswitch.features.secure.trust.signing import Untrusted
 from appswitch.gossip import queries, tags
 from appswitch.gossip.member import Member
 from appswitch.gossip.node import Node
 from appswitch.gossip.sockets import STREAM_ERRORS
 from appswitch.router import other_hosts
+from appswitch.router.extension import ClusterSecurity
 
 _MAX_CONCURRENT = 128
 #: The maximum size of one host's reply, in bytes.
@@ -32,8 +32,8 @@ _MAX_REPLY_SIZE = 8 << 20
 class HostQueries:
     """Both directions of the forwarding. `name` is this host's name in the cluster."""
 
-    def __init__(self, run_dir: RunDir, name: str, trust: Trust) -> None:
-        self._run_dir, self._name, self._trust = run_dir, name, trust
+    def __init__(self, run_dir: RunDir, name: str, security: ClusterSecurity) -> None:
+        self._run_dir, self._name, self._security = run_dir, name, security
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
 
     async def open(self, node: Node) -> None:
@@ -59,8 +59,8 @@ class HostQueries:
             return _error_reply("its version does not answer other hosts: run the command there, or upgrade it")
         try:
             needs_admin = request.get("op") in other_hosts.ADMIN_OPERATIONS
-            signature = self._trust.sign(member.name, uid, request) if needs_admin else None
-        except Untrusted as error:
+            signature = self._security.sign_request(member.name, uid, request) if needs_admin else None
+        except SwitchError as error:
             return _error_reply(str(error))
         payload = json.dumps({"host": member.name, "uid": uid, "request": request, "signature": signature}).encode()
         try:
@@ -81,7 +81,7 @@ class HostQueries:
                 case {"host": self._name, "uid": int() | None as uid, "request": dict(request), **rest}:
                     if request.get("op") not in other_hosts.OPERATIONS:
                         reason = "it does not do this for another host: run the command there"
-                    elif request["op"] in other_hosts.ADMIN_OPERATIONS and not self._trust.is_authorized(
+                    elif request["op"] in other_hosts.ADMIN_OPERATIONS and not self._security.verify_request(
                         uid, request, rest.get("signature")
                     ):
                         reason = "the request lacks an admin's signature"

@@ -15,10 +15,10 @@ from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from appswitch.features.secure.router.member import SecureMember
 from appswitch.gossip.node import Node
 from appswitch.gossip.refused import GossipRefused, NameTaken, TooLarge
 from appswitch.model.secure import tunnel
+from appswitch.router.extension import ClusterNetwork
 from appswitch.router.members import Members
 from appswitch.router.membership import Address, Membership
 from appswitch.router.policy_gate import PolicyGate
@@ -48,12 +48,11 @@ class Unreachable(JoinError):
 class ClusterJoiner:
     _settings: Membership
     _members: Members
+    _network: ClusterNetwork
     _replication: Replication
     _gate: PolicyGate
     _spawn: Callable[[Coroutine[Any, Any, object]], None]  # runs a coroutine in the background
     seeds: list[Address]
-    #: Set if gossip runs inside the WireGuard tunnel of a secure cluster.
-    tunnel: SecureMember | None = None
 
     def is_isolated(self) -> bool:
         """Return whether this host knows of other members but reaches none."""
@@ -63,18 +62,18 @@ class ClusterJoiner:
         """Join and await the policy, or raise JoinError. With `rejoin`, retry silent seeds in the background."""
         started_at = asyncio.get_running_loop().time()
         silent_address = None
-        if self.tunnel:
-            # The token's address comes first. If all hosts have moved, it is the only one that is still right.
-            if seeds and not await self.tunnel.find_members_at(seeds[0]):
-                silent_address = seeds[0][0]
-            seeds = self.tunnel.seeds()
+        in_tunnel = self._network.gossip_address() is not None
+        # The token's address comes first. If all hosts have moved, it is the only one that is still right.
+        if seeds and not await self._network.find_members_at(seeds[0]):
+            silent_address = seeds[0][0]
+        seeds = self._network.seeds(seeds)
         try:
-            if await self._contact(seeds, retry=self.tunnel is not None and not rejoin and not silent_address):
+            if await self._contact(seeds, retry=in_tunnel and not rejoin and not silent_address):
                 self._replication.announce()
                 if (problem := await self._gate.require(started_at)) is not None:
                     raise JoinError(f"a member must enforce the cluster's policy, but this host {problem}")
         except Unreachable:
-            if not rejoin and self.tunnel:
+            if not rejoin and in_tunnel:
                 port = tunnel.port_beside(self._settings.gossip_port)
                 if silent_address:
                     raise JoinError(
@@ -108,8 +107,8 @@ class ClusterJoiner:
             self._gate.seeds_tried()
             self._replication.announce()
 
-        if self.tunnel and self._settings.seeds:  # the first is that of any token in the settings
-            self._spawn(self.tunnel.find_members_at(self._settings.seeds[0]))
+        if self._settings.seeds:  # the first is that of any token in the settings
+            self._spawn(self._network.find_members_at(self._settings.seeds[0]))
         await reconnect(self._members.node, self.seeds, on_attempt)
         self._gate.seeds_tried()
 

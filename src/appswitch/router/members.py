@@ -10,15 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import replace
 
 from appswitch.channel import messages
 from appswitch.cluster.member_list import MemberList
 from appswitch.cluster.mirror import Mirror
-from appswitch.features.secure.router.trust import Trust
 from appswitch.gossip.member import Member, MemberState
 from appswitch.gossip.node import Node
-from appswitch.model.secure import tunnel
+from appswitch.router.extension import ClusterNetwork
 from appswitch.router.membership import MAX_PEERS, Address, Membership
 from appswitch.table.cluster.records import STANDBY
 from appswitch.table.store import Table
@@ -39,13 +37,13 @@ class Members:
         settings: Membership,
         table: Table,
         mirror: Mirror,
-        trust: Trust,
+        network: ClusterNetwork,
         save: Callable[[messages.MembersChanged], None],
     ) -> None:
-        self._own_name, self._mirror, self._trust, self._save = settings.name, mirror, trust, save
+        self._own_name, self._mirror, self._network, self._save = settings.name, mirror, network, save
         self._records = table.records
         self.listing = MemberList(table, settings.name)
-        self.listing.tunnel_of = lambda name: trust.member.describe(name) if trust.member else None
+        self.listing.tunnel_of = network.describe_tunnel
         self._saved_addresses: list[Address] = []
         self._saved_peers = list(settings.peers)
         self._absent = [Member(*peer, MemberState.DEAD, incarnation=0) for peer in settings.peers]
@@ -68,12 +66,7 @@ class Members:
 
     def addresses(self, members: Iterable[Member]) -> list[Address]:
         """Return the addresses of these members outside any WireGuard tunnel."""
-        if secure := self._trust.enforced:
-            return secure.outer_addresses([member.name for member in members])
-        if self._trust.member:  # during a conversion to a secure cluster, some already gossip in the tunnel
-            network = self._trust.member.ledger.authority.network
-            members = [member for member in members if not tunnel.is_tunnel_address(member.address, network)]
-        return [(member.address, member.port) for member in members]
+        return self._network.outer_addresses(members)
 
     def write(self, serf_members: Iterable[Member]) -> None:
         """Update the table. Save the live members' addresses, and all members but those that have left for good."""
@@ -116,7 +109,4 @@ class Members:
             for member in self._absent
             if member.name not in self.node.departed() or any(member.name in listed for listed in on_standby)
         ]
-        if (secure := self._trust.enforced) is None:
-            return absent
-        hosts = secure.ledger.members  # in a secure cluster, only certified hosts count, at their tunnel addresses
-        return [replace(member, address=hosts[member.name].address) for member in absent if member.name in hosts]
+        return self._network.locate(absent)

@@ -40,6 +40,7 @@ FLAG, ENVIRONMENT = "flag", "environment"
 #: The `enrollment` of a host that creates the certificate authority.
 FOUNDER = "found"
 NO_ADDRESS_PROBLEM = "this host has no address by which others could reach it: see `appswitch logs`"
+SECURE_UNSUPPORTED = "the cluster is secure, but this switch runs without support for secure clusters"
 
 Address = tuple[str, int]
 #: Another member's name, address and gossip port.
@@ -101,6 +102,11 @@ class Membership:
     machine: str = field(default="", compare=False)
     #: True if this was read from a secure member's file that version 0.2.0 would accept. It is not saved.
     needs_migration: bool = field(default=False, compare=False)
+
+    @property
+    def needs_certificate(self) -> bool:
+        """Whether this host is a member of a secure cluster, or is about to become one."""
+        return self.secure or bool(self.enrollment)
 
     def with_seeds(self, live: Sequence[Address]) -> Membership:
         """Put the live members first, but keep earlier ones: the live ones may never return after a shutdown."""

@@ -17,10 +17,10 @@ import asyncio
 import logging
 from contextlib import closing, suppress
 
+from appswitch.cluster import policy_heads
 from appswitch.cluster.mirror import Mirror
 from appswitch.model.policy.versions import PeerVersion, is_synced
 from appswitch.router.replication import Replication
-from appswitch.switch.policy import exchange
 from appswitch.table import changes
 from appswitch.table.cluster.records import STANDBY
 from appswitch.table.policy import USERS
@@ -35,14 +35,23 @@ CONTACT_TIMEOUT = 2.0
 #: Seconds between attempts to write into a full table.
 _RETRY_INTERVAL = 1.0
 #: The kinds of records (small replicated values) that pass a closed gate.
-_UNGATED_KINDS = frozenset({exchange.HEAD, exchange.PIECE, exchange.SYNCING, STANDBY, USERS})
+_UNGATED_KINDS = frozenset({policy_heads.HEAD, policy_heads.PIECE, policy_heads.SYNCING, STANDBY, USERS})
 
 
 class PolicyGate:
     """The gate of this host. `cluster` is the cluster's label. `starting` is False if only the router has restarted."""
 
-    def __init__(self, table: Table, mirror: Mirror, replication: Replication, cluster: str, starting: bool) -> None:
+    def __init__(
+        self,
+        table: Table,
+        mirror: Mirror,
+        replication: Replication,
+        verify: policy_heads.VerifyProof,
+        cluster: str,
+        starting: bool,
+    ) -> None:
         self._table, self._mirror, self._replication, self._cluster = table, mirror, replication, cluster
+        self._verify = verify
         self._deadline = asyncio.get_running_loop().time() + SYNC_TIMEOUT
         self._changed = asyncio.Event()  # set when `_is_ready` may have a new answer
         self._contacted = asyncio.Event()  # set when there is no more need to wait for a member's first answer
@@ -55,8 +64,8 @@ class PolicyGate:
         """Close the gate if this host must sync first. Call this before anything is gossiped."""
         self._is_founding = self._is_starting and not has_seeds
         if self._is_starting:
-            exchange.set_syncing(self._table, has_seeds)
-        if exchange.is_syncing(self._table):
+            policy_heads.set_syncing(self._table, has_seeds)
+        if policy_heads.is_syncing(self._table):
             self._mirror.restrict(_UNGATED_KINDS)
         else:
             self._contacted.set()
@@ -97,7 +106,7 @@ class PolicyGate:
             self._mirror.retry()
 
     async def _sync(self) -> None:
-        loop, watcher = asyncio.get_running_loop(), self._table.records.watch(exchange.HEAD)
+        loop, watcher = asyncio.get_running_loop(), self._table.records.watch(policy_heads.HEAD)
 
         def on_head() -> None:
             watcher.clear()
@@ -111,15 +120,15 @@ class PolicyGate:
         finally:
             loop.remove_reader(watcher.fd)
             watcher.close()
-        if exchange.is_syncing(self._table):
+        if policy_heads.is_syncing(self._table):
             await self._open()
         self._done.set()
 
     async def _open(self) -> None:
         """Open the gate, and wait until the rows that were held back are written."""
-        while exchange.is_syncing(self._table):
+        while policy_heads.is_syncing(self._table):
             try:
-                exchange.set_syncing(self._table, False)
+                policy_heads.set_syncing(self._table, False)
             except OSError:  # the run directory is full
                 await asyncio.sleep(_RETRY_INTERVAL)
         log.info("the policy is synced: this host now carries cluster traffic")
@@ -129,8 +138,8 @@ class PolicyGate:
 
     def _is_ready(self) -> bool:
         """Return whether this host's policy is up to date with that of the members it knows."""
-        own_head = exchange.head_of(self._table)
-        if not exchange.is_syncing(self._table):
+        own_head = policy_heads.head_of(self._table)
+        if not policy_heads.is_syncing(self._table):
             # A founder's policy must be marked as the cluster's before another host can join.
             return not self._is_founding or own_head.current is None or own_head.cluster == self._cluster
         if not self._replication.has_merged:
@@ -138,9 +147,9 @@ class PolicyGate:
         self._contacted.set()
         if not self._mirror.is_written:
             return False
-        heads = exchange.cluster_heads(self._table, self._cluster)
+        heads = policy_heads.cluster_heads(self._table, self._cluster, self._verify)
         peers = [
-            PeerVersion(heads[host].current if host in heads else None, exchange.is_syncing(self._table, host))
+            PeerVersion(heads[host].current if host in heads else None, policy_heads.is_syncing(self._table, host))
             for host in self._replication.known_hosts()
         ]
         current = own_head.current if own_head.cluster == self._cluster else None
@@ -164,6 +173,6 @@ class PolicyGate:
             async with asyncio.timeout_at(started_at + SYNC_TIMEOUT):
                 await self._done.wait()
         except TimeoutError:
-            failure = exchange.head_of(self._table).failure
+            failure = policy_heads.head_of(self._table).failure
             return failure.text if failure else "did not load it in time: see `appswitch logs`, and try again"
         return None

@@ -4,8 +4,8 @@ It gossips the changes to this host's rows of the service table (writers notify 
 hosts' rows into the table. Programs do not need it for services that are already known, so it may crash and restart. It
 leaves the cluster on SIGTERM, or when the supervisor closes its channel.
 
-In a secure cluster (secure/), a signed *ledger* lists the members. An existing cluster is converted in *stages*: first
-the programs' traffic moves into a WireGuard tunnel (ENCRYPTING), and then gossip does too (trust is *enforced*).
+Its `ClusterSecurity` (extension.py) decides who is a member. In a secure cluster, that also provides a tunnel, which
+carries the programs' traffic and gossip.
 """
 
 from __future__ import annotations
@@ -31,17 +31,13 @@ from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.secure.router.member import SecureMember
-from appswitch.features.secure.router.reservations import Reservations
-from appswitch.features.secure.router.trust import Trust
-from appswitch.features.secure.trust.ledger import ENCRYPTING
-from appswitch.features.secure.trust.row_signatures import RowSignatures
 from appswitch.gossip import queries, sync_messages, tags
 from appswitch.gossip.member import Member, MemberEvent, MemberState
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
 from appswitch.router import membership, native_ports
 from appswitch.router.cluster_keys import ClusterKeys
+from appswitch.router.extension import ClusterSecurity, SecurityContext
 from appswitch.router.failover import Failover
 from appswitch.router.host_queries import HostQueries
 from appswitch.router.joining import ClusterJoiner, JoinError, explain_bind_errors
@@ -53,7 +49,6 @@ from appswitch.router.replication import Replication
 from appswitch.router.serf import PORT_TAG, SerfMember
 from appswitch.router.supervisor_channel import SupervisorChannel
 from appswitch.table.cluster import poke
-from appswitch.table.cluster.trust import CLONED, DEPARTURE, REQUESTED, RETURNED
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import Counters
 from appswitch.text.number import whole
@@ -74,9 +69,16 @@ _RESTART_DELAY = 0.3
 
 
 class Router:
-    """Connects gossip, replication, keys and trust."""
+    """Connects gossip, replication, keys and security."""
 
-    def __init__(self, control: socket.socket, run_dir: str, counters: Counters, options: messages.StartRouter) -> None:
+    def __init__(
+        self,
+        control: socket.socket,
+        run_dir: str,
+        counters: Counters,
+        options: messages.StartRouter,
+        security_class: type[ClusterSecurity],
+    ) -> None:
         self._counters, self._options = counters, options
         self._settings = settings = Membership.of(options.membership)
         self._table = table = Table(RunDir(run_dir).table)
@@ -92,14 +94,20 @@ class Router:
             self.on_ring_received,
             lambda key, count: self._keys.merge_usage(key, count),
         )
-        self._trust = Trust(settings, options.membership_path, table, self)
-        self._reservations = Reservations(table, mirror, options.membership_path, settings.label)
-        self._members = members = Members(settings, table, mirror, self._trust, self._supervisor.send)
+        self._security = security = security_class(
+            SecurityContext(settings, options.membership_path, options.starting, table, mirror, self)
+        )
+        self._network = network = security.network
+        self._members = members = Members(settings, table, mirror, network, self._supervisor.send)
         # If only the router has restarted, the others are probably alive: they get time to answer first.
         members.lists_absent = options.starting
         self._replication = Replication(mirror, members.others, count_refusal, self.spawn, self._on_member_change)
-        self._gate = PolicyGate(table, mirror, self._replication, settings.label, options.starting)
-        self._joiner = ClusterJoiner(settings, members, self._replication, self._gate, self.spawn, list(settings.seeds))
+        self._gate = PolicyGate(
+            table, mirror, self._replication, security.verify_policy, settings.label, options.starting
+        )
+        self._joiner = ClusterJoiner(
+            settings, members, network, self._replication, self._gate, self.spawn, list(settings.seeds)
+        )
         self._keys: ClusterKeys = ClusterKeys(
             settings, table.directory, mirror, members, self._replication, self._supervisor.send
         )
@@ -115,7 +123,7 @@ class Router:
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, self._stopping.set)
         try:
-            await self._start_gossip(HostQueries(run_dir, self._settings.name, self._trust))
+            await self._start_gossip(HostQueries(run_dir, self._settings.name, self._security))
         except (JoinError, SwitchError) as error:
             if self._options.must_join:
                 self._table.forget_cluster()
@@ -134,44 +142,29 @@ class Router:
             await self._stopping.wait()
         log.info("leaving the cluster")
         self._replication.announce()  # tell the others whether programs keep running on standby
-        member = self._trust.member
-        is_for_good = self._table.records.get(DEPARTURE, "") == REQUESTED
-        if member is not None and self._reservations.is_active and not is_for_good:
-            await self._reservations.update(member)  # save the latest
+        await self._security.before_leaving()
         leaving = [self._serf.leave(_LEAVE_TIMEOUT)] if self._serf else []
-        if member is None or not member.clones.has_seen_running:  # otherwise the other machine stays under this name
+        if not self._security.has_running_clone():  # otherwise the other machine stays under this name
             leaving.append(self._members.node.leave(_LEAVE_TIMEOUT))
         await asyncio.gather(*leaving)
-        if member is not None and is_for_good and not os.path.lexists(self._options.membership_path):
-            await self._give_up_certificate(member)
-
-    async def _give_up_certificate(self, member: SecureMember) -> None:
-        """Give up the certificate unless another machine may have it too, and record the outcome for the supervisor."""
-        machine = membership.machine_digest(self._options.membership_path)
-        if member.clones.has_seen_running or self._settings.machine not in ("", machine):
-            outcome: str | None = CLONED
-        else:
-            outcome = RETURNED if await member.leave() else None
-        with contextlib.suppress(OSError):  # the run directory is full
-            self._table.records.put(DEPARTURE, "", outcome)
+        await self._security.after_leaving()
 
     async def _start_gossip(self, host_queries: HostQueries) -> None:
         """Find this host's address, listen, and join if that is required. Raises JoinError or SwitchError."""
         own_address, settings, options = self._own_address, self._settings, self._options
-        if settings.secure:  # first, because programs may run while this host waits for an address
-            self._reservations.restore(starting=options.starting)
+        self._security.prepare()
         await own_address.find(wait=lambda: not options.must_join and not self._stopping.is_set())
-        await self._open_tunnel()
-        secure = self._trust.enforced
-        address = (secure.identity.host.address if secure else own_address.here.address, settings.gossip_port)
+        await self._secure_gossip()
+        tunnel_address = self._network.gossip_address()
+        address = (tunnel_address or own_address.here.address, settings.gossip_port)
         self._replication.node = self._members.node = node = Node(
             NodeSettings(
                 name=settings.name,
-                bind=address if secure else (own_address.wildcard, settings.gossip_port),
+                bind=address if tunnel_address else (own_address.wildcard, settings.gossip_port),
                 advertise=address,
                 label=settings.label,
                 keys=self._keys.gossip_keys(),
-                admits=secure.admits if secure else lambda name, address: True,
+                admits=self._security.admits,
                 meta=self._meta(),
                 timings=_TIMINGS[settings.timings],
             ),
@@ -201,22 +194,17 @@ class Router:
                 await self._joiner.join(list(settings.seeds), rejoin=options.rejoin)
             undo.pop_all()
 
-    async def _open_tunnel(self) -> None:
-        """In a secure cluster, get this host's certificate and bring up its tunnel. Raises SwitchError."""
-        is_starting = self._options.starting
-        if (ring := await self._trust.obtain(starting=is_starting)) is not None:
+    async def _secure_gossip(self) -> None:
+        """Get any certificate and tunnel that this host needs, and drop the rows of non-members. Raises SwitchError."""
+        if (ring := await self._security.obtain_credentials()) is not None:
             self._keys.adopt(ring)
-        await self._trust.open(self._own_address.wildcard, wait=is_starting)
-        if (secure := self._trust.enforced) is None:
+        await self._security.open(self._own_address.wildcard)
+        if self._network.gossip_address() is None:
             return
-        if is_starting and (error := self._trust.removal_error()):
-            raise SwitchError(error)
-        self._reservations.restore(starting=is_starting)
-        self._joiner.tunnel, self._joiner.seeds = secure, secure.seeds()
-        self._mirror.replica.signatures = RowSignatures(secure.identity.signer, secure.key_of, self._on_forged_rows)
-        self._mirror.replica.starts = secure.ledger.announcements(secure.identity.host.key)
+        self._joiner.seeds = self._network.seeds(self._joiner.seeds)
+        self._security.sign_rows(self._on_forged_rows)
         for host in self._table.hosts():
-            if not ((relay := self._table.relay(host)) and secure.admits(host, relay.address[0])):
+            if not ((relay := self._table.relay(host)) and self._security.admits(host, relay.address[0])):
                 self._replication.expel(host)
 
     def _on_forged_rows(self, host: str, signature: bytes) -> None:
@@ -279,9 +267,7 @@ class Router:
         else:
             self._gate.seeds_tried()
         self.spawn(self._keys.keep_rotating(self._joiner.is_isolated))
-        self.spawn(self._trust.watch())
-        if self._trust.member is not None and self._reservations.is_active:
-            self.spawn(self._reservations.run(self._trust.member))
+        self._security.start_tasks()
         if self._serf is not None:
             self.spawn(self._serf.keep_joined(self._serf_addresses))
         loop.call_later(_STALE_ROW_TIMEOUT, self._replication.drop_stale_rows)
@@ -290,8 +276,7 @@ class Router:
 
     def _on_poke(self, pokes: socket.socket) -> None:
         self._replication.on_poke(pokes)
-        if self._trust.member is not None:
-            self._trust.member.adjust_soon()  # the tunnel's firewall may have to admit a new listener
+        self._security.on_table_change()
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         """Run a coroutine in the background, and log its exception if it raises one."""
@@ -310,9 +295,9 @@ class Router:
 
     def _report_address(self) -> None:
         """Send the address that other hosts connect to: the tunnel's, once traffic is encrypted."""
-        here, member = self._own_address.here, self._trust.member
-        if member is not None and member.ledger.stage >= ENCRYPTING:
-            here = membership.HostAddresses(member.identity.host.address, member.identity.host.address)
+        here = self._own_address.here
+        if tunnel_address := self._network.traffic_address():
+            here = membership.HostAddresses(tunnel_address, tunnel_address)
             self._is_encrypting = True
             self._supervisor.send(messages.Secured())
         self._supervisor.send(messages.AddressChanged(here.address, here.bind))
@@ -320,10 +305,9 @@ class Router:
     def _on_address_change(self) -> None:
         self._report_address()
         if address := self._own_address.here.address:
-            if not self._joiner.tunnel:
+            if self._network.gossip_address() is None:
                 self._members.node.set_address(address)
-            if self._trust.member is not None:
-                self.spawn(self._trust.member.announce())
+            self._security.on_address_change()
             if self._serf is not None:
                 self.spawn(self._serf.node.move(address))
             self._replication.announce()
@@ -337,7 +321,7 @@ class Router:
             case messages.SetTunnelOptions(mtu, ports):
                 self._settings = replace(self._settings, tunnel_mtu=mtu, tunnel_ports=ports)
             case messages.KeyRequest():
-                self.spawn(self._keys.answer(message, self._trust))
+                self.spawn(self._keys.answer(message, self._security))
             case messages.Release():
                 self.spawn(self._answer_release(message))
             case messages.TrustRequest():
@@ -345,7 +329,7 @@ class Router:
 
     async def _answer_join(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
         try:
-            if error_text := self._trust.removal_error():
+            if error_text := self._security.removal_error():
                 raise JoinError(error_text)
             await self._joiner.join(seeds, rejoin=rejoin)
             self._supervisor.send(messages.Joined())
@@ -355,7 +339,7 @@ class Router:
     async def _answer_release(self, message: messages.Release) -> None:
         reply: dict[str, Any] = {"ok": False, "error": "the router has failed: see `appswitch logs`"}
         try:
-            reply = {"ok": True, "result": await self._reservations.release(self._trust.member, message)}
+            reply = {"ok": True, "result": await self._security.release_reservations(message)}
         except SwitchError as error:
             reply["error"] = str(error)
         finally:
@@ -365,12 +349,12 @@ class Router:
         names = [member.name for member in self._members.all() if member.state != MemberState.LEFT]
         reply: dict[str, Any] = {"ok": False, "error": "the router has failed: see `appswitch logs`"}
         try:
-            reply = await self._trust.answer(message.request, names)
+            reply = await self._security.answer_trust(message.request, names)
             self._write_members()
         finally:
             self._supervisor.send(messages.KeyReply(message.number, reply))
 
-    # The interface `secure.member.RouterInterface`
+    # The interface `extension.RouterInterface`
 
     @property
     def here(self) -> membership.HostAddresses:
@@ -396,14 +380,14 @@ class Router:
 
     def on_trust_changed(self, removed_names: list[str]) -> None:
         """Expel removed members and follow the stage of trust. Once it is enforced, restart to gossip in the tunnel."""
-        if not self._is_gossiping or (stage := self._trust.stage) is None:
+        if not self._is_gossiping or not self._security.has_certificate():
             return
         for name in removed_names:
             self._members.node.expel(name)
             self._replication.expel(name)
-        if stage >= ENCRYPTING and not self._is_encrypting:
+        if self._network.traffic_address() and not self._is_encrypting:
             self._report_address()
-        if self._trust.enforced and not self._joiner.tunnel:
+        if self._network.needs_restart():
             asyncio.get_running_loop().call_later(_RESTART_DELAY, self._supervisor.send, messages.RestartRouter())
         self._write_members()
 
@@ -418,7 +402,7 @@ class Router:
     async def _poll_members(self) -> None:
         while not self._stopping.is_set():
             self._write_members()
-            self._trust.publish()
+            self._security.publish_status()
             await asyncio.sleep(_POLL_INTERVAL)
 
     async def _purge_hosts(self) -> None:
@@ -431,7 +415,7 @@ class Router:
         self._members.write(self._serf.node.members() if self._serf is not None else ())
 
 
-def run(control: socket.socket, run_dir: str, counters: Counters) -> NoReturn:
+def run(control: socket.socket, run_dir: str, counters: Counters, security_class: type[ClusterSecurity]) -> NoReturn:
     """Run the router in this process, and exit when it stops."""
     control.setblocking(True)
     try:
@@ -442,7 +426,7 @@ def run(control: socket.socket, run_dir: str, counters: Counters) -> NoReturn:
     control.setblocking(False)
 
     async def main() -> None:
-        await Router(control, run_dir, counters, message).run(RunDir(run_dir))
+        await Router(control, run_dir, counters, message, security_class).run(RunDir(run_dir))
 
     asyncio.run(main())
     raise SystemExit(0)

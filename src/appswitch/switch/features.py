@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from appswitch.router.extension import ClusterSecurity
+from appswitch.switch.host_identity import HostIdentity
+from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.trap.extension import NewExtension
 
 
@@ -14,3 +17,9 @@ class Features:
 
     #: The extensions of each worker, and of the standby process.
     worker: Sequence[NewExtension] = ()
+    #: Imports and returns the class that decides who is a member. Only the router calls this.
+    load_cluster_security: Callable[[], type[ClusterSecurity]] = lambda: ClusterSecurity
+    #: Keeps the host's keys and certificate as it joins and leaves.
+    host_identity: type[HostIdentity] = HostIdentity
+    #: Signs and verifies the versions of the policy.
+    policy_security: type[PolicySecurity] = PolicySecurity

@@ -16,7 +16,7 @@ from random import Random
 
 import pytest
 
-from appswitch.cluster import keys
+from appswitch.cluster import keys, policy_heads
 from appswitch.cluster import token as token_text
 from appswitch.cluster.replica import Replica
 from appswitch.features.secure.files import trust_file
@@ -31,7 +31,6 @@ from appswitch.model.cluster.gateway import Gateway
 from appswitch.model.policy.party import outsider
 from appswitch.model.policy.versions import Version, id_of
 from appswitch.model.service import PeerEndpoint
-from appswitch.switch.policy import exchange
 from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 from support.delay import slow_link
@@ -225,8 +224,8 @@ def test_only_an_admins_policy_counts(hosts, udp_on):
     def offer(number, proof):
         packed = Version(number, "default = 'allow'\n", False, "", "root", "h3", "", []).pack()
         id_ = id_of(packed)
-        table.records.put(exchange.PIECE, f"{id_}/0", packed)
-        exchange.put_head(table, exchange.Head(label, [id_], [id_], proofs={id_: proof(id_, packed)}))
+        table.records.put(policy_heads.PIECE, f"{id_}/0", packed)
+        policy_heads.put_head(table, policy_heads.Head(label, [id_], [id_], proofs={id_: proof(id_, packed)}))
         wait_until(lambda: two.members()[2]["policy"] == id_, lambda: str(two.members()))
 
     label, own = rogue.ask("status")["cluster"]["label"], using.identity(rogue).signer.secret

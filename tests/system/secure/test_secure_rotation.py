@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.cluster import policy_heads
 from appswitch.control.requests import ManageTrust
 from appswitch.features.secure.files import trust_file
 from appswitch.features.secure.router import tls
 from appswitch.features.secure.router.identity import HostCredentials, new_keys
 from appswitch.features.secure.trust import signing, statements, succession
 from appswitch.features.secure.trust.certificates import Authority, CertificateRequest
-from appswitch.switch.policy import exchange
 from appswitch.table.store import Table
 from support.hosts import PATIENCE
 from support.policies import apply
@@ -106,7 +106,7 @@ def test_rotation_keeps_connections_and_ends_the_old_keys_power(hosts, udp_on):
     assert [row["source"] for row in admin.cli("audit", "--action", "refused", "-o", "json")] == [away.address]
     join(away, admin.token())
     with closing(Table(f"{away.run_dir}/table", readonly=True)) as table:
-        assert exchange.head_of(table).current  # the policy has a signature of the new authority
+        assert policy_heads.head_of(table).current  # the policy has a signature of the new authority
     recorded = [(row["action"], row["who"], row["source"]) for row in two.cli("audit", "-o", "json")]
     assert {(action, "root", "h1") for action in ("policy-applied", "removed", "authority-replaced")} <= {*recorded}
 

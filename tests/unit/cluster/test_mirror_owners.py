@@ -102,7 +102,9 @@ def test_the_router_follows_the_policy_without_updates_from_other_hosts(filled):
     _, b = filled
 
     async def main():
-        running = asyncio.create_task(PolicyGate(b.table, b.mirror, SimpleNamespace(), "", starting=False).run())
+        running = asyncio.create_task(
+            PolicyGate(b.table, b.mirror, SimpleNamespace(), lambda *_: False, "", starting=False).run()
+        )
         for text, vip in ((owner("name = 'web'", "host = 'b'"), None), ("", VIP)):
             enforce(b.table, text)
             await asyncio.to_thread(wait_until, lambda vip=vip: b.table.vip_of("web") == vip, lambda: "the rows")

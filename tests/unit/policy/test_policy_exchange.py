@@ -8,6 +8,7 @@ from random import Random
 import msgpack
 import pytest
 
+from appswitch.cluster import policy_heads
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.header import connection, datagram
@@ -17,7 +18,8 @@ from appswitch.header.window import Windows
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.versions import HISTORY_LENGTH, PeerVersion, Version, is_synced
-from appswitch.switch.policy import exchange, history
+from appswitch.switch.policy import history
+from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.switch.policy.store import Store
 from appswitch.switch.queries.view import View
 from appswitch.table.store import Table
@@ -35,7 +37,15 @@ def stores(tmp_path, monkeypatch):
             os.makedirs(run_dir.state)
             table = stack.enter_context(closing(Table(run_dir.table)))
             table.set_own_name(name)
-            found.append(Store(View(run_dir, 0, [], 0, 0, []), table, f"{run_dir}.policy", "ours"))
+            found.append(
+                Store(
+                    View(run_dir, 0, [], 0, 0, []),
+                    table,
+                    PolicySecurity(f"{run_dir}.cluster"),
+                    f"{run_dir}.policy",
+                    "ours",
+                )
+            )
         yield found
 
 
@@ -44,7 +54,7 @@ def apply(store, text):
 
 
 def current(store):
-    return exchange.head_of(store.table).current
+    return policy_heads.head_of(store.table).current
 
 
 def hear(listener, speaker, change=lambda records: records):
@@ -71,7 +81,7 @@ def test_histories_converge_and_one_host_offers_each_version(stores, seed):
     last = sorted(made, key=lambda id_: id_.zfill(20))[-HISTORY_LENGTH:]
     assert [list(history.load(store.path).packed)[-HISTORY_LENGTH:] for store in stores] == [last] * 3
     assert {current(store) for store in stores} == {last[-1]}
-    assert sorted(id_ for store in stores for id_ in exchange.head_of(store.table).offers) == sorted(
+    assert sorted(id_ for store in stores for id_ in policy_heads.head_of(store.table).offers) == sorted(
         stores[0].versions().packed
     )
 
@@ -80,10 +90,10 @@ def test_a_version_counts_only_when_all_its_pieces_are_there_and_right(stores):
     one, two, three = stores
     id_ = apply(one, f"default = 'deny' # {Random(0).randbytes(130_000).hex()}")
     for piece in (None, msgpack.packb(7), msgpack.packb(bytes(60_000))):
-        hear(two, one, lambda records, piece=piece: records | {(exchange.PIECE, f"{id_}/1"): piece})
-    hear(two, one, lambda records: records | {(exchange.PIECE, f"{id_}/3"): msgpack.packb(b"more")})
+        hear(two, one, lambda records, piece=piece: records | {(policy_heads.PIECE, f"{id_}/1"): piece})
+    hear(two, one, lambda records: records | {(policy_heads.PIECE, f"{id_}/3"): msgpack.packb(b"more")})
     for head in (7, {"cluster": "ours", "has": [[], "x"], "offers": [None, "1-"]}):
-        hear(two, one, lambda records, head=head: records | {(exchange.HEAD, ""): msgpack.packb(head)})
+        hear(two, one, lambda records, head=head: records | {(policy_heads.HEAD, ""): msgpack.packb(head)})
     assert current(two) is None
     hear(two, one)
     hear(two, one, lambda _: {})  # its author has gone
@@ -94,7 +104,9 @@ def test_a_version_counts_only_when_all_its_pieces_are_there_and_right(stores):
 def test_a_joining_hosts_policy_does_not_replace_the_clusters(stores):
     member, newcomer, _ = stores
     for _ in range(3):
-        own = apply(Store(newcomer.view, newcomer.table, newcomer.path, "another"), "default = 'allow'")
+        own = apply(
+            Store(newcomer.view, newcomer.table, newcomer.security, newcomer.path, "another"), "default = 'allow'"
+        )
     settle(stores)
     assert (current(member), current(newcomer)) == (None, own)
     id_ = apply(member, "default = 'deny'")
@@ -156,11 +168,11 @@ def test_a_failed_save_refuses_a_local_policy_but_enforces_a_received_one(stores
     hear(two, one)
     hear(two, one, lambda _: {})
     assert current(two) == two.versions().current == id_
-    assert exchange.head_of(two.table).failure.id == id_
+    assert policy_heads.head_of(two.table).failure.id == id_
     assert not two.catch_up()
     os.rmdir(f"{two.path}.new")
     assert two.catch_up()
-    assert (history.load(two.path).current, exchange.head_of(two.table).failure) == (id_, None)
+    assert (history.load(two.path).current, policy_heads.head_of(two.table).failure) == (id_, None)
 
 
 def test_a_full_run_directory_does_not_keep_the_previous_policy_in_force(stores):
@@ -170,7 +182,7 @@ def test_a_full_run_directory_does_not_keep_the_previous_policy_in_force(stores)
     with pytest.raises(OSError):
         hear(two, one)
     assert two.table.policy.access().policy.default == "deny"
-    assert (current(two), exchange.head_of(two.table).failure.id) == (None, id_)
+    assert (current(two), policy_heads.head_of(two.table).failure.id) == (None, id_)
 
 
 def test_the_switch_itself_refuses_unknown_keys(stores):
@@ -180,7 +192,7 @@ def test_the_switch_itself_refuses_unknown_keys(stores):
 
 def conflicts(stores):
     settle(stores)
-    return {tuple(exchange.head_of(store.table).overruled) for store in stores}
+    return {tuple(policy_heads.head_of(store.table).overruled) for store in stores}
 
 
 @pytest.mark.parametrize("lead", [1, HISTORY_LENGTH + 2])
@@ -211,11 +223,11 @@ def test_being_away_or_applying_the_same_text_is_no_conflict(stores):
 def test_malformed_additions_to_heads_and_versions_are_not_used(stores):
     one, two, _ = stores
     record = {"cluster": "ours", "has": [], "offers": [], "overruled": 7, "failure": [1, 2], "cut": ["x", "y", 3]}
-    hear(two, one, lambda _: {(exchange.HEAD, ""): msgpack.packb(record)})
-    assert exchange.head_of(two.table, "a") == exchange.Head("ours", [], [], [])
+    hear(two, one, lambda _: {(policy_heads.HEAD, ""): msgpack.packb(record)})
+    assert policy_heads.head_of(two.table, "a") == policy_heads.Head("ours", [], [], [])
     many = record | {"has": [f"{number}-{'0' * 12}" for number in range(1, 99)]}
-    hear(two, one, lambda _: {(exchange.HEAD, ""): msgpack.packb(many)})
-    assert exchange.head_of(two.table, "a").has == many["has"][-20:]
+    hear(two, one, lambda _: {(policy_heads.HEAD, ""): msgpack.packb(many)})
+    assert policy_heads.head_of(two.table, "a").has == many["has"][-20:]
     for ancestors in (7, ["x"]):
         with pytest.raises(ValueError, match="ancestors"):
             Version.unpack(Version(1, "", False, "", "", "", "", ancestors).pack())

@@ -18,6 +18,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from functools import cache, partial
 
+from appswitch.cluster.policy_heads import CutReport
 from appswitch.features.kernel import sockets as kernel_sockets
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import pack, show
@@ -27,7 +28,6 @@ from appswitch.switch.policy import cut_sockets
 from appswitch.switch.policy.cut_peers import EXITED, ConnectionKey, PeerResolver
 from appswitch.switch.policy.cut_sockets import Address
 from appswitch.switch.policy.cut_verdict import outcomes
-from appswitch.switch.policy.exchange import CutReport
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import changes

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from appswitch.cluster import policy_heads
 from appswitch.model.capabilities import DOMAINS, OWNERS
-from appswitch.switch.policy import exchange, owners
+from appswitch.switch.policy import owners
 from appswitch.table.store import Table
 
 _MAX_HOSTS_LISTED = 3
@@ -14,14 +15,14 @@ _MAX_HOSTS_LISTED = 3
 
 def summary(table: Table) -> dict[str, Any]:
     """Return the value of the `policy` key of `status`."""
-    own_head, active_owners = exchange.head_of(table), table.policy.owners()
+    own_head, active_owners = policy_heads.head_of(table), table.policy.owners()
     has_domains = (policy := table.policy.access().policy) is not None and policy.rules.has_domains
     return {
         "id": own_head.current,
-        "synced": not (table.own_name() and exchange.is_syncing(table)),
+        "synced": not (table.own_name() and policy_heads.is_syncing(table)),
         "overruled": list(own_head.overruled),
         "error": own_head.failure and own_head.failure.text,
-        "member_errors": {host: head.failure.text for host, head in exchange.heads(table).items() if head.failure},
+        "member_errors": {host: head.failure.text for host, head in policy_heads.heads(table).items() if head.failure},
         "without_owners": owners.outdated_members(table) if active_owners else [],
         "without_domains": owners.outdated_members(table, DOMAINS) if has_domains else [],
         "gateway_refusal": active_owners.gateway_refusal(table.policy.host()),

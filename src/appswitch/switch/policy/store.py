@@ -14,16 +14,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
+from appswitch.cluster import policy_heads
+from appswitch.cluster.policy_heads import CutReport, Head, PolicyFailure
 from appswitch.control.errors import SwitchError
-from appswitch.features.secure.files import audit_log
-from appswitch.features.secure.supervisor import policy_signatures
 from appswitch.model.policy.document.reader import Invalid, PolicyDocument, read, read_stored
 from appswitch.model.policy.document.review import failed_tests
 from appswitch.model.policy.owners import Owners
 from appswitch.model.policy.versions import MAX_PACKED_SIZE, Version, id_of, is_behind, number_of
 from appswitch.model.telemetry import event
 from appswitch.switch.policy import cut, exchange, health, history, owners, users
-from appswitch.switch.policy.exchange import CutReport, Head, PolicyFailure
+from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.switch.policy.history import History
 from appswitch.switch.queries.view import View
 from appswitch.table import changes, compiled
@@ -42,10 +42,10 @@ class Store:
 
     view: View
     table: Table
+    security: PolicySecurity
     path: str  # the history file
     cluster: str = ""  # the label of this host's cluster, if any
     founder: bool = False  # whether this host created the cluster
-    membership_path: str = ""
 
     @property
     def _runtime_path(self) -> str:
@@ -54,14 +54,14 @@ class Store:
 
     def _admin_secret(self) -> bytes:
         """Return the signing key, or b"" unless this host is an admin of a secure cluster. May raise SwitchError."""
-        return policy_signatures.admin_secret(self.membership_path) if self.table.trust.authority() else b""
+        return self.security.admin_secret() if self.table.trust.authority() else b""
 
     def _signed(self, stored: History) -> History:
         """Sign all versions if this host is an admin. That is safe because each was applied here or had a proof."""
         if stored.cluster != self.cluster or not (secret := self._admin_secret()):
             return stored
         return stored._replace(
-            proofs={id_: policy_signatures.prove(secret, id_, packed) for id_, packed in stored.packed.items()}
+            proofs={id_: self.security.sign(secret, id_, packed) for id_, packed in stored.packed.items()}
         )
 
     def versions(self) -> History:
@@ -82,29 +82,35 @@ class Store:
         `adopted` means that the switch has taken over running programs, which the last `--cut` has not checked. Raises
         SwitchError if the newest version cannot be read, and OSError if the run directory is full.
         """
+        self.security.check_supported(self.table)
         with self._locked():
             stored = self._catch_up()
-            if adopted and stored.current and (exchange.head_of(self.table).cut or stored.version(stored.current).cut):
+            if (
+                adopted
+                and stored.current
+                and (policy_heads.head_of(self.table).cut or stored.version(stored.current).cut)
+            ):
                 report = cut.cut(self.view, self.table, stored.current).truncated()
-                exchange.put_head(self.table, exchange.head_of(self.table)._replace(cut=report))
-            return exchange.head_of(self.table).failure is None
+                policy_heads.put_head(self.table, policy_heads.head_of(self.table)._replace(cut=report))
+            return policy_heads.head_of(self.table).failure is None
 
     def apply(
         self, text: str, *, after: str | None, cutting: bool, user: str, note: str, allow_unknown_keys: bool = False
     ) -> CutReport:
         """Enforce and announce a new version, if `after` is still the current id. Raises SwitchError or OSError."""
+        self.security.check_supported(self.table)
         if self.table.trust.authority() and not self._admin_secret():
             raise SwitchError(
                 "only an admin host may change the policy of a secure cluster: `appswitch trust` shows which they are"
             )
         document = self._validate(text, allow_unknown_keys)
-        if self.table.trust.authority() and (admin := policy_signatures.rotating_admin(self.membership_path)):
+        if self.table.trust.authority() and (admin := self.security.rotating_admin()):
             raise SwitchError(f"{admin} is replacing the cluster's authority: afterwards, apply the policy there")
         with self._locked():
             stored = self._catch_up()
             if stored.current != after:
                 raise SwitchError("another policy was applied meanwhile: see `appswitch policy history`, and try again")
-            heads = exchange.cluster_heads(self.table, self.cluster)
+            heads = policy_heads.cluster_heads(self.table, self.cluster, self.security.verify)
             known_ids = [*stored.packed, *(id_ for head in heads.values() for id_ in head.has)]
             number = 1 + max(map(number_of, known_ids), default=0)
             now = datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds")
@@ -115,7 +121,7 @@ class Store:
             id_ = id_of(packed)
             updated = self._signed(History(self.cluster, stored.packed).merged({id_: packed}))
             # If this process dies halfway, `catch_up` repairs the state.
-            changes.wake(self.table.directory, exchange.HEAD)
+            changes.wake(self.table.directory, policy_heads.HEAD)
             history.save(self.path, updated)
             try:
                 history.save(self._runtime_path, updated)
@@ -155,7 +161,7 @@ class Store:
 
     def _catch_up(self) -> History:
         """Do the work of `catch_up` with the lock held. A failure is announced to other hosts before it is raised."""
-        heads = exchange.cluster_heads(self.table, self.cluster)
+        heads = policy_heads.cluster_heads(self.table, self.cluster, self.security.verify)
         updated = self._merged_with_offers(heads)
         if updated.current is None:
             return updated
@@ -168,7 +174,7 @@ class Store:
                 text = f"cannot read policy {updated.current}: upgrade AppSwitch on it"
             failure = PolicyFailure(updated.current, text)
             with suppress(OSError):
-                exchange.put_head(self.table, exchange.head_of(self.table)._replace(failure=failure))
+                policy_heads.put_head(self.table, policy_heads.head_of(self.table)._replace(failure=failure))
             raise
         return updated
 
@@ -179,7 +185,7 @@ class Store:
         # A history from outside this cluster applies only to this host, and only until the cluster has a policy.
         cluster_history = updated if updated.cluster == self.cluster else History(self.cluster, {})
         if self.table.trust.authority() is None:
-            fetched = exchange.fetch(self.table, heads, cluster_history)
+            fetched = exchange.fetch(self.table, heads, cluster_history, self.security)
             return cluster_history.merged(fetched) if fetched else updated
         # The same goes for versions from before the cluster was secure, unless an admin has them too.
         verified = next((head.proofs for head in heads.values()), None) or {}  # every head has all verified proofs
@@ -187,15 +193,15 @@ class Store:
         proven = {
             id_: packed
             for id_, packed in cluster_history.packed.items()
-            if policy_signatures.covers(proofs.get(id_), packed)
+            if self.security.covers(proofs.get(id_), packed)
         }
         cluster_history = History(self.cluster, proven, proofs)
-        cluster_history = cluster_history.merged(exchange.fetch(self.table, heads, cluster_history))
+        cluster_history = cluster_history.merged(exchange.fetch(self.table, heads, cluster_history, self.security))
         return cluster_history if cluster_history.packed else updated
 
     def _adopt(self, updated: History, current: str, heads: dict[str, Head]) -> None:
         """Enforce, save, then announce. In this order, a full disk cannot keep the previous version in force."""
-        previous, report, failure = exchange.head_of(self.table), None, None
+        previous, report, failure = policy_heads.head_of(self.table), None, None
         if current != previous.current:
             version = updated.version(current)
             self._enforce(version, _parse_version(updated, current))
@@ -222,7 +228,7 @@ class Store:
         failure: PolicyFailure | None = None,
         cut: CutReport | None = None,
     ) -> None:
-        reported = exchange.head_of(self.table).overruled
+        reported = policy_heads.head_of(self.table).overruled
         for id_ in updated.conflicts():
             if id_ not in reported and updated.current:
                 text = health.conflict(id_, updated.current)
@@ -244,10 +250,7 @@ class Store:
         events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, version.title, detail)])
         log.info("%s is in force, applied by %.80r on %.80r", version.title, version.user, version.host)
         if self.table.trust.authority():
-            entry = audit_log.AuditEntry(
-                audit_log.POLICY_APPLIED, version.title, version.user, version.host, version.note
-            )
-            audit_log.record(self.membership_path, [entry])
+            self.security.on_enforced(version)
 
     @contextmanager
     def _locked(self) -> Iterator[None]:

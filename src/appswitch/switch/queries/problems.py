@@ -6,7 +6,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
-from appswitch.cluster import member_list
+from appswitch.cluster import member_list, policy_heads
 from appswitch.model import states
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
@@ -14,7 +14,7 @@ from appswitch.model.secure import tunnel_health
 from appswitch.model.service import Service
 from appswitch.router.membership import NO_ADDRESS_PROBLEM
 from appswitch.switch import published_ports
-from appswitch.switch.policy import exchange, health, owners
+from appswitch.switch.policy import health, owners
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.containers import blocked_hosts
 from appswitch.table.store import Table
@@ -30,8 +30,8 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
     }
     alive = [name for name, state in host_states.items() if state == "alive"]
     silent = [name for name, state in host_states.items() if state in ("suspect", "failed")]
-    policy = exchange.head_of(table).current
-    other_policy = [name for name in alive if exchange.head_of(table, name).current != policy]
+    policy = policy_heads.head_of(table).current
+    other_policy = [name for name in alive if policy_heads.head_of(table, name).current != policy]
     denied = [entry.identity.label for entry in view.entries if table.policy.owners() and owners.refusal(table, entry)]
     not_up = [f"{row.label or unpack(row.vip)}:{row.port} ({row.state})" for row in rows if row.state != states.UP]
     unused_ports = [entry.identity.label for entry in view.entries if published_ports.problem(entry, rows, time.time())]

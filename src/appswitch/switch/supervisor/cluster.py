@@ -26,7 +26,6 @@ from appswitch.cluster.ring import KeyRefused, Ring, parse
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetToken, JoinCluster, LeaveCluster, ManageKeys, ManageTrust, ReleaseReservations
-from appswitch.features.secure.files import identity_files, trust_file
 from appswitch.linux.events.timers import Timer
 from appswitch.model import states
 from appswitch.model.cluster.failover import grace_seconds
@@ -67,6 +66,7 @@ class Cluster:
         self._run_dir, self._roles, self._router = context.run_dir, context.roles, context.roles.router
         self._keeper, self._children, self._control = context.keeper, context.children, context.control
         self.membership_path = membership_path
+        self._identity = context.features.host_identity(membership_path)
         self._failover_grace = grace_seconds(failover_grace)
         self._file = MembershipFile(membership_path, Timer(context.loop, self._save_and_confirm_keys))
         #: For each child, the number of `SetNode` messages that it has not acknowledged.
@@ -165,10 +165,10 @@ class Cluster:
     def leave(self, client: ControlClient, request: LeaveCluster) -> None:
         self._check_ready(client)
         if not request.force:
-            trust_file.check_removable(self.membership_path)
-        advice = identity_files.advice_on_leaving(self.membership_path)
+            self._identity.check_removable()
+        advice = self._identity.advice_on_leaving()
         if self.membership is None:
-            if membership.remove(self.membership_path) | identity_files.remove(self.membership_path):  # both must run
+            if membership.remove(self.membership_path) | self._identity.remove():  # both must run
                 removed = "this switch is not in a cluster; its saved membership was removed"
                 raise SwitchError(f"{removed}. {advice}" if advice else removed)
             raise SwitchError("this switch is not in a cluster")
@@ -352,7 +352,7 @@ class Cluster:
             self._begin_leaving(f"this host has not joined, because a restart would undo it; {self._file.error}")
         else:
             with suppress(SwitchError):  # the router repeats this when it next saves its keys, and reports a failure
-                identity_files.commit(self.membership_path)
+                self._identity.commit_join()
             self._confirm_keys()
             self._finish(None)
 
@@ -414,7 +414,7 @@ class Cluster:
 
     def remove_tunnel(self) -> None:
         """Remove the WireGuard device, after the router has exited for good."""
-        trust_file.remove_tunnel(self.membership_path)
+        self._identity.remove_tunnel()
 
     def _save_and_confirm_keys(self) -> None:
         self._save()
@@ -453,9 +453,9 @@ class Cluster:
         self._broadcast_node()
         try:
             if self._leave_advice is None:
-                identity_files.discard_join(self.membership_path)
+                self._identity.discard_join()
             else:
-                identity_files.remove(self.membership_path)
+                self._identity.remove()
         except SwitchError as error:
             self.failure = self.failure or f"this switch has left its cluster, but {error}"
         log.info("this switch has left its cluster")

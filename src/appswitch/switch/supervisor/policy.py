@@ -12,11 +12,12 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
+from appswitch.cluster import policy_heads
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManagePolicy
 from appswitch.linux.events.timers import Timer
 from appswitch.router.membership import sibling_path
-from appswitch.switch.policy import exchange, requests, users
+from appswitch.switch.policy import requests, users
 from appswitch.switch.policy.store import Store
 from appswitch.switch.processes import Exit, kill, reap
 from appswitch.switch.queries.view import View
@@ -37,6 +38,7 @@ class PolicyUpdates:
     def __init__(self, context: SupervisorContext, cluster: Cluster, view: Callable[[], View]) -> None:
         self._run_dir, self._loop, self._forks = context.run_dir, context.loop, context.forks
         self._cluster, self._view, self._path = cluster, view, sibling_path(cluster.membership_path, "policy")
+        self._security = context.features.policy_security(cluster.membership_path)
         self._is_requested = self._adopted = False
         #: The pidfd of the running update.
         self._running: int | None = None
@@ -48,13 +50,13 @@ class PolicyUpdates:
 
     def open(self) -> None:
         """Start watching the table. Call this before the router starts."""
-        for kind in (exchange.HEAD, exchange.PIECE):
+        for kind in (policy_heads.HEAD, policy_heads.PIECE):
             watcher = Watcher(self._run_dir.table, kind)
             self._loop.watch(watcher.fd, select.EPOLLIN, partial(self._on_change, watcher))
         with closing(Table(self._run_dir.table)) as table:
             with suppress(OSError):  # a full disk must not keep a supervisor from taking over
                 users.publish_local(table, ())
-            if table.records.of_kind(exchange.HEAD) or os.path.lexists(self._path):
+            if table.records.of_kind(policy_heads.HEAD) or os.path.lexists(self._path):
                 self._request()
 
     def close(self) -> None:
@@ -103,7 +105,7 @@ class PolicyUpdates:
 
     def _store(self, view: View, table: Table) -> Store:
         label = self._cluster.membership.label if self._cluster.membership else ""
-        return Store(view, table, self._path, label, label == self._founded, self._cluster.membership_path)
+        return Store(view, table, self._security, self._path, label, label == self._founded)
 
     def _on_exit(self, status: Exit) -> None:
         self._running, self._not_before = None, time.monotonic() + _MIN_INTERVAL

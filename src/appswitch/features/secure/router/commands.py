@@ -17,6 +17,7 @@ import time
 from typing import Any
 
 from appswitch.cluster import token as token_text
+from appswitch.cluster.policy_heads import HEAD
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManageTrust
 from appswitch.control.validation import malformed
@@ -31,7 +32,6 @@ from appswitch.features.secure.trust.ledger import ENCRYPTING, ENFORCED
 from appswitch.features.secure.trust.signing import Untrusted, fingerprint
 from appswitch.features.secure.trust.statements import HostRemoval
 from appswitch.router.membership import Address
-from appswitch.switch.policy.exchange import HEAD
 from appswitch.table import changes
 from appswitch.text.names import format_names
 from appswitch.text.similar import similar_names

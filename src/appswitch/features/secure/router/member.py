@@ -12,12 +12,12 @@ import logging
 import os
 import random
 import socket
-from collections.abc import Coroutine, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
-from appswitch.cluster.ring import Ring
+from appswitch.cluster.policy_heads import HEAD
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.features.secure.files import audit_log, trust_file
@@ -35,8 +35,8 @@ from appswitch.features.secure.trust.signing import Untrusted
 from appswitch.linux.network.wireguard import TunnelError, WireGuardDevice
 from appswitch.model.secure import tunnel
 from appswitch.model.secure.tunnel_health import DOWN
-from appswitch.router.membership import MAX_SEEDS, Address, HostAddresses, Membership
-from appswitch.switch.policy.exchange import HEAD
+from appswitch.router.extension import RouterInterface
+from appswitch.router.membership import MAX_SEEDS, Address
 from appswitch.table import changes
 from appswitch.table.store import Table
 
@@ -57,33 +57,6 @@ HANDSHAKE_DELAY = 0.5
 _MAX_RESET_ROUNDS = 60
 #: The causes in `SecureMember.problems` that mean that the ledger is not fully applied.
 _APPLY_STEPS = ("peers", "table", "file")
-
-
-class RouterInterface(Protocol):
-    """The parts of the router that the secure cluster's code uses."""
-
-    @property
-    def here(self) -> HostAddresses:
-        """This host's address outside the tunnel."""
-
-    @property
-    def settings(self) -> Membership: ...
-
-    @property
-    def ring(self) -> Ring: ...
-
-    def on_ring_received(self, ring: Ring) -> None: ...
-
-    def live_names(self) -> list[str]:
-        """Return the names of the other members that gossip sees alive."""
-
-    def left_names(self) -> list[str]:
-        """Return the names of the members that have announced their shutdown."""
-
-    def on_trust_changed(self, removed_names: list[str]) -> None:
-        """Handle a change of the ledger. `removed_names` are the members that it has removed."""
-
-    def spawn(self, work: Coroutine[Any, Any, object]) -> None: ...
 
 
 class SecureMember:

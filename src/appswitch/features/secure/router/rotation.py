@@ -11,8 +11,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from appswitch.cluster import policy_heads
 from appswitch.control.errors import SwitchError
-from appswitch.features.secure.router.member import RouterInterface, SecureMember
+from appswitch.features.secure.router.member import SecureMember
 from appswitch.features.secure.supervisor import policy_signatures
 from appswitch.features.secure.trust import statements, succession
 from appswitch.features.secure.trust.certificates import Authority
@@ -20,7 +21,7 @@ from appswitch.features.secure.trust.ledger import ENFORCED, MAX_NUMBER
 from appswitch.features.secure.trust.signing import Signer, fingerprint
 from appswitch.features.secure.trust.statements import RotationProposal
 from appswitch.model.policy.versions import is_behind
-from appswitch.switch.policy import exchange
+from appswitch.router.extension import RouterInterface
 from appswitch.table.store import Table
 from appswitch.text.names import format_names
 
@@ -98,8 +99,8 @@ class AuthorityRotation:
 
     def _hosts_with_newer_policy(self) -> list[str]:
         """Return the hosts whose policy would be lost, because this host cannot sign it with the new key."""
-        own = exchange.head_of(self._table).current
-        heads = exchange.cluster_heads(self._table, self._label)
+        own = policy_heads.head_of(self._table).current
+        heads = policy_heads.cluster_heads(self._table, self._label, policy_signatures.is_valid)
         return sorted(host for host, head in heads.items() if is_behind(own, head.current))
 
     async def spread(self) -> dict[str, Any]:
@@ -113,7 +114,7 @@ class AuthorityRotation:
 
     async def _await_signed_policy(self) -> None:
         def is_signed() -> bool:
-            head = exchange.head_of(self._table)
+            head = policy_heads.head_of(self._table)
             if head.current is None or head.cluster != self._label:
                 return True
             return policy_signatures.is_valid(

@@ -1,4 +1,4 @@
-"""The router's entry point to the secure cluster: obtains this host's certificate, and handles `appswitch trust`.
+"""Obtains this host's certificate, and handles `appswitch trust`.
 
 The certificate is loaded from the trust file, self-issued by the cluster's founder, requested with a join token, or
 requested during a *conversion* of an existing cluster. A conversion starts with `trust init`, which publishes the
@@ -9,10 +9,8 @@ An *admin* host has the authority's key. The *ledger* is the set of signed state
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import os
-from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -28,13 +26,14 @@ from appswitch.features.secure.router import enrollment
 from appswitch.features.secure.router.auditing import describe_caller
 from appswitch.features.secure.router.commands import Commands
 from appswitch.features.secure.router.identity import HostCredentials, load, new_keys, removal_message
-from appswitch.features.secure.router.member import RouterInterface, SecureMember
+from appswitch.features.secure.router.member import SecureMember
 from appswitch.features.secure.router.rotation import AuthorityRotation
 from appswitch.features.secure.router.upkeep import AdminUpkeep
-from appswitch.features.secure.trust import ledger, signing
+from appswitch.features.secure.trust import ledger
 from appswitch.features.secure.trust.signing import Untrusted
 from appswitch.linux.network import wireguard
 from appswitch.model.secure import tunnel, tunnel_health
+from appswitch.router.extension import RouterInterface
 from appswitch.router.membership import FOUNDER, NO_ADDRESS_PROBLEM, Membership
 from appswitch.table.cluster.trust import AUTHORITY, FAULTS, PROBLEMS, UNREACHED
 from appswitch.table.store import Table
@@ -279,27 +278,3 @@ class Trust:
             self._identity.require_admin("convert the cluster, which has an authority already")
             await self.open(self._wildcard)
             self.publish()
-
-    # Signatures of requests that change another host
-
-    def sign(self, host: str, uid: int | None, request: Mapping[str, Any]) -> str | None:
-        """Sign a request for `host`, or return None if that is not needed. Raises Untrusted if this is no admin."""
-        if (member := self.enforced) is None:
-            return None
-        admin = member.identity.require_admin("stop, drain or tag on other hosts")
-        return b64encode(admin.sign(signing.REQUEST, _signed_payload(member.key_of(host), uid, request))).decode()
-
-    def is_authorized(self, uid: int | None, request: Mapping[str, Any], signature: object) -> bool:
-        """Return whether an admin has signed this request for this host, or no signature is needed."""
-        if (member := self.enforced) is None:
-            return True
-        try:
-            raw = b64decode(str(signature))
-        except ValueError:
-            return False
-        payload = _signed_payload(member.identity.host.key, uid, request)
-        return signing.is_signed(member.ledger.authority.key, signing.REQUEST, payload, raw)
-
-
-def _signed_payload(host_key: bytes | None, uid: int | None, request: Mapping[str, Any]) -> bytes:
-    return json.dumps([host_key and host_key.hex(), uid, request], sort_keys=True).encode()

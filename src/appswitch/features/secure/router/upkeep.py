@@ -10,13 +10,14 @@ import logging
 import time
 
 from appswitch.features.secure.router import exchange, tls
-from appswitch.features.secure.router.member import RouterInterface, SecureMember
+from appswitch.features.secure.router.member import SecureMember
 from appswitch.features.secure.trust import compaction, statements
 from appswitch.features.secure.trust.absence import AbsenceJudge
 from appswitch.features.secure.trust.certificates import CertifiedHost
 from appswitch.features.secure.trust.ledger import ENFORCED
 from appswitch.features.secure.trust.signing import Signer
 from appswitch.features.secure.trust.statements import HostRemoval
+from appswitch.router.extension import RouterInterface
 from appswitch.text.names import format_names
 
 log = logging.getLogger("appswitch.router")

@@ -74,10 +74,11 @@ class Roles:
 
     def _run_router(self, channel: socket.socket) -> NoReturn:
         os.umask(0o022)  # cached bytecode must be readable by every user
-        from appswitch.router import router  # imported late: only it needs asyncio and cryptography
+        from appswitch.router import router  # imported late: only it needs asyncio
 
+        security_class = self._features.load_cluster_security()
         os.umask(0o077)
-        router.run(channel, self._run_dir.path, Counters(f"{self._run_dir.stats}/router"))
+        router.run(channel, self._run_dir.path, Counters(f"{self._run_dir.stats}/router"), security_class)
 
     def _run_compiler(self, channel: socket.socket) -> NoReturn:
         os.umask(0o022)  # as for the router

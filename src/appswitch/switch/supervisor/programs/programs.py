@@ -18,6 +18,7 @@ import lmdb
 
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
+from appswitch.cluster import policy_heads
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AttachDescriptors, RegisterProgram
 from appswitch.features.apps.supervisor.focus import Focus
@@ -33,7 +34,7 @@ from appswitch.model.policy.groups import group_typo_warnings
 from appswitch.model.service import TCP, program_of
 from appswitch.model.virtual_ip import resolver_address
 from appswitch.switch import instance_addresses, published_ports, unit_filters
-from appswitch.switch.policy import exchange, owners, users
+from appswitch.switch.policy import owners, users
 from appswitch.switch.program_request import ProgramRequest, check_request, option_warnings
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.children.child import Child
@@ -250,8 +251,8 @@ class Programs:
         self._save(entry)
         try:
             with closing(Table(self._run_dir.table)) as table:
-                if not users.publish_local(table, [entry.identity.uid]) and exchange.head_of(table).current:
-                    changes.wake(self._run_dir.table, exchange.HEAD)  # another process looks up the user's name
+                if not users.publish_local(table, [entry.identity.uid]) and policy_heads.head_of(table).current:
+                    changes.wake(self._run_dir.table, policy_heads.HEAD)  # another process looks up the user's name
                 table.put_program(entry.number, entry.record())
                 instance_addresses.publish(table, entry)  # first, or its hostname would briefly be balanced
                 table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))

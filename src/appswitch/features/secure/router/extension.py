@@ -1,0 +1,156 @@
+"""Attaches secure clusters to the router. router/extension.py says when each method is called.
+
+Every router has this, because any cluster may be converted while it runs. A conversion has *stages*: first the
+programs' traffic moves into the tunnel, and then gossip does too, after which trust is *enforced*. Until then, the
+checks are those of a cluster with a shared key.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from appswitch.channel import messages
+from appswitch.cluster.ring import Ring
+from appswitch.control.errors import SwitchError
+from appswitch.features.secure.router.network import TunnelNetwork
+from appswitch.features.secure.router.reservations import Reservations
+from appswitch.features.secure.router.trust import Trust
+from appswitch.features.secure.supervisor import policy_signatures
+from appswitch.features.secure.trust import signing
+from appswitch.features.secure.trust.row_signatures import RowSignatures
+from appswitch.features.secure.trust.signing import Untrusted
+from appswitch.router import membership
+from appswitch.router.extension import ClusterSecurity, SecurityContext
+from appswitch.table.cluster.trust import CLONED, DEPARTURE, REQUESTED, RETURNED
+
+
+class CertificateSecurity(ClusterSecurity):
+    """Admits the hosts that the cluster's authority has certified, and lets only admins change other hosts."""
+
+    network: TunnelNetwork
+
+    def __init__(self, context: SecurityContext) -> None:
+        super().__init__(context)
+        self._trust = Trust(context.settings, context.membership_path, context.table, context.router)
+        self._reservations = Reservations(
+            context.table, context.mirror, context.membership_path, context.settings.label
+        )
+        self._is_leaving_for_good = False
+        self.network = TunnelNetwork(self._trust)
+
+    # Starting
+
+    def prepare(self) -> None:
+        if self._context.settings.secure:  # programs may run while this host waits for an address
+            self._reservations.restore(starting=self._context.starting)
+
+    async def obtain_credentials(self) -> Ring | None:
+        return await self._trust.obtain(starting=self._context.starting)
+
+    async def open(self, wildcard: str) -> None:
+        starting = self._context.starting
+        await self._trust.open(wildcard, wait=starting)
+        if (member := self._trust.enforced) is None:
+            return
+        if starting and (error := self.removal_error()):
+            raise SwitchError(error)
+        self._reservations.restore(starting=starting)
+        self.network.gossiping_member = member
+
+    def start_tasks(self) -> None:
+        self._context.router.spawn(self._trust.watch())
+        if self._trust.member is not None and self._reservations.is_active:
+            self._context.router.spawn(self._reservations.run(self._trust.member))
+
+    # Admitting, signing and verifying
+
+    def has_certificate(self) -> bool:
+        return self._trust.member is not None
+
+    def removal_error(self) -> str | None:
+        return self._trust.removal_error()
+
+    def admits(self, name: str, address: str) -> bool:
+        member = self.network.gossiping_member
+        return member is None or member.admits(name, address)
+
+    def sign_rows(self, on_forged: Callable[[str, bytes], None]) -> None:
+        member = self.network.gossiping_member
+        assert member is not None
+        replica = self._context.mirror.replica
+        replica.signatures = RowSignatures(member.identity.signer, member.key_of, on_forged)
+        replica.starts = member.ledger.announcements(member.identity.host.key)
+
+    def verify_policy(self, authority: bytes, id_: str, proof: bytes) -> bool:
+        return policy_signatures.is_valid(authority, id_, proof)
+
+    def sign_request(self, host: str, uid: int | None, request: Mapping[str, Any]) -> str | None:
+        if (member := self._trust.enforced) is None:
+            return None
+        try:
+            admin = member.identity.require_admin("stop, drain or tag on other hosts")
+        except Untrusted as error:
+            raise SwitchError(str(error)) from None
+        return b64encode(admin.sign(signing.REQUEST, _signed_payload(member.key_of(host), uid, request))).decode()
+
+    def verify_request(self, uid: int | None, request: Mapping[str, Any], signature: object) -> bool:
+        if (member := self._trust.enforced) is None:
+            return True
+        try:
+            raw = b64decode(str(signature))
+        except ValueError:
+            return False
+        payload = _signed_payload(member.identity.host.key, uid, request)
+        return signing.is_signed(member.ledger.authority.key, signing.REQUEST, payload, raw)
+
+    # Events and commands
+
+    def on_address_change(self) -> None:
+        if self._trust.member is not None:
+            self._context.router.spawn(self._trust.member.announce())
+
+    def on_table_change(self) -> None:
+        if self._trust.member is not None:
+            self._trust.member.adjust_soon()  # the tunnel's firewall may have to admit a new listener
+
+    def publish_status(self) -> None:
+        self._trust.publish()
+
+    async def answer_trust(self, request: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
+        return await self._trust.answer(request, names)
+
+    async def release_reservations(self, request: messages.Release) -> dict[str, Any]:
+        return await self._reservations.release(self._trust.member, request)
+
+    # Stopping
+
+    async def before_leaving(self) -> None:
+        member = self._trust.member
+        self._is_leaving_for_good = self._context.table.records.get(DEPARTURE, "") == REQUESTED
+        if member is not None and self._reservations.is_active and not self._is_leaving_for_good:
+            await self._reservations.update(member)
+
+    def has_running_clone(self) -> bool:
+        return self._trust.member is not None and self._trust.member.clones.has_seen_running
+
+    async def after_leaving(self) -> None:
+        """Give up the certificate unless another machine may have it too, and record the outcome for the supervisor."""
+        member = self._trust.member
+        path = self._context.membership_path
+        if member is None or not self._is_leaving_for_good or os.path.lexists(path):
+            return
+        if self.has_running_clone() or self._context.settings.machine not in ("", membership.machine_digest(path)):
+            outcome: str | None = CLONED
+        else:
+            outcome = RETURNED if await member.leave() else None
+        with suppress(OSError):  # the run directory is full
+            self._context.table.records.put(DEPARTURE, "", outcome)
+
+
+def _signed_payload(host_key: bytes | None, uid: int | None, request: Mapping[str, Any]) -> bytes:
+    return json.dumps([host_key and host_key.hex(), uid, request], sort_keys=True).encode()
