@@ -8,36 +8,33 @@ A destination address is one of these:
 - in a secure cluster, an address that stays reserved for a host that is away;
 - any other address, which is outside AppSwitch.
 
-TCP uses `Routes.connect`. UDP finds the listeners itself, and then calls `Routes.lookup` and `Routes.decide`.
+TCP uses `Routes.connect`. UDP finds the listeners itself, and then calls `lookup`, `detour` and `decide`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from appswitch.linux.network.routes import is_routed
-from appswitch.model.address import is_loopback
-from appswitch.model.containers import detours
 from appswitch.model.containers.container import grantee
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import vip_behind
 from appswitch.model.policy.by_name import has_domains
-from appswitch.model.policy.groups import groups
 from appswitch.model.policy.verdict import Access
-from appswitch.model.routing import balance, cluster_ip
-from appswitch.model.routing.cluster_ip import ClusterIp, Translate
+from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.egress import Virtual
+from appswitch.model.routing.engine_paths import Servers
 from appswitch.model.routing.redirect import Redirect, ToHost
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import Decision, Direct, DirectFirst, DirectUnlessServed, GoOutside, Reach
-from appswitch.model.routing.route import Caller, Lookup, route
+from appswitch.model.routing.results import Decision, GoOutside
+from appswitch.model.routing.route import Caller, Lookup, detour, route, route_address
 from appswitch.model.service import TCP, Service
-from appswitch.model.states import OPEN
 from appswitch.table import redirects
 from appswitch.table.outside.outside_names import NameDependency, OutsideNames
 from appswitch.table.store import Table
+
+Result = TypeVar("Result", bound=Decision | Translate)
 
 
 class Dependencies(NamedTuple):
@@ -55,7 +52,8 @@ class Routes:
     """The routing decisions of one process. `gateways` returns the egress gateways, including drained ones."""
 
     def __init__(self, table: Table, virtual_range: str, gateways: Callable[[], Sequence[Service]]) -> None:
-        self._table, self._gateways = table, gateways
+        self._table = table
+        self._gateways = gateways
         #: The addresses that only AppSwitch assigns. This set changes with the host's routes.
         self.virtual = Virtual(virtual_range, is_routed)
         self.names = OutsideNames(table)
@@ -75,65 +73,42 @@ class Routes:
         `access` is a policy to apply instead of the current one. If `is_live` is given, only listeners that pass count.
         `name` is a DNS name to assume for an outside address, as if the caller had just resolved it.
         """
-        table, client = self._table, caller.identity
+        table = self._table
+        client = caller.identity
+        access = access or table.policy.access()
         vip, visible_address = vip_and_destination(client, address)  # maps loopback to the client's own virtual IP
         depends_on = redirects.dependencies(table, client, vip)
         redirect = redirects.find(table, client, caller.container, address, port, TCP)
-        if redirect is not None and (redirected := self._redirected(caller, redirect, port, access, is_live)):
-            return redirected, Dependencies(depends_on)
+        if redirect is not None and (to := self._redirected(caller, redirect, port, is_live)):
+            return route(caller, self._with_servers(caller, to, redirect.vip), access), Dependencies(depends_on)
 
         listeners, is_in_use = table.lookup(vip, port, client=client)
         listeners = list(filter(is_live, listeners))
         if vip == client.vip:  # containers can share a virtual IP, but not see each other's loopback
             listeners = table.engine_namespaces.visible(client, caller.container, listeners, visible_address)
             listeners = redirects.select_for_loopback(table, caller.program, visible_address, listeners)
-        destination = self.lookup(caller, address, port, TCP, listeners, known=is_in_use)
-        if destination.is_vip or destination.reserved_for:
-            return self._to_virtual_ip(caller, destination, access), Dependencies(depends_on)
+        to = self.lookup(caller, address, port, TCP, listeners, known=is_in_use)
+        if to.is_vip or to.reserved_for:
+            return route(caller, self._with_servers(caller, to, vip), access), Dependencies(depends_on)
 
         if caller.container is not None:
             depends_on.append(client.vip)  # a change of the caller's engine namespace is recorded under its virtual IP
-        if (engine_namespace := destination.target) is not None:
-            depends_on.append(engine_namespace.vip)
-            listeners, _ = table.lookup(engine_namespace.vip, port, client=client)
-            listeners = [
-                listener
-                for listener in filter(is_live, listeners)
-                if table.engine_namespaces.owns(engine_namespace, listener)
-            ]
-            destination = destination._replace(rows=listeners)
-        decision, by_names = self._decide(caller, destination._replace(names=(name,) if name else ()), access)
-        decision = self._with_fallback(caller, decision)
-        if redirect is not None and isinstance(decision, Direct):
-            decision = DirectUnlessServed(
-                decision.client, decision.verdict, names=decision.names, unenforced=decision.unenforced
-            )
+        if (target := to.target) is not None:
+            depends_on.append(target.vip)
+            listeners, _ = table.lookup(target.vip, port, client=client)
+            listeners = [row for row in filter(is_live, listeners) if table.engine_namespaces.owns(target, row)]
+            to = self._with_servers(caller, to._replace(rows=listeners), target.vip)
+        elif to.caller_namespace is not None and to.caller_namespace.pod:
+            to = to._replace(cluster_ip=table.cluster_ips.get(address, port))
+        to = to._replace(names=(name,) if name else (), is_redirected=redirect is not None)
+        decision, by_names = self._with_names(route, caller, to, access)
         # Changes of gateways are not recorded under any address.
-        dependencies = Dependencies(None if caller.egress == "gateway" else depends_on, destination.virtual, by_names)
-        own = destination.caller_namespace
-        if engine_namespace is None and own is not None and own.pod and (entry := table.cluster_ips.get(address, port)):
-            is_judged = (access or table.policy.access()).has_policy or bool(groups(client.tags))
-            return Translate(
-                entry, decision, cluster_ip.is_left_to_proxy(own, entry, is_judged=is_judged)
-            ), dependencies
-        return decision, dependencies
-
-    def _to_virtual_ip(self, caller: Caller, to: Lookup, access: Access | None) -> Decision | Translate:
-        decision = self.decide(caller, to, access)
-        if found := self.detour(caller, to):
-            service = ClusterIp(found[0][0].name, tuple((endpoint, to.port) for _, endpoint in found))
-            return Translate(service, decision, is_vip=True)
-        return self._with_fallback(caller, decision)
+        return decision, Dependencies(None if caller.egress == "gateway" else depends_on, to.virtual, by_names)
 
     def _redirected(
-        self,
-        caller: Caller,
-        redirect: Redirect,
-        port: int,
-        access: Access | None,
-        is_live: Callable[[Service], bool] | None,
-    ) -> Decision | Translate | None:
-        """Decide for an address that stands for a part of a virtual IP. Return None if it does not at this port."""
+        self, caller: Caller, redirect: Redirect, port: int, is_live: Callable[[Service], bool] | None
+    ) -> Lookup | None:
+        """Describe an address that stands for a part of a virtual IP. Return None if it does not at this port."""
         client = caller.identity
         listeners, _ = self._table.lookup(redirect.vip, port, client=client)
         listeners = redirect.select(list(filter(is_live, listeners)))
@@ -142,45 +117,29 @@ class Routes:
         if redirect.vip == client.vip:  # the address names another replica, even if the virtual IP means this one
             container = caller.container and caller.container._replace(exclusive=False)
             listeners = self._table.engine_namespaces.visible(client, container, listeners, redirect.destination)
-        decision = self._to_virtual_ip(caller, Lookup(redirect.destination, port, TCP, listeners, is_vip=True), access)
-        return replace(decision, is_redirected=True) if isinstance(decision, Reach) else decision
+        return Lookup(redirect.destination, port, TCP, listeners, is_vip=True, is_redirected=True)
+
+    def _with_servers(self, caller: Caller, to: Lookup, vip: bytes) -> Lookup:
+        """Add the inputs of a detour and of a pod's fallback. `vip` is the virtual IP of the destination's rows."""
+        engine_namespaces = self._table.engine_namespaces
+        is_pod = caller.container is not None and caller.container.in_pod
+        may_fall_back = is_pod and to.protocol == TCP and any(row.remote for row in to.rows)
+        may_take_detour = to.is_vip and vip != caller.identity.vip
+        if not (may_fall_back or may_take_detour) or not (namespaces := engine_namespaces.under(vip)):
+            return to
+        return to._replace(
+            caller_namespace=to.caller_namespace or engine_namespaces.of(caller.container),
+            servers=Servers(namespaces, engine_namespaces.owns),
+            is_secure=may_fall_back and bool(self._table.trust.authority()),
+        )
 
     def detour(self, caller: Caller, to: Lookup) -> list[tuple[EngineNamespace, bytes]]:
-        """Return the namespaces and their addresses that stand in for a virtual IP, if it is reached by a detour."""
+        """Return the namespaces and their addresses that stand in for a virtual IP, if UDP reaches it by a detour."""
+        if not to.is_vip:
+            return []
         vip, _ = vip_and_destination(caller.identity, to.address)
-        if not to.is_vip or vip == caller.identity.vip or not (namespaces := self._table.engine_namespaces.under(vip)):
-            return []
-        own, owns = self._table.engine_namespaces.of(caller.container), self._table.engine_namespaces.owns
-        if not any(detours.applies(own, namespace) for namespace in namespaces):
-            return []
-        rows = balance.usable([row for row in to.rows if row.state in OPEN and not row.own_only])
-        found = detours.targets(
-            own, [namespace for namespace in namespaces if any(owns(namespace, row) for row in rows)], to.address
-        )
-        has_others = not all(any(owns(namespace, row) for namespace, _ in found) for row in rows)
-        # Instances that only a direct connection reaches would lose a client that may connect directly.
-        return [] if has_others and not (own and own.detour) else found
-
-    def _with_fallback(self, caller: Caller, decision: Decision) -> Decision:
-        """Add the pod network as a fallback to a pod's connection to another node, except in a secure cluster."""
-        engine_namespaces = self._table.engine_namespaces
-        if not (isinstance(decision, Reach) and caller.container is not None and caller.container.in_pod):
-            return decision
-        if not any(row.remote for row in decision.instances) or self._table.trust.authority():
-            return decision
-        own, addresses = engine_namespaces.of(caller.container), []
-        if own is None or decision.source == decision.destination or is_loopback(decision.destination):
-            return decision
-        namespaces = [
-            namespace for vip in {row.vip for row in decision.instances} for namespace in engine_namespaces.under(vip)
-        ]
-        for row in decision.instances:
-            namespace = next((namespace for namespace in namespaces if engine_namespaces.owns(namespace, row)), None)
-            if namespace is None or (address := detours.engine_address(own, namespace, decision.destination)) is None:
-                return decision
-            addresses.append(address)
-        fields = decision.instances, decision.destination, decision.source, decision.client, decision.verdicts
-        return DirectFirst(*fields, addresses)
+        with_servers = self._with_servers(caller, to, vip)
+        return detour(caller, with_servers) if with_servers.servers.namespaces else []
 
     def lookup(
         self, caller: Caller, address: bytes, port: int, protocol: int, rows: Sequence[Service] = (), *, known: bool
@@ -203,19 +162,20 @@ class Routes:
         )
 
     def decide(self, caller: Caller, destination: Lookup, access: Access | None = None) -> Decision:
-        return self._decide(caller, destination, access)[0]
+        """Decide for the address itself, without translating it."""
+        return self._with_names(route_address, caller, destination, access or self._table.policy.access())[0]
 
-    def _decide(
-        self, caller: Caller, destination: Lookup, access: Access | None
-    ) -> tuple[Decision, NameDependency | None]:
+    def _with_names(
+        self, decide: Callable[[Caller, Lookup, Access], Result], caller: Caller, to: Lookup, access: Access
+    ) -> tuple[Result, NameDependency | None]:
         """Decide, with the destination's DNS names if a list or a rule may depend on them. Those that it has stay."""
-        access = access or self._table.policy.access()
-        if destination.is_vip or not (caller.restriction or has_domains(access)):
-            return route(caller, destination, access), None
-        found = self.names.find(grantee(caller.program, caller.container), destination.address)
-        decision = route(caller, destination._replace(names=destination.names + found.names), access)
+        if to.is_vip or not (caller.restriction or has_domains(access)):
+            return decide(caller, to, access), None
+        found = self.names.find(grantee(caller.program, caller.container), to.address)
+        result = decide(caller, to._replace(names=to.names + found.names), access)
+        decision = result.untranslated if isinstance(result, Translate) else result
         if isinstance(decision, GoOutside):
             dependency = found.dependency(decision.names, is_final=not (decision.unenforced or has_domains(access)))
             self.names.use(dependency)
-            return decision, dependency
-        return decision, found.dependency((), is_final=False)
+            return result, dependency
+        return result, found.dependency((), is_final=False)

@@ -12,6 +12,9 @@ from support.switch import Row, Switch
 
 VIP = "100.64.77.7"
 
+Ports = tuple[int, int]
+"""The ports of a client and of its server. As in TCP, clients of different servers may have the same port."""
+
 WITH_UNIX = {
     "plain": "unix",
     "dup_before": "unix",
@@ -36,12 +39,12 @@ WITH_UNIX = {
 
 
 @pytest.fixture
-def holding(python: str, scenes: Path) -> Callable[..., tuple[Program, dict[str, int]]]:
-    """Starts a program that holds connections; gives it, and the clients' ports by the way they were made."""
+def holding(python: str, scenes: Path) -> Callable[..., tuple[Program, dict[str, Ports]]]:
+    """Starts a program that holds connections; gives it, and the connections' ports by the way they were made."""
 
     def start(
         switch: Switch, *options: str, ways: tuple[str, ...] = tuple(WITH_UNIX)
-    ) -> tuple[Program, dict[str, int]]:
+    ) -> tuple[Program, dict[str, Ports]]:
         program = switch.run(
             [python, scenes / "holding.py", *ways],
             ip=VIP,
@@ -51,32 +54,31 @@ def holding(python: str, scenes: Path) -> Callable[..., tuple[Program, dict[str,
             stdin=subprocess.PIPE,
         )
 
-        def look() -> dict[str, int] | None:
+        def look() -> dict[str, Ports] | None:
             lines = [line.split() for line in program.output().splitlines()]
             assert program.returncode is None, program
-            return {name: int(port) for name, port in lines} if len(lines) == len(ways) else None
+            return {name: (int(own), int(peer)) for name, own, peer in lines} if len(lines) == len(ways) else None
 
         return program, wait_until(look, lambda: f"connections of {program}")
 
     return start
 
 
-def transports(switch: Switch, ports: dict[str, int]) -> dict[str, str]:
+def transports(switch: Switch, ports: dict[str, Ports]) -> dict[str, str]:
     """The transport of each connection, for which both ends must say the same."""
     rows: list[Row] = switch.cli("ps", "--connections", "-o", "json")
     found = {}
-    for name, port in ports.items():
-        place = f"{VIP}:{port}"
-        [client] = [row for row in rows if row["local"] == place and row["side"] == "client"]
-        [server] = [row for row in rows if row["peer"] == place and row["side"] == "server"]
-        assert client["peer"] == server["local"]
+    for name, (client_port, server_port) in ports.items():
+        ends = f"{VIP}:{client_port}", f"{VIP}:{server_port}"
+        [client] = [row for row in rows if (row["local"], row["peer"]) == ends and row["side"] == "client"]
+        [server] = [row for row in rows if (row["peer"], row["local"]) == ends and row["side"] == "server"]
         assert client["transport"] == server["transport"]
         found[name] = client["transport"]
     return found
 
 
 def test_transport_is_unix_wherever_that_is_possible(
-    switch: Switch, holding: Callable[..., tuple[Program, dict[str, int]]]
+    switch: Switch, holding: Callable[..., tuple[Program, dict[str, Ports]]]
 ) -> None:
     program, ports = holding(switch, "--transport", "unix")
     assert transports(switch, ports) == WITH_UNIX
@@ -88,7 +90,7 @@ def test_transport_is_unix_wherever_that_is_possible(
 
 
 def test_transport_can_be_asked_for(
-    switch: Switch, python: str, holding: Callable[..., tuple[Program, dict[str, int]]]
+    switch: Switch, python: str, holding: Callable[..., tuple[Program, dict[str, Ports]]]
 ) -> None:
     for options in (("--transport", "tcp"), ()):  # TCP is the default for a program's connections to itself
         _, ports = holding(switch, *options)

@@ -16,7 +16,7 @@ from appswitch.model.options.host_ports import HostPorts
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.results import Decision, Deny, Direct, Refuse
-from appswitch.model.routing.route import Caller, Lookup, route
+from appswitch.model.routing.route import Caller, Lookup, route_address
 from appswitch.model.service import TCP
 
 #: Who listens at a port of the machine. Even with NOBODY, a DNAT rule may lead to a container.
@@ -55,7 +55,7 @@ def decide(
         return None if to.listener == NOBODY else _explain(caller, allowed, to, also_refused)
     caller = caller._replace(restriction=None)  # host ports are a list of their own
     is_by_gateway = caller.egress == "gateway"
-    decision = _NOT_BY_GATEWAY if is_by_gateway else route(caller, Lookup(to.address, to.port, TCP), access)
+    decision = _NOT_BY_GATEWAY if is_by_gateway else route_address(caller, Lookup(to.address, to.port, TCP), access)
     # A client that waits for a server of its own expects a refusal, and not EACCES.
     return None if isinstance(decision, Deny) and to.listener == NOBODY else HostRoute(decision)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from appswitch.model.address import is_link_local, is_multicast, is_v4
@@ -16,13 +17,24 @@ from appswitch.model.containers.container import Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Identity
 from appswitch.model.policy.by_name import has_domains
-from appswitch.model.policy.groups import Verdict
+from appswitch.model.policy.groups import Verdict, groups
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import Access, decide
-from appswitch.model.routing import balance, granting
+from appswitch.model.routing import balance, engine_paths, granting
+from appswitch.model.routing.cluster_ip import ClusterIp, Translate, is_left_to_proxy
 from appswitch.model.routing.egress import OUTSIDE
-from appswitch.model.routing.resolve import resolve
-from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Refuse
+from appswitch.model.routing.engine_paths import Servers
+from appswitch.model.routing.resolve import resolve, vip_and_destination
+from appswitch.model.routing.results import (
+    ByEngine,
+    ByGateway,
+    Decision,
+    Deny,
+    Direct,
+    DirectUnlessServed,
+    Reach,
+    Refuse,
+)
 from appswitch.model.secure.reservation import refusal_reason
 from appswitch.model.service import TCP, UDP, Service
 from appswitch.model.telemetry.flow import NO_OWNER
@@ -44,7 +56,7 @@ class Caller(NamedTuple):
 
 
 class Lookup(NamedTuple):
-    """A destination, and what the table says about it. The fields after `is_vip` matter only if that is false."""
+    """A destination, and what the table says about it."""
 
     address: bytes
     port: int
@@ -64,10 +76,40 @@ class Lookup(NamedTuple):
     reserved_for: str = ""
     #: The DNS names that the address has for the caller, the most recently used first, if a rule may depend on them.
     names: tuple[str, ...] = ()
+    #: The engine namespaces in which `rows` may run.
+    servers: Servers = Servers()
+    #: True if hosts must talk through the tunnel of a secure cluster. It matters only for a pod.
+    is_secure: bool = False
+    #: The Kubernetes Service whose ClusterIP and port this is.
+    cluster_ip: ClusterIp | None = None
+    #: True if the caller gave an address that stands for a part of a virtual IP (`redirect.py`). If `is_vip` is false
+    #: too, that is another host of its application, which has no listener at the port so far.
+    is_redirected: bool = False
 
 
-def route(caller: Caller, to: Lookup, access: Access) -> Decision:
-    """Decide where a connection goes: to a virtual IP, else to a container's address, else outside."""
+def route(caller: Caller, to: Lookup, access: Access) -> Decision | Translate:
+    """Decide where a TCP connection goes.
+
+    `route_address` makes every security check. The steps after it only choose a path, and never allow what it has
+    denied. The exception is a `Translate`, which names other addresses: each is routed, and so checked, in its turn.
+    """
+    decision = route_address(caller, to, access)
+    own = to.caller_namespace
+    if found := detour(caller, to):
+        service = ClusterIp(found[0][0].name, tuple((endpoint, to.port) for _, endpoint in found))
+        return Translate(service, decision, is_vip=True)
+    if to.cluster_ip is not None and to.target is None and own is not None and own.pod:
+        is_judged = access.has_policy or bool(groups(caller.identity.tags))
+        by_proxy = is_left_to_proxy(own, to.cluster_ip, is_judged=is_judged)
+        return Translate(to.cluster_ip, _with_path(caller, to, decision), by_proxy)
+    return _with_path(caller, to, decision)
+
+
+def route_address(caller: Caller, to: Lookup, access: Access) -> Decision:
+    """Decide for the address itself: a virtual IP, else a container's address, else an outside one.
+
+    This is the whole decision for a UDP conversation that takes no `detour`.
+    """
     if to.is_vip:
         return resolve(caller.identity, to.address, to.port, to.rows, access)
     if to.reserved_for:
@@ -83,6 +125,26 @@ def route(caller: Caller, to: Lookup, access: Access) -> Decision:
         if caller.container is not None or not isinstance(decision, ByEngine):
             return decision
     return _outside(caller, to, access)
+
+
+def detour(caller: Caller, to: Lookup) -> list[tuple[EngineNamespace, bytes]]:
+    """Return the namespaces and their addresses that stand in for a virtual IP, if it is reached by a detour."""
+    if not to.is_vip or vip_and_destination(caller.identity, to.address)[0] == caller.identity.vip:
+        return []
+    return engine_paths.detour(to.caller_namespace, to.servers, to.rows, to.address)
+
+
+def _with_path(caller: Caller, to: Lookup, decision: Decision) -> Decision:
+    """Add how an allowed connection is made: with a pod's fallback, under another address, or after a question."""
+    if isinstance(decision, Reach):
+        if caller.container is not None and caller.container.in_pod and not to.is_secure:
+            decision = engine_paths.with_fallback(to.caller_namespace, to.servers, decision)
+        return replace(decision, is_redirected=True) if to.is_redirected and to.is_vip else decision
+    if isinstance(decision, Direct) and to.is_redirected:
+        return DirectUnlessServed(
+            decision.client, decision.verdict, names=decision.names, unenforced=decision.unenforced
+        )
+    return decision
 
 
 def takes_range_as_outside(container: Container | None, address: bytes) -> bool:
@@ -111,9 +173,8 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
         listed = granting.check(caller.restriction.allowed, to.address, to.port, to.names)
         if isinstance(listed, Deny) and not caller.restriction.audit:
             return listed
-    if to.protocol == UDP and is_multicast(
-        to.address
-    ):  # last, as `features.containers.relay.multicast` sends all that is not denied
+    # This comes last, because a container's relay sends all multicast that is not denied.
+    if to.protocol == UDP and is_multicast(to.address):
         return _NO_OWNER
     names = tuple(name for name in (listed, ruled_name) if name and isinstance(name, str))
     unenforced = listed if isinstance(listed, Deny) else None

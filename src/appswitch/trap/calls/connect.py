@@ -1,9 +1,12 @@
 """Handles a program's trapped connect(2): validates it as the kernel would, and executes the routing decision.
 
-That is `Reach` (a service's instances), `ByGateway` or `GoOutside`, `Deny` or `Refuse`. A refusal is a real
-connect() to a closed port in the program's own namespace, so the kernel gives the usual poll events and SO_ERROR.
-A *native* socket is one that the program created and we have not replaced. An `End` is our record of a connected
-socket, a `Note` has a connection's virtual addresses, and a *carrier* is a Unix connection that brings a listener both.
+The ordinary case reads from the top: `_route` gets the decision, `_execute` finds that it is a `Reach` (a service's
+instances), and `try_instances` connects to one, on this host or on another. The other decisions are `ByGateway`,
+`GoOutside`, `Deny` and `Refuse`. A refusal is a real connect() to a closed port in the program's own namespace, so the
+kernel gives the usual poll events and SO_ERROR. A second connect() on the same socket is in `reconnect`.
+
+A *native* socket is one that the program created and we have not replaced. A `Note` has a connection's virtual
+addresses, and a *carrier* is a Unix connection that brings a listener the server's socket and the `Note`.
 """
 
 from __future__ import annotations
@@ -11,16 +14,14 @@ from __future__ import annotations
 import _socket
 import errno
 import json
-import os
 import socket
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from functools import partial
-from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SO_REUSEADDR, SOL_SOCKET
+from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
 
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sockaddr
-from appswitch.linux.sockets.sockopt import SO_ERROR
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
@@ -31,18 +32,17 @@ from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.model.telemetry.flow import NO_LISTENER
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
-from appswitch.peer.tcp import state_of
-from appswitch.table.connections.ends import HIDDEN_REUSE, REMOTE, TCP, UNIX, End
+from appswitch.table.connections.ends import REMOTE, UNIX
 from appswitch.trap import memory, options
-from appswitch.trap.addresses import bound_ports, link_local
+from appswitch.trap.addresses import link_local
 from appswitch.trap.answering import answers
-from appswitch.trap.calls import detached_route, host_loopback, restarts, unknown_port, wait_for
+from appswitch.trap.calls import detached_route, host_loopback, reconnect, unknown_port, wait_for
 from appswitch.trap.calls.accept import deliver_established
 from appswitch.trap.listeners.listener_options import RECEIVE_BUFFER, read_window
-from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, remember
+from appswitch.trap.program import Failure, TrappedProgram, as_int, remember
 from appswitch.trap.sockets import Listener
 from appswitch.trap.transports import egress, fallback, full_queue, remote, tcp, unix
-from appswitch.trap.transports.attempt import Attempt, loopback_address, raw_connect
+from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address
 from appswitch.trap.transports.background import BackgroundConnect
 from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.transports.local_failover import CLOSED, offer
@@ -50,10 +50,9 @@ from appswitch.trap.worker import Handler, Worker
 
 _DNS_PORT = 53
 _DOCKER_DNS = pack(DOCKER_DNS)
-_CLOSED_PORT = 0  # nothing can listen on port 0
-_TCP_SYN_SENT, _TCP_CLOSE = 2, 7
 # Plain ints compare faster than the enums of `socket`.
-_INET, _INET6 = int(AF_INET), int(AF_INET6)
+_INET = int(AF_INET)
+_INET6 = int(AF_INET6)
 _UNSPEC = bytes(2)
 _UNIX = AF_UNIX.to_bytes(2, "little")
 #: The sockets of nscd(8) and nss-resolve(8), where glibc would ask a host resolver that does not know our names.
@@ -77,36 +76,261 @@ def connect_to(
         if not attempt.examine():
             _connect_non_tcp(attempt, raw)  # or a listener
             return
-        sock, cookie, family, end = attempt.sock, attempt.cookie, attempt.family, attempt.previous_end
-        is_connect = _validate_address(raw)
-        lost_result = program.interruptions.take_connect(call)
-        was_started = cookie in program.refused if end is None else not end.closed
-        if lost_result is not None and is_connect and was_started:
-            program.fail(call, lost_result)
+        if not reconnect.answer(attempt, is_connect=_validate_address(raw)):
+            _start(attempt, raw or b"", retry)
+
+
+def _start(attempt: Attempt, raw: bytes, retry: Handler) -> None:
+    """Start a new connection, unless the program waits for its service (`--wait-for`)."""
+    destination, port = _destination(raw, attempt.family)
+    is_ipv4_on_ipv6 = attempt.family == _INET6 and attempt.previous_end is None and is_v4(destination)
+    if is_ipv4_on_ipv6 and attempt.sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
+        raise Failure(errno.ENETUNREACH)
+    if memory.monitor.is_low():
+        raise Failure(errno.ENOBUFS)
+    if is_link_local6(destination) and (decision := _decide_own_link(attempt, raw)) is not None:
+        _execute(attempt, destination, port, decision)
+        return
+    if attempt.program.options.wait_for:
+        destination = wait_for.wait_target(attempt.worker, attempt.program, destination, port)
+        if wait_for.hold(attempt, destination, port, raw, retry):
             return
-        if end is None and cookie in program.refused:
-            program.refused.discard(cookie)
-            if is_connect:
-                _report_refusal(sock, family)
-        if not is_connect:
-            _disconnect(worker, program, call, sock, end)
+    _route(attempt, destination, port)
+
+
+def _route(attempt: Attempt, destination: bytes, port: int) -> None:
+    """Decide where the connection goes, and execute that. A Kubernetes ClusterIP starts at a random endpoint."""
+    if port == _DNS_PORT and not _is_own_dns_server(attempt, destination):
+        _connect_to_resolver(attempt, destination, port)
+        return
+    decision = attempt.worker.decide(attempt.program, destination, port)
+    if not isinstance(decision, cluster_ip.Translate):
+        _execute(attempt, destination, port, decision)
+        return
+    first = cluster_ip.first_index(decision.service, attempt.cookie)
+    decide = partial(attempt.worker.decide, attempt.program)
+    attempt.cluster_ip = destination, port
+    attempt.fallbacks = cluster_ip.choices(decision, attempt.cluster_ip, first, decide)
+    _execute(attempt, *next(attempt.fallbacks))
+
+
+def _execute(attempt: Attempt, destination: bytes, port: int, decision: Decision) -> None:
+    """Pass the connect to the transport that the decision names, or fail it."""
+    if type(decision) is not Reach:
+        if _asks_other_hosts(attempt, destination, port, decision):
             return
-        if end is not None and _connect_again(attempt, end):
-            return
-        destination, port = _destination(raw or b"", family)
-        is_ipv4_on_ipv6 = family == _INET6 and end is None and is_v4(destination)
-        if is_ipv4_on_ipv6 and sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
-            raise Failure(errno.ENETUNREACH)
-        if memory.monitor.is_low():
-            raise Failure(errno.ENOBUFS)
-        if is_link_local6(destination) and (decision := _decide_own_link(attempt, raw or b"")) is not None:
-            _execute(attempt, destination, port, decision)
-            return
-        if program.options.wait_for:
-            destination = wait_for.wait_target(worker, program, destination, port)
-            if wait_for.hold(attempt, destination, port, raw or b"", retry):
-                return
-        _route(attempt, destination, port)
+        attempt.worker.flows.audit_decision(decision, attempt.program.number, (destination, port))
+    if isinstance(decision, Reach):
+        if decision.is_redirected and attempt.cluster_ip is None:
+            attempt.cluster_ip = destination, port
+        _connect_to_service(attempt, decision, port)
+    elif isinstance(decision, ByGateway):
+        attempt.cluster_ip = None  # the gateway gets the address that the program sees
+        flow = attempt.flow(destination, port).decided(decision)
+        GatewayConnect(_in_background(attempt, destination, port), decision, flow, attempt.started_at).start()
+    elif isinstance(decision, GoOutside):
+        egress.connect(attempt, destination, port, attempt.flow(destination, port).decided(decision))
+    elif isinstance(decision, Refuse) and decision.error == errno.ECONNREFUSED and not decision.cluster_ip:
+        _refuse_unless_unlisted(attempt, destination, port, decision)
+    else:
+        _reject(attempt, destination, port, decision)
+
+
+# connecting to a service ---------------------------------------------------------------------------------
+
+
+def _connect_to_service(attempt: Attempt, reach: Reach, port: int) -> None:
+    """Order the service's instances by its balancing method, and connect to the first that takes the client."""
+    worker = attempt.worker
+    ordered = reach.instances
+    if len(ordered) > 1:
+        ordered = worker.balancer.order(reach, attempt.program)
+        worker.balancer.count(ordered)
+    source = attempt.bound_source(reach.destination) if attempt.binding else reach.source
+    note = attempt.note(UNIX, source or reach.source, reach.destination, port)
+    if isinstance(reach, DirectFirst) and ordered[0].remote:
+        fallback.connect(attempt, reach, ordered, note)
+    else:
+        try_instances(attempt, reach, ordered, note)
+
+
+def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], note: Note) -> None:
+    """Try each instance in order. If none takes it, wait for one whose queue is `full`, or else fail the call."""
+    worker = attempt.worker
+    port = note.server_port
+    attempt.reach = reach
+    taken, full, untried = offer(worker, ordered, partial(_reserve, attempt), CLOSED)
+    if taken is not None:
+        row, slot = taken
+        if isinstance(slot, Listener):
+            _connect_locally(attempt, row.transport, partial(deliver_established, worker, slot), note)
+        else:
+            with closing(slot):
+                _connect_locally(attempt, row.transport, partial(_by_carrier, attempt, row, slot), note, queued=True)
+        return
+    code = _try_remote(attempt, untried, note) if untried else errno.ECONNREFUSED
+    if code == 0:
+        return
+    if full:
+        _select_instance(attempt, full[0])
+        retry = partial(worker.handle, partial(connect, started_at=attempt.started_at), attempt.program, attempt.call)
+        full_queue.wait(attempt, full[0], note, retry)
+    elif (choice := next(attempt.fallbacks, None)) is not None:
+        attempt.row = None
+        attempt.server_program = 0
+        _execute(attempt, *choice)
+    elif code == errno.ECONNREFUSED:
+        current = worker.decide(attempt.program, reach.destination, port)
+        # A listener that has just closed may have hidden a less specific one of the same program.
+        if isinstance(current, Reach) and not set(current.instances) <= set(reach.instances):
+            _connect_to_service(attempt, current, port)
+        elif not _asks_other_hosts(attempt, *(attempt.cluster_ip or (reach.destination, port)), current):
+            _reject(attempt, reach.destination, port, Refuse(NO_LISTENER, service=reach.instances[0].label))
+    else:
+        raise Failure(code)
+
+
+def _reserve(attempt: Attempt, row: Service) -> Listener | _socket.socket:
+    """Return the instance's listener if a thread waits in its accept(), or else a carrier in its accept queue."""
+    listener = _select_instance(attempt, row)
+    if listener is not None and listener.waiting and attempt.worker.listeners.accepting.has_waiters(listener):
+        return listener
+    return handoff.open_carrier(row.listener)
+
+
+def _select_instance(attempt: Attempt, row: Service) -> Listener | None:
+    """Record the chosen instance in the attempt, for the TCP transport. Returns its listener if this worker has it."""
+    listener = attempt.worker.listeners.get(row.cookie)
+    attempt.row = row
+    attempt.dual = row.dual
+    attempt.server_program = row.program
+    attempt.window = listener.options.get(RECEIVE_BUFFER) if listener else read_window(row.cookie)
+    return listener
+
+
+def _connect_locally(
+    attempt: Attempt, service_transport: str, deliver: unix.Deliver, note: Note, *, queued: bool = False
+) -> None:
+    """Connect the caller with the best local transport, and pass the server's socket to `deliver`."""
+    if service_transport == KERNEL_LISTENER and not attempt.is_native:
+        tcp.connect_by_pair(attempt, deliver, note)
+    elif unix.is_possible(attempt, service_transport):
+        unix.connect(attempt, deliver, note, queued=queued)
+    else:
+        tcp.connect(attempt, deliver, note)
+
+
+def _by_carrier(attempt: Attempt, row: Service, carrier: _socket.socket, server_fd: int, note: Note) -> None:
+    """Send the server's socket over a carrier, which already has a place in the listener's queue."""
+    try:
+        answers.send_carrier(carrier, server_fd, note)
+    except OSError:  # the listener has just closed
+        full_queue.put(attempt.worker, row, server_fd, note, attempt.program)
+
+
+def _try_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> int:
+    """Try these instances over the host's TCP, including any on this host. Return 0, or the last one's errno."""
+    try:
+        remote.connect_remote(attempt, rows, note)
+    except Failure as failure:
+        return failure.errno
+    return 0
+
+
+# ports without a listener, and denials -------------------------------------------------------------------
+
+
+def _asks_other_hosts(
+    attempt: Attempt, destination: bytes, port: int, decision: Decision | cluster_ip.Translate
+) -> bool:
+    """Continue in the background and return True if a program on another host may just have opened the port."""
+    program = attempt.program
+    asked = unknown_port.address_to_ask(attempt.worker, program, destination, port, decision)
+    if asked is None or program.network.has_loopback_listener(destination, port):
+        return False
+    _, visible = vip_and_destination(program.identity, destination)
+    source = attempt.bound_source(asked) if attempt.binding else b""
+    note = attempt.note(REMOTE, source or source_address(program.identity, asked), visible, port)
+    detached_route.resolve(BackgroundConnect.begin(attempt, note), attempt.started_at, attempt.call.tid)
+    return True
+
+
+def _refuse_unless_unlisted(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) -> None:
+    """Refuse, unless a listener is not in the table: an unmanaged container's or the machine's."""
+    if attempt.program.network.has_loopback_listener(destination, port):
+        egress.connect(attempt, destination, port, attempt.flow(destination, port)._replace(transport="egress"))
+    elif (rejection := host_loopback.connect(attempt, destination, port, refusal)) is not None:
+        _reject(attempt, destination, port, rejection)
+
+
+def _reject(attempt: Attempt, destination: bytes, port: int, decision: Deny | Refuse) -> None:
+    flow = attempt.flow(destination, port)
+    attempt.worker.flows.rejected(attempt.program.identity, decision, (destination, port), flow, attempt.started_at)
+    if decision.error != errno.ECONNREFUSED:
+        raise Failure(decision.error)
+    closed_address = loopback_address(attempt.family, CLOSED_PORT, v4=is_v4(destination))
+    code = attempt.connect_native(closed_address) if attempt.is_native else errno.ECONNREFUSED
+    if code == errno.EINPROGRESS:
+        remember(attempt.program.refused, attempt.cookie)
+    raise Failure(code if code in _SOCKET_STATE_ERRORS else errno.ECONNREFUSED)
+
+
+# special destinations ------------------------------------------------------------------------------------
+
+
+def _in_background(attempt: Attempt, destination: bytes, port: int) -> BackgroundConnect:
+    source = attempt.program.identity.source_for(destination)
+    return BackgroundConnect.begin(attempt, attempt.note(REMOTE, source, destination, port))
+
+
+def _decide_own_link(attempt: Attempt, raw: bytes) -> Decision | None:
+    """Note the scope of a link-local destination. If the program has added that address itself, return the decision."""
+    program = attempt.program
+    table = attempt.worker.table
+    destination, port = sockaddr.decode(raw)
+    attempt.scope = sockaddr.scope_id(raw) or link_local.interface_of(program, attempt.sock)
+    if vip_and_destination(program.identity, destination)[0] == program.identity.vip:
+        if not attempt.scope:
+            raise Failure(errno.EINVAL)
+        return None
+    if not procfs.has_ipv6_address(attempt.call.tid, destination, attempt.scope):
+        return None
+    rows = [row for row in table.services(program.number, IPPROTO_TCP) if row.port == port]
+    return resolve(program.identity, destination, port, rows, table.policy.access(), is_own=True)
+
+
+def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
+    """Return whether this is a container's own DNS server. It may run one if it keeps its engine's resolvers."""
+    container = attempt.program.container
+    if container is None or not container.owns_port_53 or destination == _DOCKER_DNS:
+        return False
+    own = attempt.worker.table.engine_namespaces.of(container)  # has its addresses on the engine's networks
+    return is_loopback(destination) or (own is not None and own.attachment(destination) is not None)
+
+
+def _connect_to_resolver(attempt: Attempt, destination: bytes, port: int) -> None:
+    """Connect a DNS query over TCP to the relay, whatever its destination."""
+    identity = attempt.program.identity
+    source = destination if is_loopback(destination) else identity.source_for(destination)
+    note = attempt.note(UNIX, source, destination, port)
+    with dns_delivery(attempt.program, destination) as deliver:
+        _connect_locally(attempt, options.AUTO, deliver, note)
+
+
+@contextmanager
+def dns_delivery(program: TrappedProgram, destination: bytes) -> Iterator[unix.Deliver]:
+    """Yield a function that passes the server's socket of a DNS connection to the relay. Raises Failure."""
+    text = json.dumps({"program": program.number, "server": unpack(destination)}).encode()
+
+    def deliver(server_fd: int, _: Note) -> None:
+        relay.sendmsg([text], [(SOL_SOCKET, socket.SCM_RIGHTS, server_fd.to_bytes(4, "little"))])
+
+    with closing(_socket.socket(AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)) as relay:
+        try:
+            relay.connect("dns.sock")
+        except OSError:
+            raise Failure(errno.ECONNREFUSED) from None
+        yield deliver
 
 
 def _connect_non_tcp(attempt: Attempt, raw: bytes | None) -> None:
@@ -125,6 +349,9 @@ def _connect_non_tcp(attempt: Attempt, raw: bytes | None) -> None:
 def is_hidden_socket(path: bytes, is_confined: bool) -> bool:
     """Return whether the path is that of a host resolver's Unix socket, which the program must not find."""
     return path in _HOST_RESOLVER_SOCKETS or (is_confined and path.endswith(_LEAKING_SOCKETS))
+
+
+# reading the address -------------------------------------------------------------------------------------
 
 
 def _read_address(program: TrappedProgram, call: Call, length: int) -> bytes | None:
@@ -152,316 +379,3 @@ def _destination(raw: bytes, family: int) -> tuple[bytes, int]:
     if int.from_bytes(raw[:2], "little") != family:
         raise Failure(errno.EAFNOSUPPORT)
     return sockaddr.decode(raw)
-
-
-def _report_refusal(sock: Borrowed, family: int) -> None:
-    """Report a refused non-blocking connect() once, at the next connect(). The kernel has stored that error."""
-    code = raw_connect(sock.fileno(), loopback_address(family, _CLOSED_PORT, v4=family == _INET))
-    if code:
-        raise Failure(code)
-
-
-# repeated connect() calls ---------------------------------------------------------------------------------
-
-
-def _connect_again(attempt: Attempt, end: End) -> bool:
-    """Answer a connect() on a socket that an earlier one has connected. Return False if it can connect again."""
-    worker, program, call = attempt.worker, attempt.program, attempt.call
-    try:
-        if (background := worker.background.get(end.cookie)) is not None and background.connect_again(attempt):
-            return True
-        return not end.closed and _answer_repeated_connect(worker, program, call, attempt.sock, end)
-    except Failure as failure:
-        restarts.fail_connect(worker, program, call, end.cookie, failure.errno)
-        return True
-
-
-def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End) -> bool:
-    """Answer as TCP does: 0 once after EINPROGRESS, then EISCONN. Return False if the socket can connect again."""
-    if end.kind == UNIX:
-        if not end.in_progress:
-            raise Failure(errno.EISCONN)
-        if (waiting := worker.connecting.get(end.cookie)) is not None:
-            if not os.get_blocking(sock.fileno()):
-                raise Failure(errno.EALREADY)
-            waiting.park(program, call, sock)
-            return True
-        code = sock.getsockopt(SOL_SOCKET, SO_ERROR)
-        if code:  # an unreported reset; TCP returns it here, and can then be connected again
-            end.closed = True
-            worker.ends.persist_closed(end.cookie)
-            raise Failure(code)
-        end.in_progress = False
-        program.reply(call)
-        return True
-    if end.in_progress and end.kind != TCP and state_of(sock) in (_TCP_CLOSE, _TCP_SYN_SENT):
-        end.in_progress = False  # an earlier worker started it, and it has failed or is still pending
-    if end.in_progress:
-        end.in_progress = False
-        program.reply(call)
-        return True
-    if worker.remote_connects and remote.connect_again(worker, program, call, sock, end):
-        return True
-    # A real TCP socket knows its own state.
-    state = state_of(sock)
-    if state == _TCP_CLOSE and end.kind != TCP:
-        if (code := sock.getsockopt(SOL_SOCKET, SO_ERROR)) not in (0, errno.ECONNRESET, errno.EPIPE):
-            raise Failure(code)  # the result of a non-blocking connect()
-        return False
-    if state == _TCP_SYN_SENT:
-        if not os.get_blocking(sock.fileno()):
-            raise Failure(errno.EALREADY)
-        egress.wait_established(worker, program, call, os.dup(sock.fileno()))
-        return True
-    closed_address = loopback_address(end.family, _CLOSED_PORT, v4=end.family == _INET)
-    code = raw_connect(sock.fileno(), closed_address)
-    if state == _TCP_CLOSE and code in (errno.EINPROGRESS, errno.ECONNREFUSED):
-        if code == errno.EINPROGRESS:
-            raw_connect(sock.fileno(), closed_address)  # consume the refusal, or the next connect() would get it
-        worker.ends.forget(end.cookie)  # the old connection is over, and the kernel has started a new one
-        return False
-    if code:
-        raise Failure(code)
-    program.reply(call)
-    return True
-
-
-def _disconnect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End | None) -> None:
-    """Handle connect(AF_UNSPEC). It never runs natively on a host's socket, which could then connect anywhere."""
-    if end is None or end.kind == TCP:
-        code = raw_connect(sock.fileno(), bytes(16))
-        if end is not None:
-            worker.ends.forget(end.cookie)
-            if end.binding & HIDDEN_REUSE:  # the socket reserves its port itself again
-                sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)
-        if code:
-            raise Failure(code)
-    else:
-        if (background := worker.background.get(end.cookie)) is not None:
-            background.close()
-        with suppress(OSError):  # it was not connected
-            sock.shutdown(socket.SHUT_RDWR)
-        end.closed, end.local = True, bound_ports.unbound_name(end)
-        worker.ends.persist_closed(end.cookie)
-    program.reply(call)
-
-
-# executing the decision -----------------------------------------------------------------------------------
-
-
-def _route(attempt: Attempt, destination: bytes, port: int) -> None:
-    """Decide where the connection goes, and execute that. A Kubernetes ClusterIP starts at a random endpoint."""
-    if port == _DNS_PORT and not _is_own_dns_server(attempt, destination):
-        _connect_to_resolver(attempt, destination, port)
-        return
-    decision = attempt.worker.decide(attempt.program, destination, port)
-    if not isinstance(decision, cluster_ip.Translate):
-        _execute(attempt, destination, port, decision)
-        return
-    first = cluster_ip.first_index(decision.service, attempt.cookie)
-    decide = partial(attempt.worker.decide, attempt.program)
-    attempt.cluster_ip = destination, port
-    attempt.fallbacks = cluster_ip.choices(decision, attempt.cluster_ip, first, decide)
-    _execute(attempt, *next(attempt.fallbacks))
-
-
-def _decide_own_link(attempt: Attempt, raw: bytes) -> Decision | None:
-    """Note the scope of a link-local destination. If the program has added that address itself, return the decision."""
-    program, table, (destination, port) = attempt.program, attempt.worker.table, sockaddr.decode(raw)
-    attempt.scope = sockaddr.scope_id(raw) or link_local.interface_of(program, attempt.sock)
-    if vip_and_destination(program.identity, destination)[0] == program.identity.vip:
-        if not attempt.scope:
-            raise Failure(errno.EINVAL)
-        return None
-    if not procfs.has_ipv6_address(attempt.call.tid, destination, attempt.scope):
-        return None
-    rows = [row for row in table.services(program.number, IPPROTO_TCP) if row.port == port]
-    return resolve(program.identity, destination, port, rows, table.policy.access(), is_own=True)
-
-
-def _execute(attempt: Attempt, destination: bytes, port: int, decision: Decision) -> None:
-    if type(decision) is not Reach:
-        if _asks_other_hosts(attempt, destination, port, decision):
-            return
-        attempt.worker.flows.audit_decision(decision, attempt.program.number, (destination, port))
-    if isinstance(decision, Reach):
-        if decision.is_redirected and attempt.cluster_ip is None:
-            attempt.cluster_ip = destination, port
-        _connect_to_service(attempt, decision, port)
-    elif isinstance(decision, ByGateway):
-        attempt.cluster_ip = None  # the gateway gets the address that the program sees
-        flow = attempt.flow(destination, port).decided(decision)
-        GatewayConnect(_in_background(attempt, destination, port), decision, flow, attempt.started_at).start()
-    elif isinstance(decision, GoOutside):
-        egress.connect(attempt, destination, port, attempt.flow(destination, port).decided(decision))
-    elif isinstance(decision, Refuse) and decision.error == errno.ECONNREFUSED and not decision.cluster_ip:
-        _refuse_unless_unlisted(attempt, destination, port, decision)
-    else:
-        _reject(attempt, destination, port, decision)
-
-
-def _asks_other_hosts(
-    attempt: Attempt, destination: bytes, port: int, decision: Decision | cluster_ip.Translate
-) -> bool:
-    """Continue in the background and return True if a program on another host may just have opened the port."""
-    program = attempt.program
-    asked = unknown_port.address_to_ask(attempt.worker, program, destination, port, decision)
-    if asked is None or program.network.has_loopback_listener(destination, port):
-        return False
-    _, visible = vip_and_destination(program.identity, destination)
-    source = attempt.bound_source(asked) if attempt.binding else b""
-    note = attempt.note(REMOTE, source or source_address(program.identity, asked), visible, port)
-    detached_route.resolve(BackgroundConnect.begin(attempt, note), attempt.started_at, attempt.call.tid)
-    return True
-
-
-def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
-    """Return whether this is a container's own DNS server. It may run one if it keeps its engine's resolvers."""
-    container = attempt.program.container
-    if container is None or not container.owns_port_53 or destination == _DOCKER_DNS:
-        return False
-    own = attempt.worker.table.engine_namespaces.of(container)  # has its addresses on the engine's networks
-    return is_loopback(destination) or (own is not None and own.attachment(destination) is not None)
-
-
-def _in_background(attempt: Attempt, destination: bytes, port: int) -> BackgroundConnect:
-    source = attempt.program.identity.source_for(destination)
-    return BackgroundConnect.begin(attempt, attempt.note(REMOTE, source, destination, port))
-
-
-def _refuse_unless_unlisted(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) -> None:
-    """Refuse, unless a listener is not in the table: an unmanaged container's or the machine's."""
-    if attempt.program.network.has_loopback_listener(destination, port):
-        egress.connect(attempt, destination, port, attempt.flow(destination, port)._replace(transport="egress"))
-    elif (rejection := host_loopback.connect(attempt, destination, port, refusal)) is not None:
-        _reject(attempt, destination, port, rejection)
-
-
-def _reject(attempt: Attempt, destination: bytes, port: int, decision: Deny | Refuse) -> None:
-    flow = attempt.flow(destination, port)
-    attempt.worker.flows.rejected(attempt.program.identity, decision, (destination, port), flow, attempt.started_at)
-    if decision.error != errno.ECONNREFUSED:
-        raise Failure(decision.error)
-    closed_address = loopback_address(attempt.family, _CLOSED_PORT, v4=is_v4(destination))
-    code = attempt.connect_native(closed_address) if attempt.is_native else errno.ECONNREFUSED
-    if code == errno.EINPROGRESS:
-        remember(attempt.program.refused, attempt.cookie)
-    raise Failure(code if code in _SOCKET_STATE_ERRORS else errno.ECONNREFUSED)
-
-
-def _connect_to_service(attempt: Attempt, reach: Reach, port: int) -> None:
-    worker = attempt.worker
-    ordered = reach.instances
-    if len(ordered) > 1:
-        ordered = worker.balancer.order(reach, attempt.program)
-        worker.balancer.count(ordered)
-    source = attempt.bound_source(reach.destination) if attempt.binding else reach.source
-    note = attempt.note(UNIX, source or reach.source, reach.destination, port)
-    if isinstance(reach, DirectFirst) and ordered[0].remote:
-        fallback.connect(attempt, reach, ordered, note)
-    else:
-        try_instances(attempt, reach, ordered, note)
-
-
-def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], note: Note) -> None:
-    """Try each instance in order. If none takes it, wait for one whose queue is `full`, or else fail the call."""
-    worker, port = attempt.worker, note.server_port
-    attempt.reach = reach
-    taken, full, untried = offer(worker, ordered, partial(_reserve, attempt), CLOSED)
-    if taken is not None:
-        row, slot = taken
-        if isinstance(slot, Listener):
-            _connect_locally(attempt, row.transport, partial(deliver_established, worker, slot), note)
-        else:
-            with closing(slot):
-                _connect_locally(attempt, row.transport, partial(_by_carrier, attempt, row, slot), note, queued=True)
-        return
-    code = _try_remote(attempt, untried, note) if untried else errno.ECONNREFUSED
-    if code == 0:
-        return
-    if full:
-        _select_instance(attempt, full[0])
-        retry = partial(worker.handle, partial(connect, started_at=attempt.started_at), attempt.program, attempt.call)
-        full_queue.wait(attempt, full[0], note, retry)
-    elif (choice := next(attempt.fallbacks, None)) is not None:
-        attempt.row, attempt.server_program = None, 0
-        _execute(attempt, *choice)
-    elif code == errno.ECONNREFUSED:
-        current = worker.decide(attempt.program, reach.destination, port)
-        # A listener that has just closed may have hidden a less specific one of the same program.
-        if isinstance(current, Reach) and not set(current.instances) <= set(reach.instances):
-            _connect_to_service(attempt, current, port)
-        elif not _asks_other_hosts(attempt, *(attempt.cluster_ip or (reach.destination, port)), current):
-            _reject(attempt, reach.destination, port, Refuse(NO_LISTENER, service=reach.instances[0].label))
-    else:
-        raise Failure(code)
-
-
-def _reserve(attempt: Attempt, row: Service) -> Listener | _socket.socket:
-    """Return the instance's listener if a thread waits in its accept(), or else a carrier in its accept queue."""
-    listener = _select_instance(attempt, row)
-    if listener is not None and listener.waiting and attempt.worker.listeners.accepting.has_waiters(listener):
-        return listener
-    return handoff.open_carrier(row.listener)
-
-
-def _select_instance(attempt: Attempt, row: Service) -> Listener | None:
-    """Record the chosen instance in the attempt, for the TCP transport. Returns its listener if this worker has it."""
-    listener = attempt.worker.listeners.get(row.cookie)
-    attempt.row, attempt.dual, attempt.server_program = row, row.dual, row.program
-    attempt.window = listener.options.get(RECEIVE_BUFFER) if listener else read_window(row.cookie)
-    return listener
-
-
-def _try_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> int:
-    """Try these instances over the host's TCP, including any on this host. Return 0, or the last one's errno."""
-    try:
-        remote.connect_remote(attempt, rows, note)
-    except Failure as failure:
-        return failure.errno
-    return 0
-
-
-def _connect_locally(
-    attempt: Attempt, service_transport: str, deliver: unix.Deliver, note: Note, *, queued: bool = False
-) -> None:
-    """Connect the caller with the best local transport, and pass the server's socket to `deliver`."""
-    if service_transport == KERNEL_LISTENER and not attempt.is_native:
-        tcp.connect_by_pair(attempt, deliver, note)
-    elif unix.is_possible(attempt, service_transport):
-        unix.connect(attempt, deliver, note, queued=queued)
-    else:
-        tcp.connect(attempt, deliver, note)
-
-
-def _by_carrier(attempt: Attempt, row: Service, carrier: _socket.socket, server_fd: int, note: Note) -> None:
-    """Send the server's socket over a carrier, which already has a place in the listener's queue."""
-    try:
-        answers.send_carrier(carrier, server_fd, note)
-    except OSError:  # the listener has just closed
-        full_queue.put(attempt.worker, row, server_fd, note, attempt.program)
-
-
-def _connect_to_resolver(attempt: Attempt, destination: bytes, port: int) -> None:
-    """Connect a DNS query over TCP to the relay, whatever its destination."""
-    identity = attempt.program.identity
-    source = destination if is_loopback(destination) else identity.source_for(destination)
-    note = attempt.note(UNIX, source, destination, port)
-    with dns_delivery(attempt.program, destination) as deliver:
-        _connect_locally(attempt, options.AUTO, deliver, note)
-
-
-@contextmanager
-def dns_delivery(program: TrappedProgram, destination: bytes) -> Iterator[unix.Deliver]:
-    """Yield a function that passes the server's socket of a DNS connection to the relay. Raises Failure."""
-    text = json.dumps({"program": program.number, "server": unpack(destination)}).encode()
-
-    def deliver(server_fd: int, _: Note) -> None:
-        relay.sendmsg([text], [(SOL_SOCKET, socket.SCM_RIGHTS, server_fd.to_bytes(4, "little"))])
-
-    with closing(_socket.socket(AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)) as relay:
-        try:
-            relay.connect("dns.sock")
-        except OSError:
-            raise Failure(errno.ECONNREFUSED) from None
-        yield deliver

@@ -43,6 +43,8 @@ _OPTION_SIZES = {socket.SO_KEEPALIVE: 4, socket.SO_LINGER: 8, socket.SO_RCVTIMEO
 #: Each one's name, size in bytes, and value when it is not set.
 _COPIED_OPTIONS = tuple((name, size, bytes(size)) for name, size in _OPTION_SIZES.items())
 
+#: Nothing can listen at this port, so a connect() to it is refused.
+CLOSED_PORT = 0
 _TCP_CLOSE, _TCP_LISTEN = 7, 10  # linux/tcp_states.h
 _INET, _INET6 = int(socket.AF_INET), int(socket.AF_INET6)
 _DISCONNECT = bytes(16)  # a sockaddr of AF_UNSPEC

@@ -27,12 +27,12 @@ from appswitch.trap.answering.waiting_calls import deadline_of
 from appswitch.trap.network import ProgramNetwork
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.sockets import apply_options, name_of
-from appswitch.trap.transports.attempt import Attempt, loopback_address, raw_connect
+from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address, raw_connect
 from appswitch.trap.worker import Worker
 
 #: The events of a socket whose connect() has finished.
 CONNECTED = select.EPOLLOUT | select.EPOLLERR
-_CLOSED_PORT = 0  # nothing can listen there
+
 
 Check = Callable[[_socket.socket, int], None]
 
@@ -113,4 +113,4 @@ def wait_established(
 
 def confirm(sock: _socket.socket) -> int:
     """Call connect() a second time, so that the kernel marks the socket as connected. Returns the errno, or 0."""
-    return raw_connect(sock.fileno(), loopback_address(sock.family, _CLOSED_PORT, v4=sock.family == socket.AF_INET))
+    return raw_connect(sock.fileno(), loopback_address(sock.family, CLOSED_PORT, v4=sock.family == socket.AF_INET))

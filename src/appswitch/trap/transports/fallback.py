@@ -12,6 +12,7 @@ import socket
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from enum import Enum, auto
 from itertools import chain, islice
 
 from appswitch.linux.events.timers import Timer
@@ -61,6 +62,30 @@ def _both_paths(decision: DirectFirst, rows: Sequence[Service], port: int) -> It
         yield Choice(decision.pod_addresses[index], port, ByEngine(decision.client, verdict, row.label or ""))
 
 
+class FallbackState(Enum):
+    """The path that a `FallbackConnect` is trying.
+
+    `start` leaves NEW for the state of the first choice. If a choice cannot be reached, or takes longer than
+    CONNECT_TIMEOUT, the next one starts:
+
+        DIRECT -> POD_NETWORK                             for the same pod
+        DIRECT -> DIRECT, BY_ENGINE                       for the next endpoint, if the server has no pod address
+        POD_NETWORK, BY_ENGINE -> DIRECT, BY_ENGINE       for the next instance or endpoint
+
+    A success, any other error, the failure of the last choice, or the program's giving up leads to FINISHED. A success
+    in POD_NETWORK marks the node as blocked, so that later connects skip DIRECT. One in DIRECT removes that mark.
+    """
+
+    NEW = auto()
+    #: Dialling the real port on the instance's node.
+    DIRECT = auto()
+    #: Connecting to the pod's own address, after its node could not be reached.
+    POD_NETWORK = auto()
+    #: Connecting to an endpoint that only the engine's network reaches.
+    BY_ENGINE = auto()
+    FINISHED = auto()
+
+
 class FallbackConnect(DetachedConnect):
     """Tries the choices in order on behalf of `outer`. The first is part of the cached `decision`."""
 
@@ -68,9 +93,14 @@ class FallbackConnect(DetachedConnect):
         self, outer: DetachedConnect, choices: list[Choice], started_at: int, decision: DirectFirst | None = None
     ) -> None:
         super().__init__(outer.worker, outer.program, outer.end)
-        self._outer, self._started_at, self._decision = outer, started_at, decision
+        self.state = FallbackState.NEW
+        self._outer = outer
+        self._started_at = started_at
+        self._decision = decision
         self._choices = [each for each in choices if isinstance(each.decision, Reach | ByEngine | Direct)]
         self._index = -1
+        #: The node of the latest choice in the state DIRECT.
+        self._node = ""
         self._timer = Timer(self.worker.events, self._on_timeout)
         outer.abort = self._give_up
 
@@ -80,9 +110,11 @@ class FallbackConnect(DetachedConnect):
         address, port, decision = self._choices[self._index]
         if self._index + 1 < len(self._choices):
             self._timer.start(CONNECT_TIMEOUT)
-        if self._index and self._failed_host() is None:  # the caller has recorded the first one
+        self.state = self._state_of_choice()
+        if self._index and self.state is not FallbackState.POD_NETWORK:  # the caller has recorded the first one
             self.worker.flows.audit_decision(decision, self.program.number, (address, port))
         if isinstance(decision, Reach):
+            self._node = decision.instances[0].host
             remote.dial(self, decision, port, decision.instances, self._started_at)
             return
         try:
@@ -92,19 +124,13 @@ class FallbackConnect(DetachedConnect):
 
     def succeed(self, real: _socket.socket) -> None:
         self._end_choice(0)
-        _, port, decision = self._choices[self._index]
-        blocked, cached = self.worker.blocked_hosts, self._decision
-        if isinstance(decision, Reach):
-            blocked.discard(decision.instances[0].host)
-        elif host := self._failed_host():
-            blocked.add(host)
-        if cached is not None and self._index == 0:
-            needs_python = any(row.host in blocked for row in cached.instances) or any(
-                each.audit for each in cached.verdicts
-            )
-            if not needs_python:
-                undo = self.worker.decisions.drop_fallback(self.program, port, cached)
-                self.worker.events.call_later(_TRUSTED_FOR, undo)
+        if self.state is FallbackState.DIRECT:
+            self.worker.blocked_hosts.discard(self._node)
+        elif self.state is FallbackState.POD_NETWORK and self._node:
+            self.worker.blocked_hosts.add(self._node)
+        if self._decision is not None and self._index == 0:
+            self._trust_direct_path(self._decision)
+        self.state = FallbackState.FINISHED
         self._outer.succeed(real)
 
     def fail(self, code: int) -> None:
@@ -112,12 +138,23 @@ class FallbackConnect(DetachedConnect):
         if code in _UNREACHABLE and self._index + 1 < len(self._choices):
             self.start()
         else:
+            self.state = FallbackState.FINISHED
             self._outer.fail(code)
 
-    def _failed_host(self) -> str | None:
-        """Return the node whose direct path the current choice replaces, if it does."""
-        previous = self._choices[self._index - 1].decision if self._index else None
-        return previous.instances[0].host if isinstance(previous, DirectFirst) else None
+    def _state_of_choice(self) -> FallbackState:
+        if isinstance(self._choices[self._index].decision, Reach):
+            return FallbackState.DIRECT
+        if self._index and isinstance(self._choices[self._index - 1].decision, DirectFirst):
+            return FallbackState.POD_NETWORK
+        return FallbackState.BY_ENGINE
+
+    def _trust_direct_path(self, cached: DirectFirst) -> None:
+        """Let the next connects take the usual way, unless one may need the fallback or an audit entry."""
+        if any(row.host in self.worker.blocked_hosts for row in cached.instances):
+            return
+        if not any(verdict.audit for verdict in cached.verdicts):
+            undo = self.worker.decisions.drop_fallback(self.program, self._choices[0].port, cached)
+            self.worker.events.call_later(_TRUSTED_FOR, undo)
 
     def _end_choice(self, code: int) -> None:
         self._timer.cancel()
@@ -132,6 +169,7 @@ class FallbackConnect(DetachedConnect):
         self.fail(errno.ETIMEDOUT)
 
     def _give_up(self) -> None:
+        self.state = FallbackState.FINISHED
         self._timer.cancel()
         self.abort()
 
@@ -164,4 +202,5 @@ class FallbackConnect(DetachedConnect):
                 self.worker.counters.add("egress")
                 self.succeed(sock)
 
-        handle, self.abort = events.watch(sock.fileno(), on_result, egress.CONNECTED), close
+        handle = events.watch(sock.fileno(), on_result, egress.CONNECTED)
+        self.abort = close

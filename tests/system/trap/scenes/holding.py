@@ -215,7 +215,7 @@ def hold(name: str) -> Any:
     server.sendall(b"pong, and more")
     assert client.recv(100) == b"pong, and more"
     assert client.getpeername()[0] == HOST
-    os.write(1, f"{name} {client.getsockname()[1]}\n".encode())
+    os.write(1, f"{name} {client.getsockname()[1]} {client.getpeername()[1]}\n".encode())
     signal.pause()
     return kept
 

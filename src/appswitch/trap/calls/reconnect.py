@@ -1,0 +1,139 @@
+"""Handles a connect(2) on a socket that has been connected before, and connect(AF_UNSPEC), which disconnects one.
+
+Programs repeat a connect() to learn the result of a non-blocking one, or because a signal has interrupted it. Each gets
+the answer that TCP would give. An `End` is our record of a connected socket.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from contextlib import suppress
+from socket import AF_INET, SO_REUSEADDR, SOL_SOCKET
+
+from appswitch.linux.sockets.sockopt import SO_ERROR
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.peer.tcp import state_of
+from appswitch.table.connections.ends import HIDDEN_REUSE, TCP, UNIX, End
+from appswitch.trap.addresses import bound_ports
+from appswitch.trap.calls import restarts
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram
+from appswitch.trap.transports import egress, remote
+from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address, raw_connect
+from appswitch.trap.worker import Worker
+
+_TCP_SYN_SENT, _TCP_CLOSE = 2, 7
+_INET = int(AF_INET)
+
+
+def answer(attempt: Attempt, *, is_connect: bool) -> bool:
+    """Answer the call, unless it starts a new connection: then return False. `is_connect` is False for AF_UNSPEC."""
+    program = attempt.program
+    call = attempt.call
+    end = attempt.previous_end
+    lost_result = program.interruptions.take_connect(call)
+    was_started = attempt.cookie in program.refused if end is None else not end.closed
+    if lost_result is not None and is_connect and was_started:
+        program.fail(call, lost_result)
+        return True
+    if end is None and attempt.cookie in program.refused:
+        program.refused.discard(attempt.cookie)
+        if is_connect:
+            _report_refusal(attempt.sock, attempt.family)
+    if not is_connect:
+        _disconnect(attempt.worker, program, call, attempt.sock, end)
+        return True
+    return end is not None and _connect_again(attempt, end)
+
+
+def _report_refusal(sock: Borrowed, family: int) -> None:
+    """Report a refused non-blocking connect() once, at the next connect(). The kernel has stored that error."""
+    code = raw_connect(sock.fileno(), loopback_address(family, CLOSED_PORT, v4=family == _INET))
+    if code:
+        raise Failure(code)
+
+
+def _connect_again(attempt: Attempt, end: End) -> bool:
+    """Answer a connect() on a socket that an earlier one has connected. Return False if it can connect again."""
+    worker = attempt.worker
+    program = attempt.program
+    call = attempt.call
+    try:
+        if (background := worker.background.get(end.cookie)) is not None and background.connect_again(attempt):
+            return True
+        return not end.closed and _answer_repeated_connect(worker, program, call, attempt.sock, end)
+    except Failure as failure:
+        restarts.fail_connect(worker, program, call, end.cookie, failure.errno)
+        return True
+
+
+def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End) -> bool:
+    """Answer as TCP does: 0 once after EINPROGRESS, then EISCONN. Return False if the socket can connect again."""
+    if end.kind == UNIX:
+        if not end.in_progress:
+            raise Failure(errno.EISCONN)
+        if (waiting := worker.connecting.get(end.cookie)) is not None:
+            if not os.get_blocking(sock.fileno()):
+                raise Failure(errno.EALREADY)
+            waiting.park(program, call, sock)
+            return True
+        code = sock.getsockopt(SOL_SOCKET, SO_ERROR)
+        if code:  # an unreported reset; TCP returns it here, and can then be connected again
+            end.closed = True
+            worker.ends.persist_closed(end.cookie)
+            raise Failure(code)
+        end.in_progress = False
+        program.reply(call)
+        return True
+    if end.in_progress and end.kind != TCP and state_of(sock) in (_TCP_CLOSE, _TCP_SYN_SENT):
+        end.in_progress = False  # an earlier worker started it, and it has failed or is still pending
+    if end.in_progress:
+        end.in_progress = False
+        program.reply(call)
+        return True
+    if worker.remote_connects and remote.connect_again(worker, program, call, sock, end):
+        return True
+    # A real TCP socket knows its own state.
+    state = state_of(sock)
+    if state == _TCP_CLOSE and end.kind != TCP:
+        if (code := sock.getsockopt(SOL_SOCKET, SO_ERROR)) not in (0, errno.ECONNRESET, errno.EPIPE):
+            raise Failure(code)  # the result of a non-blocking connect()
+        return False
+    if state == _TCP_SYN_SENT:
+        if not os.get_blocking(sock.fileno()):
+            raise Failure(errno.EALREADY)
+        egress.wait_established(worker, program, call, os.dup(sock.fileno()))
+        return True
+    closed_address = loopback_address(end.family, CLOSED_PORT, v4=end.family == _INET)
+    code = raw_connect(sock.fileno(), closed_address)
+    if state == _TCP_CLOSE and code in (errno.EINPROGRESS, errno.ECONNREFUSED):
+        if code == errno.EINPROGRESS:
+            raw_connect(sock.fileno(), closed_address)  # consume the refusal, or the next connect() would get it
+        worker.ends.forget(end.cookie)  # the old connection is over, and the kernel has started a new one
+        return False
+    if code:
+        raise Failure(code)
+    program.reply(call)
+    return True
+
+
+def _disconnect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End | None) -> None:
+    """Handle connect(AF_UNSPEC). It never runs natively on a host's socket, which could then connect anywhere."""
+    if end is None or end.kind == TCP:
+        code = raw_connect(sock.fileno(), bytes(16))
+        if end is not None:
+            worker.ends.forget(end.cookie)
+            if end.binding & HIDDEN_REUSE:  # the socket reserves its port itself again
+                sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)
+        if code:
+            raise Failure(code)
+    else:
+        if (background := worker.background.get(end.cookie)) is not None:
+            background.close()
+        with suppress(OSError):  # it was not connected
+            sock.shutdown(socket.SHUT_RDWR)
+        end.closed = True
+        end.local = bound_ports.unbound_name(end)
+        worker.ends.persist_closed(end.cookie)
+    program.reply(call)
