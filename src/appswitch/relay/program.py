@@ -17,7 +17,6 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import NamedTuple, TypeVar
 
 from appswitch.channel import messages
-from appswitch.features.containers.relay.container_users import ContainerUsers
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.firewall.udp_diversion import UdpDiversion
 from appswitch.linux.isolation import other_namespace
@@ -111,8 +110,9 @@ class RelayProgram:
         self.namespace: bytes | int = self.id
         if self.container is not None and message.diag is not None:
             self.namespace = sockets[message.diag].getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
-        #: Set while firewall rules in its engine namespace may match the creator of a socket.
-        self.users: ContainerUsers | None = None
+        #: Returns the user of its socket at a UDP port. It is set while firewall rules in its engine namespace may
+        #: match the creator of a socket.
+        self.user_at: Callable[[int], credentials.Credentials | None] | None = None
         #: For a container, the MAC address of its device, and those of its further devices by their packed addresses.
         self.mac, self.further_macs = b"", dict[bytes, bytes]()
         self.set_attachments(() if self.container is None else self.container.attachments)
@@ -163,9 +163,9 @@ class RelayProgram:
 
     def open_outside(self, create: Callable[[], _T], port: int = 0) -> _T:
         """Call `create` in `outer_network`, and if firewall rules may check that, as the user of its UDP `port`."""
-        if self.engine_socket is None and self.users is None:
+        if self.engine_socket is None and self.user_at is None:
             return create()
-        user = None if self.users is None else self.users.at(port)
+        user = None if self.user_at is None else self.user_at(port)
         with self.outer_network():
             return create() if user is None else credentials.call_as(user, create)
 

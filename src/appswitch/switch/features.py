@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from appswitch.relay.extension import RelayExtension
 from appswitch.router.extension import ClusterSecurity
 from appswitch.switch.host_identity import HostIdentity
 from appswitch.switch.policy.extension import PolicySecurity
@@ -23,3 +24,5 @@ class Features:
     host_identity: type[HostIdentity] = HostIdentity
     #: Signs and verifies the versions of the policy.
     policy_security: type[PolicySecurity] = PolicySecurity
+    #: What the relay does for programs and addresses that its core does not serve.
+    relay: type[RelayExtension] = RelayExtension

@@ -226,7 +226,7 @@ def test_frames_that_are_cut_off(bench: Bench, short: int) -> None:
 
 def test_detaching_a_program_removes_its_fast_path(bench: Bench) -> None:
     begun(bench)
-    flows = bench.relay._datagrams
+    flows = bench.relay._udp
     assert flows is not None
     assert isinstance(flows.fast_paths[1], fast_path.FastPath)
     program = bench.relay._programs.get(1)

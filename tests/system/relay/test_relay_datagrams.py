@@ -98,12 +98,12 @@ def test_conversations_are_bounded(bench: Bench) -> None:
     for port in range(MAX_FLOWS_PER_OWNER + 100):
         one.send(datagram(A, 1000 + port, B, 2000))
         bench.turn()
-    assert bench.relay._datagrams is not None
-    assert len(bench.relay._datagrams._flows) <= MAX_FLOWS_PER_OWNER
+    assert bench.relay._udp is not None
+    assert len(bench.relay._udp.flows) <= MAX_FLOWS_PER_OWNER
 
 
 def test_no_descriptors_are_left_when_programs_have_gone(bench: Bench) -> None:
-    flows = bench.relay._datagrams
+    flows = bench.relay._udp
     assert flows is not None
     one, two = bench.attach(A), bench.attach(B)
     one.send(datagram(A, 1000, B, 2000))
@@ -112,8 +112,8 @@ def test_no_descriptors_are_left_when_programs_have_gone(bench: Bench) -> None:
     for number in (1, 2):
         codec.send(bench.control, messages.DetachDevice(number))
         bench.turn()
-    assert len(flows._flows) == 0
-    assert not flows._flows._hops
+    assert len(flows.flows) == 0
+    assert not flows.flows._hops
     assert one.recv(100) == b""
 
 
@@ -164,10 +164,10 @@ def test_a_remote_host_cannot_reach_a_program_without_an_identity(bench: Bench) 
     known, unknown = A, "169.254.7.7"
     who = Identity(None, pack(unknown), (), 0, named=False)
     programs = [bench.attach(known), bench.attach(unknown, identity=who)]
-    assert bench.relay._datagrams is not None
+    assert bench.relay._udp is not None
     for number, vip in enumerate((known, unknown), start=1):
         said = Datagram(DATA, 0, b"", b"another!", 1, number << 24, pack(B), pack(vip), 1000, 2000, (), b"payload")
-        bench.relay._datagrams._remote.on_datagram(said, ("192.0.2.1", 7), 0.0)
+        bench.relay._udp._remote.on_datagram(said, ("192.0.2.1", 7), 0.0)
     assert programs[0].recv(100).endswith(b"payload")
     programs[1].setblocking(False)
     with pytest.raises(BlockingIOError):
@@ -180,8 +180,8 @@ def test_only_the_contacted_remote_peer_may_answer_from_any_port(bench: Bench) -
     who = Identity(None, pack(vip), (("group", "1"),), 0, named=False)
     client = bench.attach(vip, identity=who)
     client.settimeout(0)
-    assert bench.relay._datagrams is not None
-    across = bench.relay._datagrams._remote
+    assert bench.relay._udp is not None
+    across = bench.relay._udp._remote
     asked = packets.parse(datagram(vip, 1000, B, 69))
     assert asked is not None
     away = RemotePeer(("192.0.2.1", 7), life, DATA, 0, pack(vip), 0, pack(B), 69, ())

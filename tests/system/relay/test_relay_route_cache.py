@@ -30,7 +30,7 @@ def bench(tmp_path):
     made = Bench(tmp_path)
     made.devices, made.ports = [], itertools.count(1000)
     # An address without a receiver is an outside one here, and nothing may leave.
-    made.relay._datagrams._begin_direct = lambda program, packet, *_: program.refuse(packet, packets.Reason.HOST)
+    made.relay._udp._outside._begin_direct = lambda program, packet, *_: program.refuse(packet, packets.Reason.HOST)
     yield made
     for device in made.devices:
         device.close()
@@ -66,15 +66,15 @@ def count_calls(monkeypatch, **owners):
 
 
 def test_a_further_port_is_not_routed_but_is_recorded_pinned_and_saved(bench, monkeypatch):
-    client, server, router = attach(bench, A), attach(bench, B), bench.relay._datagrams
+    client, server, udp = attach(bench, A), attach(bench, B), bench.relay._udp
     assert send(bench, client) == 1
-    calls = count_calls(monkeypatch, lookup=bench.table, forward=router)
+    calls = count_calls(monkeypatch, lookup=bench.table, forward=udp.datagrams)
     assert [send(bench, client) for _ in range(3)] == [1] * 3
     assert send(bench, server, B, 2000, (A, 1002)) == 0
     assert not calls
     key = packets.FourTuple(socket.inet_aton(A), 1002, socket.inet_aton(B), 2000).key()
-    assert router.affinity.pinned(bench.relay._programs.get(1), key).program == 2
-    assert len(router.saved) == bench.stats["conversations"] == 4
+    assert udp.affinity.pinned(bench.relay._programs.get(1), key).program == 2
+    assert len(udp.saved) == bench.stats["conversations"] == 4
     assert sum(flows.totals(bench.table.directory)["web", "allowed"][1:]) == 4
 
 
@@ -100,7 +100,7 @@ def test_a_change_applies_to_the_next_port(bench, change, instances):
         if change == "closed port":
             bench.relay._programs.get(number).has_socket_for = lambda *_: False
         elif change == "end":
-            bench.relay._datagrams.detach(bench.relay._programs.get(number))
+            bench.relay._udp.detach(bench.relay._programs.get(number))
         elif change != "policy":
             codec.send(bench.control, messages.SetTags(1 if change == "client's tags" else number, (), 1))
             bench.turn()
@@ -123,27 +123,27 @@ def test_a_port_that_the_server_knows_already_is_translated(bench):
 
 @pytest.mark.parametrize("state", ["previous port", "client's pin", "server's pin", "query", "reply"])
 def test_a_port_with_a_history_is_routed(bench, monkeypatch, state):
-    client, server, router = attach(bench, A), attach(bench, B), bench.relay._datagrams
+    client, server, udp = attach(bench, A), attach(bench, B), bench.relay._udp
     assert send(bench, client) == 1
     sent = packets.FourTuple(socket.inet_aton(A), 5, socket.inet_aton(B), 2000)
     if state == "previous port":
-        router._flows.previous_ports = {(1, sent.key()): 6}
+        udp.flows.previous_ports = {(1, sent.key()): 6}
     elif state == "query":
-        router._receiver_queries.is_pending = lambda _, key: key == sent.key()
+        udp._repeats._queries.is_pending = lambda _, key: key == sent.key()
     elif state == "reply":  # the server has asked first, and gets its answer from a new port
         assert send(bench, server, B, 2000, (A, 69)) == 0
     else:
         number, key = (1, sent.key()) if state == "client's pin" else (2, sent.reply_key())
-        router.affinity.pin(flow := SimpleNamespace(), bench.relay._programs.get(number), key, "", 0)
-        router.affinity.release(flow)
-    calls = count_calls(monkeypatch, _route=router)
-    assert (send(bench, client, port=5), calls["_route"]) == (1, 1)
+        udp.affinity.pin(flow := SimpleNamespace(), bench.relay._programs.get(number), key, "", 0)
+        udp.affinity.release(flow)
+    calls = count_calls(monkeypatch, begin=udp.datagrams._first_datagrams)
+    assert (send(bench, client, port=5), calls["begin"]) == (1, 1)
 
 
 def test_each_audited_conversation_is_audited(bench, monkeypatch):
     client, _ = attach(bench, A), attach(bench, B)
     bench.table.policy.put("policy", read(rule("audit", "", "port = 2000")).compiled, "allow", 0)
-    monkeypatch.setattr(bench.relay._datagrams.outcomes, "audit", audit := Mock())
+    monkeypatch.setattr(bench.relay._udp.outcomes, "audit", audit := Mock())
     assert [send(bench, client) for _ in range(3)] == [1] * 3
     assert audit.call_count == 3
 

@@ -12,7 +12,7 @@ from appswitch.model.instance_address import InstanceAddresses
 from appswitch.model.secure.reservation import NOWHERE, Reservation
 from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import assign, derived_vip
-from appswitch.relay.dns.queries import _WithReservedNames
+from appswitch.relay.dns.views import _WithReservedNames
 from appswitch.table import instances, names, redirects
 from appswitch.table.cluster.record_index import HOST_ADDRESSES, INSTANCE
 from support.policies import enforce, owner

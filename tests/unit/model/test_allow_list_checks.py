@@ -19,7 +19,7 @@ from appswitch.model.routing import granting
 from appswitch.model.routing.results import Deny
 from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP, UDP
-from appswitch.relay.relay import _is_own_server
+from appswitch.relay.dns.server import is_own_server
 from appswitch.switch.program_request import check_request
 from appswitch.switch.supervisor.programs import confinement
 from appswitch.trap.options import ProgramOptions
@@ -68,7 +68,7 @@ def test_which_dns_servers_are_a_containers_own():
     servers = "127.0.0.1", "::1", "0.0.0.0", "10.0.0.2", "10.0.0.3"
     assert [placement.is_own_upstream([each], [Attachment("10.0.0.2", 24)]) for each in servers] == [True] * 4 + [False]
     program = SimpleNamespace(engine_first=True, is_confined=True, may_send_from=lambda _: True)
-    assert not _is_own_server(program, SimpleNamespace(destination=pack("fe80::7")))
+    assert not is_own_server(program, SimpleNamespace(destination=pack("fe80::7")))
 
 
 def test_a_list_denies_multicast():

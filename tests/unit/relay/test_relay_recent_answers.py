@@ -20,6 +20,7 @@ from appswitch.model.routing import granting
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.queries import DnsQueries
 from appswitch.relay.dns.recent_answers import MAX_ANSWERS, SAMPLES, AnswerStore
+from appswitch.relay.dns.server import DnsServer
 from appswitch.relay.relay import Relay
 from appswitch.table.store import Table
 
@@ -139,8 +140,11 @@ def test_a_change_ends_reuse_even_of_an_answer_that_is_on_its_way(scene):
 
 
 def test_new_tags_and_the_end_of_a_program_end_reuse(scene, monkeypatch):
-    client, relay = scene.container(), Mock(_queries=scene.queries)
-    relay._forget_answers = partial(Relay._forget_answers, relay)
+    client = scene.container()
+    server = Mock(_queries=scene.queries)
+    server.forget_answers = partial(DnsServer.forget_answers, server)
+    server.detach = partial(DnsServer.detach, server)
+    relay = Mock(_dns=server)
     monkeypatch.setattr("appswitch.channel.codec.send", Mock())
     assert scene.is_reused(client)
     Relay._handle_message(relay, messages.SetTags(client.id, (), 1))

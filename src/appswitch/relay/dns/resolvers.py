@@ -5,6 +5,7 @@ A container's queries are sent from the network of its engine (Docker, Podman), 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
@@ -13,12 +14,10 @@ from appswitch.dns import resolv_conf
 from appswitch.dns.forward import Forwarder, OnAnswer, OnResponse, Stats, UpstreamAttempt, open_socket
 from appswitch.dns.inquiries import Send
 from appswitch.dns.upstream import Cache
-from appswitch.features.containers.relay.neighbours import Neighbours
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import DOCKER_BRIDGE, DOCKER_DNS
 from appswitch.model.routing.results import Deny
-from appswitch.model.service import TCP, UDP
 from appswitch.relay.egress.gateways import DatagramGateways
 from appswitch.relay.program import RelayProgram
 
@@ -32,10 +31,11 @@ class Resolvers:
         stats: Stats,
         host_forwarder: Forwarder,
         gateways: DatagramGateways | None,
-        neighbours: Neighbours,
+        chosen_server: Callable[[RelayProgram, bytes, bool], bytes | Deny | None],
     ) -> None:
-        """`gateways` resolves for the programs that use egress gateways. `neighbours` applies policy to a server."""
-        self._gateways, self._neighbours = gateways, neighbours
+        """`gateways` resolves for the programs that use egress gateways. `chosen_server` is the extension's."""
+        self._gateways = gateways
+        self._chosen_server = chosen_server
         if gateways is not None:
             self._gateway_forwarder = Forwarder(loop, stats, host=lambda: gateways.resolvers, attempt=gateways.ask)
         self._loop, self._stats, self._host_forwarder = loop, stats, host_forwarder
@@ -53,7 +53,7 @@ class Resolvers:
         server: bytes | None,
     ) -> None:
         """Forward a program's query, like `Forwarder.submit`. `server` is the address that the program queried."""
-        chosen = self._chosen_server(program, server, over_tcp)
+        chosen = None if program is None or server is None else self._chosen_server(program, server, over_tcp)
         if isinstance(chosen, Deny):
             deliver(dns.error(query, dns.REFUSED))
         elif chosen is None and program and program.by_gateway and self._gateways and self._gateways.are_cut_off:
@@ -98,16 +98,6 @@ class Resolvers:
             deliver(answer)
         else:
             self._submit(self._gateway_forwarder, query, program_id, over_tcp, deliver)
-
-    def _chosen_server(self, program: RelayProgram | None, server: bytes | None, over_tcp: bool) -> bytes | Deny | None:
-        """Return the server that the container asked, or a denial; None unless it uses its engine's resolv.conf."""
-        if program is None or program.container is None or not program.has_engine_names or server is None:
-            return None
-        if unpack(server) in program.container.resolvers:
-            return server
-        route = self._neighbours.route(program, server, DNS_PORT, TCP if over_tcp else UDP)
-        # As for any other program, a denied outside server is replaced by the default ones.
-        return None if isinstance(route, Deny) and route.outside else route
 
     def _uses_gateways(self, program: RelayProgram) -> bool:
         return program.by_gateway and self._gateways is not None and self._gateways.available

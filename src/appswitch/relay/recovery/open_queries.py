@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
-from appswitch.relay.dns.queries import Deliver
+from appswitch.relay.dns.query import Deliver
 from appswitch.relay.recovery.journal import Journal
 
 #: Only this many of the latest queries are saved, and only those of the last seconds are repeated.

@@ -12,8 +12,13 @@ from collections.abc import Callable
 from typing import Any
 
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.model.policy.party import Party
+from appswitch.relay.egress.conversations import OutsidePeer
+from appswitch.relay.other_hosts.peer_relays import RemotePeer
+from appswitch.relay.packets.packets import Reason
+from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.journal import Journal
-from appswitch.relay.udp.conntrack import FlowTable, UdpFlow
+from appswitch.relay.udp.conntrack import FlowTable, Hop, UdpFlow
 
 #: Who began a conversation: a program of this host; a client of another host or of a gateway; a client on a container
 #: engine's network. This is the first byte of a key in the journal.
@@ -39,6 +44,22 @@ class SavedFlows:
         flow.saved_as = origin + program.to_bytes(8) + key
         self._inherited.discard(flow.saved_as)
         self._journal.put(flow.saved_as, (port, details))
+
+    def save_begun(self, program: RelayProgram, key: bytes, hop: Hop) -> None:
+        """Save a conversation for the next relay process, if this program has begun it and was not denied."""
+        to = hop.to
+        if hop.flow.owner != program.id or hop.flow.saved_as or isinstance(to, Reason):
+            return
+        if isinstance(to, OutsidePeer):
+            port = to.egress_socket.host_port
+        elif isinstance(to, RemotePeer):
+            port = to.source_port
+        else:
+            port = hop.rewrite.source_port if hop.rewrite else 0
+        # The DNS names that have allowed it are saved too, as their grants may be evicted while it is open.
+        server = hop.flow.parties and hop.flow.parties.server
+        names = server.domains if isinstance(server, Party) else ()
+        self.save(hop.flow, BY_PROGRAM, program.id, key, port, (key, names) if names else key)
 
     def forget(self, flow: UdpFlow) -> None:
         self._journal.remove(flow.saved_as)

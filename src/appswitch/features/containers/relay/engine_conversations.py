@@ -67,11 +67,10 @@ class EngineConversations:
         record = self._table.engine_namespaces.get(namespace_id)
         is_filtered = record is not None and record.detour in detours.FILTERED
         for program in self._members[namespace_id]:
-            if program.diag is not None and is_filtered != (program.users is not None):
-                program.users = ContainerUsers(program.diag) if is_filtered else None
-                for flow in self._flows.flows_of(
-                    program.id
-                ):  # their sockets in the engine namespace have the wrong owner
+            if program.diag is not None and is_filtered != (program.user_at is not None):
+                program.user_at = ContainerUsers(program.diag).at if is_filtered else None
+                # Their sockets in the engine namespace have the wrong owner.
+                for flow in self._flows.flows_of(program.id):
                     self._flows.drop(flow)
                 self._reopen_ports(program)
             if record is not None and record.attachments != program.attachments:

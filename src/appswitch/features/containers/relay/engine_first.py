@@ -12,9 +12,56 @@ the table answers if the engine has no records, or never answers.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 
 from appswitch.dns import message as dns
+from appswitch.dns.answers import Reply
+from appswitch.relay.dns.query import Action, DnsParts, Query
+from appswitch.table import names
+
+
+class EngineFirst:
+    def __init__(self, parts: DnsParts) -> None:
+        self._parts = parts
+
+    def ask_engine_first(self, query: Query) -> Action | None:
+        """Take a container's query that the table can answer, unless the table takes precedence. This is a `Step`."""
+        asker = query.asker
+        if asker is None or not asker.has_engine_names or not isinstance(query.from_table, Reply):
+            return None
+
+        def overrides_engine(name: str) -> bool:
+            assert asker.identity is not None
+            assert asker.container is not None
+            return names.overrides_engine(self._parts.table, name, asker.identity, asker.container)
+
+        if isinstance(self._parts.views.decide_among(overrides_engine, query.message, asker, query.over_tcp), Reply):
+            return None
+        # The engine would pass a name that it does not know on to the outside.
+        if self._parts.filter.denial(asker, query.name) is not None:
+            return None
+        return partial(self._ask, query, query.from_table.message)
+
+    def _ask(self, query: Query, from_table: bytes) -> None:
+        """Ask the engine's resolver, with `from_table` as the fallback answer."""
+        upstream = self._parts.upstream
+        deliver = upstream.delivery(query)
+        answers = CandidateAnswers(from_table)
+        done = False
+
+        def on_result(field: str, value: bytes) -> None:
+            """Set one field of `answers`, and deliver the answer as soon as it is decided."""
+            nonlocal done
+            setattr(answers, field, value)
+            if not done and (answer := answers.choose()) is not None:
+                done = True
+                if answer is from_table:
+                    self._parts.stats.add("dns_answered")
+                deliver(answer)
+
+        upstream.ask(query, partial(on_result, "engine"))
+        upstream.ask(replace(query, message=sibling(query.message)), partial(on_result, "sibling"))
 
 
 def sibling(query: bytes) -> bytes:

@@ -70,6 +70,7 @@ class Roles:
             upstreams=list(self._settings.upstreams) or None,
             stats=Counters(f"{self._run_dir.stats}/relay"),
             filters_all=self._settings.dns_forward == "allowed",
+            extension=self._features.relay,
         ).run()
 
     def _run_router(self, channel: socket.socket) -> NoReturn:

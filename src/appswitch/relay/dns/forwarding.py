@@ -1,0 +1,88 @@
+"""Forwards a DNS query that may leave, and has its answer granted, recorded and stored on the way back."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+from appswitch.dns import message as dns
+from appswitch.dns.forward import OnAnswer
+from appswitch.linux.events.timers import Timers
+from appswitch.model.containers.container import Container
+from appswitch.relay.dns.filtering import DnsFilter
+from appswitch.relay.dns.grants import DnsGrants, is_trusted, needs_grant
+from appswitch.relay.dns.query import Query
+from appswitch.relay.dns.recent_answers import CONTAINER_LIFETIME, RecentAnswers, may_reuse, samples_needed
+from appswitch.relay.dns.recording import DnsRecording
+from appswitch.relay.dns.resolvers import Resolvers
+from appswitch.relay.program import RelayProgram
+from appswitch.table.store import Table
+
+#: The counters for a reused answer of a server.
+_FROM_SERVER = ("dns_cached",)
+
+
+@dataclass(eq=False)
+class Forwarding:
+    _timers: Timers
+    _table: Table
+    _resolvers: Resolvers
+    _filter: DnsFilter
+    _grants: DnsGrants
+    _recording: DnsRecording
+    _recent: RecentAnswers
+
+    def ask(self, query: Query, deliver: OnAnswer) -> None:
+        """Ask an upstream resolver. A name that matters is resolved by one whose answers grant addresses."""
+        asker = query.asker
+        name = query.name
+        if asker is not None and asker.restriction is not None:
+            deliver = partial(self._record_and_deliver, asker, name, deliver)
+        grantee = query.program_id if asker is None else asker.grantee
+        granting = partial(self._grants.grant_and_deliver, query.program_id, grantee, name, query.message, deliver)
+        if asker is None or is_trusted(self._table, asker, query.server):
+            self._resolvers.submit(query.message, query.program_id, asker, query.over_tcp, granting, query.server)
+        elif needs_grant(self._table, asker, name):
+            self._resolvers.submit_to_host(query.message, asker, query.over_tcp, granting)
+        else:
+            self._resolvers.submit(query.message, query.program_id, asker, query.over_tcp, deliver, query.server)
+
+    def _record_and_deliver(self, asker: RelayProgram, name: str, deliver: OnAnswer, answer: bytes) -> None:
+        if dns.rcode(answer) == dns.NXDOMAIN:  # an audit ignores it, because a list gives the same answer
+            self._filter.on_missing(asker, name)
+        elif not asker.is_confined:
+            self._filter.audit(asker, name)
+        deliver(answer)
+
+    def delivery(self, query: Query) -> OnAnswer:
+        """Wrap the query's `deliver`, so that a server's answer is recorded, and stored for reuse if it qualifies."""
+        asker = query.asker
+        record = self._recording.watch(asker, query.message, query.deliver)
+        # With an allow list, each answer renews the grants of its addresses, and each unlisted name is audited.
+        if asker is None or query.over_tcp or asker.restriction is not None:
+            return record
+        store = self._recent.store
+        asked_at = self._timers.now()
+
+        def on_answer(answer: bytes) -> None:
+            record(answer)
+            if asker.container is None:  # it gets exactly what the cache of the host's resolvers would give it
+                until = self._resolvers.unchanged_until(query.message, asker, asked_at)
+                needed = 1
+            else:
+                until = asked_at + CONTAINER_LIFETIME
+                needed = self._samples_needed(asker.container, query.server, answer)
+            if until and needed:
+                store.put(asker.id, query.server, query.message, answer, (asked_at, until), _FROM_SERVER, needed)
+
+        return on_answer
+
+    def _samples_needed(self, container: Container, server: bytes | None, answer: bytes) -> int:
+        """Return `samples_needed` for a container's answer, or 0 if each of its queries must reach the server."""
+        if not (needed := samples_needed(answer)):
+            return 0
+        engine_namespaces = self._table.engine_namespaces
+        own = engine_namespaces.of(container)
+        return (
+            needed if may_reuse(container, own, server, lambda each: engine_namespaces.at(each, own) is not None) else 0
+        )
