@@ -14,8 +14,8 @@ from appswitch.control.requests import Drain, ListPrograms, ListServices
 from appswitch.model.address import pack, unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import Refusal, check_name
+from appswitch.model.marks import DEFAULT_GRACE
 from appswitch.model.serving.draining import STOP, DrainRequest
-from appswitch.model.states import DEFAULT_GRACE
 from appswitch.text.number import whole
 
 OPTIONS = (

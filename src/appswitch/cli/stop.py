@@ -9,8 +9,9 @@ from appswitch.cli.draining import Selection
 from appswitch.cli.options import Command, Option, Values
 from appswitch.cli.output import Row
 from appswitch.model.apps import app_tags
+from appswitch.model.marks import DEFAULT_GRACE
 from appswitch.model.serving.draining import MAX_DRAIN_TIME, SHOW, STOP, DrainRequest
-from appswitch.model.states import DEFAULT_GRACE, STOPPING
+from appswitch.model.states import STOPPING
 
 _POLL_INTERVAL = 0.1
 

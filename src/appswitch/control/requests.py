@@ -14,7 +14,7 @@ from appswitch.control.wire import AttachDescriptors as AttachDescriptors
 from appswitch.control.wire import ControlRequest as ControlRequest
 from appswitch.control.wire import GetCapabilities as GetCapabilities
 from appswitch.control.wire import RegisterProgram as RegisterProgram
-from appswitch.model.states import DEFAULT_GRACE
+from appswitch.model.marks import DEFAULT_GRACE
 
 if TYPE_CHECKING:  # only the switch evaluates the annotations, and commands start faster without these modules
     from appswitch.model.routing import cluster_ip

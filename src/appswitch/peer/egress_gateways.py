@@ -20,6 +20,7 @@ from random import Random
 from appswitch.header import egress
 from appswitch.model import states
 from appswitch.model.address import ANY, is_v4
+from appswitch.model.marks import GATEWAY4, GATEWAY6, gateway_mark, gateway_of
 from appswitch.model.routing import balance
 from appswitch.model.service import TCP, UDP, Service
 from appswitch.table import changes
@@ -64,18 +65,17 @@ class EgressGateways:
 
     def chosen(self, program: int, destination: bytes) -> str | None:
         """Return the host of the program's gateway for the destination's address family, if it has one."""
-        mark = self._table.marks.of(program).get(_mark_key(destination))
-        return mark.detail if mark else None
+        return gateway_of(self._table.marks.of(program), _mark_key(destination))
 
     def choose(self, program: int, destination: bytes, gateway: Service) -> None:
         """Make this the program's gateway for the destination's address family."""
         if (before := self.chosen(program, destination)) != gateway.host:
             with suppress(OSError):  # if the disk is full, the hash alone decides
-                self._table.marks.put([program], _mark_key(destination), states.Mark(states.UP, gateway.host))
+                self._table.marks.put([program], _mark_key(destination), gateway_mark(gateway.host))
                 if before is not None:
                     changes.wake(self._table.directory, gateways.FAILOVER)
 
 
 def _mark_key(destination: bytes) -> str:
-    """Return the key under which the table's per-program values (`marks`) have the gateway's host, as `detail`."""
-    return states.GATEWAY4 if is_v4(destination) else states.GATEWAY6
+    """Return the key under which the table's per-program values (`marks`) have the gateway's host."""
+    return GATEWAY4 if is_v4(destination) else GATEWAY6

@@ -100,7 +100,7 @@ class Membership:
     tunnel_ports: str = ""
     #: The `machine_digest` of the machine that got that identity.
     machine: str = field(default="", compare=False)
-    #: True if this was read from a secure member's file that version 0.2.0 would accept. It is not saved.
+    #: True if this was read from a secure member's file of 0.3.0, which 0.2.0 would accept. It is not saved.
     needs_migration: bool = field(default=False, compare=False)
 
     @property
@@ -128,7 +128,7 @@ class Membership:
 
     @classmethod
     def of(cls, document: Mapping[str, Any]) -> Membership:
-        """Parse the JSON form, including the old one with a single key. Raises KeyError, TypeError or ValueError."""
+        """Parse the JSON form, or raise KeyError, TypeError or ValueError. Only builds before 0.1.0 wrote "secret"."""
         ports = document["port_range"]
         return cls(
             str(document["name"]),

@@ -12,6 +12,7 @@ from contextlib import suppress
 
 from appswitch.linux.network import addresses
 from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.address import is_loopback, pack
 from appswitch.model.cluster.host_addresses import RealAddresses
 from appswitch.model.routing.egress import is_local
@@ -22,7 +23,6 @@ from appswitch.table.store import Table
 #: The kernel does not report new listeners, so they are polled: each second, unless that takes over 1 % of a core.
 _POLL_INTERVAL = 1.0
 _MAX_CPU_SHARE = 0.01
-_FIRST_EPHEMERAL_PORT = 32768
 
 
 async def keep_published(table: Table, cluster_address: Callable[[], str]) -> None:
@@ -43,7 +43,7 @@ def _describe(services: Sequence[Service], cluster_address: str) -> RealAddresse
     # other hosts, and the UDP sockets of clients.
     tcp_ports = _server_ports(TCP) - {row.real[1] for row in services if row.proto == TCP}
     served = {row.port for row in services if row.proto == UDP}
-    udp_ports = {port for port in _server_ports(UDP) if port < _FIRST_EPHEMERAL_PORT or port in served}
+    udp_ports = {port for port in _server_ports(UDP) if port < FIRST_EPHEMERAL_PORT or port in served}
     return RealAddresses("", [each for each in packed if not is_local(each)], sorted(tcp_ports), sorted(udp_ports))
 
 

@@ -1,4 +1,4 @@
-"""Stores the *marks* that say why this host's instances are not up, such as a drain or a failed check (model.states).
+"""Stores the *marks* that say why this host's instances are not up, such as a drain or a failed check (model.marks).
 
 The `state` of each row is derived from the marks in the same transaction, so writers of rows need not know them.
 """
@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
+from appswitch.model.marks import CHECK, DRAIN, HOST, Mark, most_severe
 from appswitch.model.service import Service
-from appswitch.model.states import CHECK, DRAIN, HOST, Mark, most_severe
 from appswitch.model.telemetry.event import Event, of_service
 from appswitch.table import changes
 from appswitch.table.codec import encode_service, pack, read_service, unpack

@@ -24,8 +24,8 @@ from appswitch.model.apps import app_tags
 from appswitch.model.cluster.host_addresses import RealAddresses
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.instance_address import InstanceAddresses
+from appswitch.model.marks import DRAIN, HOST
 from appswitch.model.service import TCP, PeerEndpoint, Service
-from appswitch.model.states import DRAIN, HOST
 from appswitch.model.telemetry import event
 from appswitch.table import changes as watchers
 from appswitch.table import codec

@@ -7,8 +7,9 @@ import pytest
 
 from appswitch.model.address import ANY, LOOPBACK4, pack
 from appswitch.model.identity import Claim
+from appswitch.model.marks import DRAIN, Mark
 from appswitch.model.service import TCP, Service
-from appswitch.model.states import DRAIN, DRAINING, Mark
+from appswitch.model.states import DRAINING
 from appswitch.table.names import TableDirectory
 from appswitch.table.store import Table
 

@@ -11,6 +11,7 @@ import pytest
 from appswitch.cluster.token import Token
 from appswitch.control import wire
 from appswitch.features.kubernetes import host, install, joining, pods, services, state
+from appswitch.features.kubernetes.secure_joining import Step
 from appswitch.features.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, AgentState, Update
 from appswitch.model.identity import check_tags
 from appswitch.model.policy.groups import Verdict
@@ -202,14 +203,14 @@ def test_a_large_report_is_split_and_only_its_last_part_has_the_lease() -> None:
 def test_switches_converge_on_the_cluster_of_the_secret() -> None:
     ours, other = Token("a", b"key", (("n1", 1),)), Token("b", b"key", (("n2", 1),))
     for shared, own, alive, step in (
-        (None, None, [], joining.CREATE),
-        (None, ours, ["n1"], joining.PUBLISH),
-        (other, None, [], joining.JOIN),
-        (other, ours, ["n1"], joining.LEAVE),
-        (other, ours, ["n1", "n3"], joining.CONFLICT),
-        (ours, ours, ["n1", "n3"], joining.NOTHING),
-        (ours, ours, ["n3"], joining.PUBLISH),
-        (Token("a", b"old", ours.addresses), ours, ["n1"], joining.PUBLISH),
+        (None, None, [], Step.CREATE),
+        (None, ours, ["n1"], Step.PUBLISH),
+        (other, None, [], Step.JOIN),
+        (other, ours, ["n1"], Step.LEAVE),
+        (other, ours, ["n1", "n3"], Step.CONFLICT),
+        (ours, ours, ["n1", "n3"], Step.NOTHING),
+        (ours, ours, ["n3"], Step.PUBLISH),
+        (Token("a", b"old", ours.addresses), ours, ["n1"], Step.PUBLISH),
     ):
         assert joining.next_step(shared, own, alive) == step
 

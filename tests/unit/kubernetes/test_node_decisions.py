@@ -7,12 +7,8 @@ from appswitch.features.containers.engines.settings import default_runtime
 from appswitch.features.kubernetes import host, probe
 from appswitch.features.kubernetes.obstacles import NodeFacts, obstacle
 from appswitch.features.kubernetes.secure_joining import (
-    CONFLICT,
-    IMPORT,
-    LEAVE,
-    NOTHING,
-    PUBLISH,
     SecureView,
+    Step,
     next_secure_step,
 )
 from appswitch.features.secure.trust.issued_tokens import id_of
@@ -65,18 +61,18 @@ def test_one_live_admin_keeps_a_valid_token_in_the_secret() -> None:
     second = first._replace(name="n2", valid_tokens=())
     orphan = second._replace(alive=["n2", "n3"], admins={})
     for shared, has_authority, view, step in (
-        (None, False, first, PUBLISH),
-        (plain, False, first, PUBLISH),
-        (ours, True, first, NOTHING),
-        (ours, True, first._replace(valid_tokens=()), PUBLISH),
-        (None, True, second, NOTHING),
-        (ours, True, second, NOTHING),
-        (ours, True, orphan, IMPORT),
-        (ours, False, orphan, NOTHING),
-        (ours, True, orphan._replace(name="n3"), NOTHING),
-        (ours, True, orphan._replace(admins={"10.0.0.2": "n2"}), PUBLISH),
-        (ours, True, orphan._replace(was_absent=True), LEAVE),
-        (foreign, True, first._replace(is_alone=True), LEAVE),
-        (foreign, True, first, CONFLICT),
+        (None, False, first, Step.PUBLISH),
+        (plain, False, first, Step.PUBLISH),
+        (ours, True, first, Step.NOTHING),
+        (ours, True, first._replace(valid_tokens=()), Step.PUBLISH),
+        (None, True, second, Step.NOTHING),
+        (ours, True, second, Step.NOTHING),
+        (ours, True, orphan, Step.IMPORT),
+        (ours, False, orphan, Step.NOTHING),
+        (ours, True, orphan._replace(name="n3"), Step.NOTHING),
+        (ours, True, orphan._replace(admins={"10.0.0.2": "n2"}), Step.PUBLISH),
+        (ours, True, orphan._replace(was_absent=True), Step.LEAVE),
+        (foreign, True, first._replace(is_alone=True), Step.LEAVE),
+        (foreign, True, first, Step.CONFLICT),
     ):
         assert next_secure_step(shared, has_authority, view) == step

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from appswitch.model import states
 from appswitch.model.identity import Claim
+from appswitch.model.marks import DRAIN, Mark
 from appswitch.model.service import PeerEndpoint, Service
 from appswitch.table import codec
 from appswitch.table.changes import SERVICES as SERVICE_CHANGES
@@ -58,7 +59,7 @@ def test_a_change_of_a_service_wakes_its_watchers(table):
     for write, wakes in (
         (lambda: table.put_service(row), True),
         (lambda: table.set_epoch(1), False),
-        (lambda: table.marks.put([1], states.DRAIN, states.Mark(states.DRAINING)), True),
+        (lambda: table.marks.put([1], DRAIN, Mark(states.DRAINING)), True),
         (lambda: table.replace_host_rows("far", [dataclasses.replace(row, host="far")]), True),
         (lambda: table.delete_program(1), True),
     ):

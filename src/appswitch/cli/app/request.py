@@ -12,6 +12,7 @@ import signal
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from enum import Enum, auto
 from pathlib import Path
 
 from appswitch.cli.app import copy as app_copy
@@ -31,6 +32,25 @@ from appswitch.features.apps.state import CopyRecord, StateDir
 #: A signal repeated within this many seconds is not a second Ctrl-C: npm and timeout(1) forward a duplicate.
 REPEAT_DELAY = 0.25
 INTERRUPTS = (signal.SIGINT, signal.SIGTERM)
+
+
+class Phase(Enum):
+    """How far `StartRequest.open` has come. It begins again whenever the runner that it has found turns out to exit.
+
+    CONNECTING -> SENDING      no runner was up, so one was spawned
+    CONNECTING -> CHECKING     a runner is up
+    CHECKING   -> SENDING      that runner has this application, and no name is in conflict
+    CHECKING   -> CONNECTING   it has exited
+    SENDING    -> ACCEPTED     the runner has replied
+    SENDING    -> WAITING      a runner that was already up has begun to exit meanwhile
+    WAITING    -> CONNECTING   it has exited
+    """
+
+    CONNECTING = auto()
+    CHECKING = auto()
+    SENDING = auto()
+    WAITING = auto()
+    ACCEPTED = auto()
 
 
 class StartRequest:
@@ -70,33 +90,52 @@ class StartRequest:
             if not self.is_quiet:
                 on_lines(key, lines)
 
-        while True:
-            socket_or_lock = connect_or_lock(self.state)
-            self.has_joined = not isinstance(socket_or_lock, int)
-            if isinstance(socket_or_lock, int):
-                with open(socket_or_lock, "rb"):  # no runner is up, and this is its lock; the block closes our copy
-                    self._prepare()
-                    try:
-                        socket_or_lock = server.spawn(self.state, socket_or_lock, self.plan)
-                    except OSError as error:
-                        raise self.state.unusable_error(error) from None
-            session = self.session = Session(self.state, socket_or_lock, forward_lines)
-            if self.has_joined and not self._may_join(session):
-                continue
-            if self._for_command and self.has_joined:
-                session.send("hold")  # keeps the copy up while the command runs
-                self.keys = [row.key for row in session.rows if row.state != status.STOPPED]
-            else:
-                app_copy.create_folders(self.plan, self.keys)
-                if self._env_files is not None or not self.has_joined:
-                    self.state.write_env_files(self._env_files)
-                request = {"plan": self.plan, "start": self.keys, "restart": self._restart}
-                session.send("up", **request, distributed=self._distributed, env=app_copy.environment(), follow=follow)
-            session.wait(lambda: True)  # for the reply
-            if not (self.has_joined and session.is_ending):
-                return session
-            session.wait()  # the runner is exiting: wait for that, then spawn a new one
-            session.close()
+        phase = Phase.CONNECTING
+        while phase is not Phase.ACCEPTED:
+            match phase:
+                case Phase.CONNECTING:
+                    phase = self._connect(forward_lines)
+                case Phase.CHECKING:
+                    phase = self._check_runner()
+                case Phase.SENDING:
+                    phase = self._send(follow)
+                case Phase.WAITING:
+                    phase = self._wait_for_exit()
+        return self.session
+
+    def _connect(self, on_lines: Callable[[str, list[LogLine]], None]) -> Phase:
+        """Open a session with the copy's runner, and spawn that if none is up."""
+        socket_or_lock = connect_or_lock(self.state)
+        self.has_joined = not isinstance(socket_or_lock, int)
+        if isinstance(socket_or_lock, int):
+            with open(socket_or_lock, "rb"):  # no runner is up, and this is its lock; the block closes our copy
+                self._prepare()
+                try:
+                    socket_or_lock = server.spawn(self.state, socket_or_lock, self.plan)
+                except OSError as error:
+                    raise self.state.unusable_error(error) from None
+        self.session = Session(self.state, socket_or_lock, on_lines)
+        return Phase.CHECKING if self.has_joined else Phase.SENDING
+
+    def _send(self, follow: Sequence[str] | None) -> Phase:
+        """Send the request, and wait for the runner's reply."""
+        session = self.session
+        if self._for_command and self.has_joined:
+            session.send("hold")  # keeps the copy up while the command runs
+            self.keys = [row.key for row in session.rows if row.state != status.STOPPED]
+        else:
+            app_copy.create_folders(self.plan, self.keys)
+            if self._env_files is not None or not self.has_joined:
+                self.state.write_env_files(self._env_files)
+            request = {"plan": self.plan, "start": self.keys, "restart": self._restart}
+            session.send("up", **request, distributed=self._distributed, env=app_copy.environment(), follow=follow)
+        session.wait(lambda: True)  # for the reply
+        return Phase.WAITING if self.has_joined and session.is_ending else Phase.ACCEPTED
+
+    def _wait_for_exit(self) -> Phase:
+        self.session.wait()
+        self.session.close()
+        return Phase.CONNECTING
 
     def _prepare(self) -> None:
         """Stop what a killed runner has left, before a new one starts. Raises SwitchError if the names are taken."""
@@ -112,18 +151,19 @@ class StartRequest:
         self._check_conflicts(observed, distributed=self._distributed)
         state.prune(self.state.run_dir, os.environ)
 
-    def _may_join(self, session: Session) -> bool:
-        """Check that the existing runner can be used. If it is exiting, wait for that and return False.
+    def _check_runner(self) -> Phase:
+        """Check that the existing runner can be used. If it is exiting, wait for that.
 
         Raises SwitchError if it runs another application file under this name.
         """
+        session = self.session
         self.is_quiet = True
         session.send("watch")  # requests the current states
         session.wait(lambda: not session.is_ending)
         self.is_quiet = False
         if session.is_closed:
             session.close()
-            return False
+            return Phase.CONNECTING
         if session.file != self.plan.file:
             raise SwitchError(
                 f"the name {self.plan.name} is in use by {session.file}: give this copy another name with --as NAME, "
@@ -136,7 +176,7 @@ class StartRequest:
             if lost := [row.key for row in rows if row.state == status.DISCONNECTED and row.key in self.keys]:
                 print_stderr(f"restarting the parts that have lost their switch: {', '.join(dict.fromkeys(lost))}")
                 self._restart += lost
-        return True
+        return Phase.SENDING
 
     def _ask_switch(self) -> readiness.Observation:
         return readiness.observe(self.state.run_dir, self.plan.digest, readiness.names_of(self.plan))

@@ -28,7 +28,7 @@ from appswitch.features.apps.file import procfile
 from appswitch.features.apps.file.document import EXTERNAL, ONCE
 from appswitch.features.apps.plan import Part, Plan, identity_options
 from appswitch.features.apps.readiness import Observation
-from appswitch.features.apps.runner import rules
+from appswitch.features.apps.runner import dependencies, polling
 from appswitch.features.apps.state import StateDir
 from appswitch.linux import storage
 from appswitch.model.options.host_ports import show as show_ports
@@ -168,7 +168,7 @@ def _unmet_needs(run_dir: RunDir, plan: Plan, part: Part, observed: Observation)
         need
         for need in (plan.parts[key] for key in part.needs)
         if not readiness.is_ready_anywhere(need, observed)
-        and not rules.is_satisfied(need, [row for row in rows if row.key == need.key])
+        and not dependencies.is_satisfied(need, [row for row in rows if row.key == need.key])
     ]
 
 
@@ -197,4 +197,4 @@ def _poll(pending: Callable[[], str]) -> None:
         if text != reported:
             reported = text
             print_stderr(f"waiting for {text}")
-        time.sleep(rules.poll_interval(time.monotonic() - started_at))
+        time.sleep(polling.poll_interval(time.monotonic() - started_at))

@@ -26,14 +26,8 @@ from appswitch.control.requests import (
 )
 from appswitch.features.kubernetes.retry import RetryDelays
 from appswitch.features.kubernetes.secure_joining import (
-    CONFLICT,
-    CREATE,
-    IMPORT,
-    JOIN,
-    LEAVE,
-    NOTHING,
-    PUBLISH,
     SecureView,
+    Step,
     next_secure_step,
 )
 from appswitch.features.secure.trust.issued_tokens import id_of
@@ -51,19 +45,19 @@ _SETTLE_TIME = 2.0
 _TOKEN_TTL, _ABSENCE = 365 * 86400.0, 600
 
 
-def next_step(shared: Token | None, own: Token | None, alive: Collection[str]) -> str:
+def next_step(shared: Token | None, own: Token | None, alive: Collection[str]) -> Step:
     """Return the action that brings this switch into the cluster of the Secret.
 
     `shared` is the Secret's token and `own` is this switch's. `alive` has the addresses of its cluster's live members.
     """
     if own is None:
-        return CREATE if shared is None else JOIN
+        return Step.CREATE if shared is None else Step.JOIN
     if shared is None:
-        return PUBLISH
+        return Step.PUBLISH
     if shared.label != own.label:  # they are tokens of different clusters
-        return LEAVE if len(alive) <= 1 else CONFLICT
+        return Step.LEAVE if len(alive) <= 1 else Step.CONFLICT
     usable = shared.secret == own.secret and any(address in alive for address, _ in shared.addresses)
-    return NOTHING if usable else PUBLISH
+    return Step.NOTHING if usable else Step.PUBLISH
 
 
 class Joiner:
@@ -94,7 +88,7 @@ class Joiner:
         delays = RetryDelays()
         while True:
             try:
-                if self._step() == NOTHING:
+                if self._step() is Step.NOTHING:
                     time.sleep(CHECK_INTERVAL * random.uniform(0.5, 1.5))
             except (ApiServerError, SwitchError, tokens.TokenError) as error:
                 if getattr(error, "status", 0) != HTTPStatus.CONFLICT:  # a conflict means that another node was first
@@ -102,7 +96,7 @@ class Joiner:
                     self._failure, retry_after = str(error), getattr(error, "retry_after", 0)
                     time.sleep(delays.after_failure(time.monotonic(), random.random(), retry_after))
 
-    def _step(self) -> str:
+    def _step(self) -> Step:
         """Perform the next action and return it. NOTHING means that no further action is needed."""
         texts, version = self._api.read_secret(self._secret)
         shared = tokens.decode(texts["token"]) if texts.get("token") else None
@@ -118,22 +112,22 @@ class Joiner:
             if not alive:
                 raise SwitchError("the switch has not listed its cluster's members yet")
             step = next_step(shared, tokens.decode(own), alive)
-        self._is_secure = view is not None and view.name in view.alive and step not in (LEAVE, CONFLICT)
-        if own and self._wants_secure and step != LEAVE:
+        self._is_secure = view is not None and view.name in view.alive and step not in (Step.LEAVE, Step.CONFLICT)
+        if own and self._wants_secure and step is not Step.LEAVE:
             raise SwitchError("its cluster is not secure: convert it with `appswitch trust init` and `trust enforce`")
-        if step in (CREATE, JOIN):
+        if step in (Step.CREATE, Step.JOIN):
             joined = self._request(JoinCluster(cluster={**self._settings, "token": texts.get("token") or None}))
             log.info("this node is %s in the cluster %s", joined["name"], joined["label"])
-        elif step == LEAVE:
+        elif step is Step.LEAVE:
             self._request(LeaveCluster(force=view is not None))
-        elif step == IMPORT:
+        elif step is Step.IMPORT:
             self._request(ManageTrust(action="import", pem=texts["authority"]))
             log.info("this node is an admin now, because no other is alive")
             time.sleep(_SETTLE_TIME)
-        elif step == PUBLISH:
+        elif step is Step.PUBLISH:
             self._api.write_secret(self._secret, self._credentials(view, texts) if view else {"token": own}, version)
-            return NOTHING
-        elif step == CONFLICT:
+            return Step.NOTHING
+        elif step is Step.CONFLICT:
             raise SwitchError(
                 "this switch is in another cluster: put that cluster's token into the Secret, or run `appswitch leave`"
             )

@@ -7,13 +7,42 @@ which another node becomes an admin when that one is gone.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from appswitch.cluster.token import Token
 from appswitch.features.secure.trust.issued_tokens import id_of
 
-NOTHING, CREATE, JOIN, LEAVE, PUBLISH, CONFLICT = "nothing", "create", "join", "leave", "publish", "conflict"
-IMPORT = "import"
+
+class Step(Enum):
+    """What an agent does next, in any kind of cluster."""
+
+    NOTHING = auto()
+    CREATE = auto()  # create a cluster
+    JOIN = auto()  # join with the Secret's token
+    LEAVE = auto()  # leave this switch's cluster, in order to join again
+    PUBLISH = auto()  # write a token into the Secret
+    IMPORT = auto()  # become an admin, with the Secret's authority
+    CONFLICT = auto()  # report that an operator must choose between two clusters
+
+
+class JoinState(Enum):
+    """How a member of a secure cluster stands to the Secret. Each step leads towards USABLE:
+
+    state          who acts                               step      next state
+    OTHER_CLUSTER  a host that is alone in its cluster    LEAVE     it joins with the Secret's token
+    REMOVED        this host, once there is a token       LEAVE     it joins with that token, and new keys
+    NO_ADMIN       the first live member, by name         IMPORT    NO_ISSUER
+    NO_ISSUER      the first live admin, by name          PUBLISH   USABLE
+    INVALID        this host                              PUBLISH   USABLE
+    """
+
+    OTHER_CLUSTER = auto()  # the token is another cluster's
+    REMOVED = auto()  # this host was removed for its absence
+    NO_ADMIN = auto()  # no admin is alive
+    NO_ISSUER = auto()  # an admin is alive, but the Secret has no token of a live one
+    INVALID = auto()  # this host has issued the token, and does not accept it any more
+    USABLE = auto()  # a live admin has issued the token
 
 
 class SecureView(NamedTuple):
@@ -40,15 +69,30 @@ class SecureView(NamedTuple):
         return cls(cluster["label"], cluster["name"], alive.keys(), admins, is_alone, trust.get("absent", False))
 
 
-def next_secure_step(shared: Token | None, has_authority: bool, view: SecureView) -> str:
-    """Return the action of a member, given the Secret's token and whether the Secret has the authority."""
+def join_state(shared: Token | None, view: SecureView) -> JoinState:
+    """Return the state of a member, given the Secret's token."""
     if shared is not None and shared.label != view.label:
-        return LEAVE if view.is_alone else CONFLICT
-    issuer = view.admins.get(shared.addresses[0][0]) if shared is not None and shared.pin else None
+        return JoinState.OTHER_CLUSTER
     if view.was_absent:
-        return LEAVE if shared is not None and shared.pin else NOTHING  # it then joins again, with new keys
-    if shared is not None and issuer is not None:
-        return PUBLISH if issuer == view.name and id_of(shared.secret) not in view.valid_tokens else NOTHING
-    if view.admins:
-        return PUBLISH if view.name == min(view.admins.values()) else NOTHING
-    return IMPORT if has_authority and view.name == min(view.alive, default=None) else NOTHING
+        return JoinState.REMOVED
+    if shared is not None and shared.pin and (issuer := view.admins.get(shared.addresses[0][0])) is not None:
+        is_invalid = issuer == view.name and id_of(shared.secret) not in view.valid_tokens
+        return JoinState.INVALID if is_invalid else JoinState.USABLE
+    return JoinState.NO_ISSUER if view.admins else JoinState.NO_ADMIN
+
+
+def next_secure_step(shared: Token | None, has_authority: bool, view: SecureView) -> Step:
+    """Return the action of a member, given the Secret's token and whether the Secret has the authority."""
+    match join_state(shared, view):
+        case JoinState.OTHER_CLUSTER:
+            return Step.LEAVE if view.is_alone else Step.CONFLICT
+        case JoinState.REMOVED if shared is not None and shared.pin:
+            return Step.LEAVE
+        case JoinState.NO_ADMIN if has_authority and view.name == min(view.alive, default=None):
+            return Step.IMPORT
+        case JoinState.NO_ISSUER if view.name == min(view.admins.values()):
+            return Step.PUBLISH
+        case JoinState.INVALID:
+            return Step.PUBLISH
+        case _:
+            return Step.NOTHING

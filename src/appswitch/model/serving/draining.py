@@ -10,7 +10,8 @@ from typing import NamedTuple
 
 from appswitch.model.address import unpack
 from appswitch.model.identity import Identity, Refusal
-from appswitch.model.states import DEFAULT_GRACE, DRAINING, STOPPING, Mark
+from appswitch.model.marks import DEFAULT_GRACE, Mark
+from appswitch.model.states import DRAINING, STOPPING
 
 DRAIN, UNDRAIN, STOP = "drain", "undrain", "stop"
 #: Like STOP, but the requester sends the signal itself.

@@ -18,8 +18,9 @@ from appswitch.model.cluster.gateway import RESOLVER
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.containers import engine_tags
 from appswitch.model.identity import Tags
+from appswitch.model.marks import CHECK
 from appswitch.model.service import UDP
-from appswitch.model.states import CHECK, FAILING
+from appswitch.model.states import FAILING
 from appswitch.relay.egress.conversations import EgressConversations
 from appswitch.relay.egress.gateways import DatagramGateways
 from appswitch.relay.extension import RelayContext, RelayExtension

@@ -21,6 +21,7 @@ from functools import cache, partial
 from appswitch.cluster.policy_heads import CutReport
 from appswitch.features.kernel import sockets as kernel_sockets
 from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import pack, show
 from appswitch.model.identity import Identity, check_tags
 from appswitch.model.service import TCP
@@ -39,8 +40,6 @@ from appswitch.trap.options import ProgramOptions
 from appswitch.trap.program import cookie_of
 
 log = logging.getLogger("appswitch.policy")
-
-_DNS_PORT = 53
 
 
 def cut(view: View, table: Table, version_id: str) -> CutReport:
@@ -182,7 +181,7 @@ class _Sweep:
         elif not end.server and end.kind == EGRESS and self._table.engine_namespaces.under(end.peer[0]):
             end = replace(end, peer=real_peer or end.peer)  # a detour to a virtual IP
         port = (end.local if end.server else end.peer)[1]
-        if port == _DNS_PORT and not end.server:  # the switch answers DNS itself
+        if port == DNS_PORT and not end.server:  # the switch answers DNS itself
             return True, ""
         own_party = self._access.party(self._entries[end.program].identity)
         for thorough in (False, True):  # make extra requests to other hosts only if the verdict is ambiguous

@@ -29,7 +29,7 @@ def outcomes(access: Access, own: Party, peer: PeerCandidate, port: int, *, serv
 
 def _possible_verdicts(policy: Policy | None, own: Party, other: Party, port: int, serving: bool) -> set[bool]:
     """Return every verdict that the rules could give for some tags and attributes of `other`."""
-    # A host too old for policies (`groups_only`) checked groups when it connected, and cannot change tags.
+    # A host of 0.1.0 (`groups_only`) checked groups when it connected, and cannot change tags.
     by_groups = {True} if other.groups_only else {True, False}
     if policy is None:
         return by_groups

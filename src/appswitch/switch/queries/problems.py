@@ -10,6 +10,7 @@ from appswitch.cluster import member_list, policy_heads
 from appswitch.model import states
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
+from appswitch.model.marks import DRAIN, HOST
 from appswitch.model.secure import tunnel_health
 from appswitch.model.service import Service
 from appswitch.router.membership import NO_ADDRESS_PROBLEM
@@ -49,7 +50,7 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
         *_summarize("programs that were killed because their tracer died", view.killed_with_tracer, "logs"),
         *_summarize("ports that the gateway cannot open", (status["gateway"] or {}).get("problems", ()), "services"),
     ]
-    if states.DRAIN in table.marks.of(states.HOST):
+    if DRAIN in table.marks.of(HOST):
         messages.append("this host is drained: to undo that, run `appswitch undrain --host .`")
     if view.cluster and not view.cluster["address"]:
         messages.append(NO_ADDRESS_PROBLEM)

@@ -17,8 +17,8 @@ from pathlib import Path
 from appswitch.control import wire
 from appswitch.control.paths import RunDir
 from appswitch.linux.sockets.fd_passing import MAX_FDS, receive_with_fds, send_with_fds
+from appswitch.model.marks import CHECK, DRAIN, GATEWAY4, GATEWAY6, Mark
 from appswitch.model.service import TCP
-from appswitch.model.states import CHECK, DRAIN, GATEWAY4, GATEWAY6, Mark
 from appswitch.switch import published_ports
 from appswitch.switch.fd_store import EARLIER_FORMATS, FORMAT, FdStore, StoredItem, descriptors, with_prefix
 from appswitch.switch.registry import ProgramEntry, entries_of

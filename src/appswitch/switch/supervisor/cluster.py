@@ -27,9 +27,9 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetToken, JoinCluster, LeaveCluster, ManageKeys, ManageTrust, ReleaseReservations
 from appswitch.linux.events.timers import Timer
-from appswitch.model import states
 from appswitch.model.cluster.failover import grace_seconds
 from appswitch.model.cluster.node import LocalNode
+from appswitch.model.marks import DRAIN, HOST
 from appswitch.model.serving import draining
 from appswitch.router import membership
 from appswitch.router.membership import Membership
@@ -108,7 +108,7 @@ class Cluster:
         """Start the router. With `must_join`, a seed must accept this host; if also `rejoining`, none may refuse it."""
         if settings.drained:
             with closing(Table(self._run_dir.table)) as table:
-                table.marks.put([states.HOST], states.DRAIN, draining.DrainRequest(draining.DRAIN).mark(now=0))
+                table.marks.put([HOST], DRAIN, draining.DrainRequest(draining.DRAIN).mark(now=0))
                 table.announce_drain()
         settings = self._with_host_state(settings)
         self._file.load()
@@ -127,7 +127,7 @@ class Cluster:
             if self.node.host:  # 0.3.0 stored no label, and any later change of the node would close all real ports
                 self.node = replace(self.node, label=self.membership.label)
             with suppress(OSError), closing(Table(self._run_dir.table)) as table:
-                table.announce_drain()  # an earlier version may have drained this host
+                table.announce_drain()  # versions up to 0.3.0 drained a host without announcing it
             self._join_seeds = list(self.membership.seeds)
             self._file.load()
             if not self._file.is_up_to_date(self.membership):
@@ -148,7 +148,7 @@ class Cluster:
 
     def _with_host_state(self, member: Membership) -> Membership:
         with closing(Table(self._run_dir.table)) as table:
-            drained = states.DRAIN in table.marks.of(states.HOST)
+            drained = DRAIN in table.marks.of(HOST)
         options = self._keeper.stored["settings"].document.get("options", {})
         return replace(member, drained=drained, options=membership.saved_options(options))
 

@@ -9,9 +9,10 @@ import logging
 import os
 import time
 
+from appswitch.model.marks import CHECK, DRAIN, Mark
 from appswitch.model.options.health import COMMAND, Check, HealthState
 from appswitch.model.service import TCP
-from appswitch.model.states import CHECK, DRAIN, STARTING, STOPPING, UNHEALTHY, UP, Mark
+from appswitch.model.states import STARTING, STOPPING, UNHEALTHY, UP
 from appswitch.table.changes import Watcher
 from appswitch.trap.health.probes import CommandProbe, ConnectionProbe
 from appswitch.trap.health.queues import QueueSampler

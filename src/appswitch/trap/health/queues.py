@@ -11,9 +11,10 @@ import time
 
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import unpack
+from appswitch.model.marks import Mark, queue_cause
 from appswitch.model.service import TCP, Service
 from appswitch.model.serving.accept_queue import REASONS, SAMPLE_INTERVAL, AcceptQueue
-from appswitch.model.states import STALLED, UP, Mark, queue_cause
+from appswitch.model.states import STALLED, UP
 from appswitch.table import changes
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker

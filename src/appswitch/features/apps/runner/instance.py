@@ -16,7 +16,7 @@ from appswitch.features.apps import command, status
 from appswitch.features.apps.plan import Part
 from appswitch.features.apps.process_tree import ProcessTree
 from appswitch.features.apps.readiness import ObservedProgram
-from appswitch.features.apps.runner.rules import CpuActivity
+from appswitch.features.apps.runner.polling import CpuActivity
 from appswitch.features.apps.runner.screen import COLUMNS, ROWS, Screen
 from appswitch.features.apps.runner.typed_input import MAX_PROMPT, is_prompt
 from appswitch.features.apps.status import InstanceStatus

@@ -24,7 +24,7 @@ from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import MANAGED_OPTION, Plan
 from appswitch.features.apps.process_tree import STEP_INTERVAL, STOP_TIMEOUT
 from appswitch.features.apps.readiness import FIRST_EPHEMERAL_PORT, Observation, ObservedProgram
-from appswitch.features.apps.runner import notices, rules
+from appswitch.features.apps.runner import dependencies, exits, notices, polling, warnings
 from appswitch.features.apps.runner.instance import PartInstance, PartProcess
 from appswitch.features.apps.runner.markers import Markers
 from appswitch.features.apps.runner.stopper import Stopper, StopRequest
@@ -158,7 +158,7 @@ class Runner:
 
     def _mark_dirty(self) -> None:
         self.is_dirty, self._changed_at = True, time.monotonic()
-        self._observe_at = min(self._observe_at, self._changed_at + rules.poll_interval(0))
+        self._observe_at = min(self._observe_at, self._changed_at + polling.poll_interval(0))
 
     def _must_observe(self) -> bool:
         instances = self._all_instances()
@@ -177,7 +177,7 @@ class Runner:
             self._observation = readiness.observe(self._run_dir, self.plan.digest, readiness.names_of(self.plan))
         except SwitchError as error:  # the switch may be restarting
             self._observation, self._is_switch_down = Observation(self._observation.cluster), True
-            self._observe_at = time.monotonic() + rules.poll_interval(_PORT_WATCH_TIME)
+            self._observe_at = time.monotonic() + polling.poll_interval(_PORT_WATCH_TIME)
             for instance in self._all_instances():
                 if instance.state == status.STARTING:
                     instance.detail = f"waiting for the switch ({error})"
@@ -195,7 +195,7 @@ class Runner:
         is_urgent = self._waits_for_switch or any(inst.state == status.STARTING for inst in self._all_instances())
         now = time.monotonic()
         interval = 1.0 if self._has_recent_start() else _LATE_PORT_INTERVAL
-        self._observe_at = now + (rules.poll_interval(now - self._changed_at) if is_urgent else interval)
+        self._observe_at = now + (polling.poll_interval(now - self._changed_at) if is_urgent else interval)
 
     def _update_readiness(self, instance: PartInstance, child: PartProcess, program: ObservedProgram) -> None:
         """Open an instance's new ports, and mark it ready or report what it is waiting for."""
@@ -226,8 +226,8 @@ class Runner:
 
     def _has_settled(self, instance: PartInstance, child: PartProcess) -> bool:
         now = time.monotonic()
-        activity = instance.activity or rules.CpuActivity(now, now, now)
-        if now - activity.sampled_at >= rules.SAMPLE_INTERVAL:
+        activity = instance.activity or polling.CpuActivity(now, now, now)
+        if now - activity.sampled_at >= polling.SAMPLE_INTERVAL:
             tree = child.tree.members(program_processes.scan())
             activity = activity.with_sample(now, sum(program_processes.cpu_ticks(process.pid) for process in tree))
         instance.activity = activity
@@ -268,7 +268,7 @@ class Runner:
             instance: names
             for instance in self._all_instances()
             if instance.child and instance.part.key in keys
-            if (names := rules.changed_variables(instance.child.env, self._environment_of(instance)))
+            if (names := warnings.changed_variables(instance.child.env, self._environment_of(instance)))
         }
         if first := next(iter(changes), None):
             variables = format_names(name for names in changes.values() for name in names)
@@ -277,7 +277,7 @@ class Runner:
             self._report(first.part.key, first.name, text)
 
     def _warn_of_shared_ports(self) -> None:
-        for port, labels in rules.shared_ports(self._observation) - self._warned:
+        for port, labels in warnings.shared_ports(self._observation) - self._warned:
             self._warned.add((port, labels))
             if instance := next((inst for inst in self._all_instances() if inst.part.label in labels), None):
                 text = f"warning: {' and '.join(labels)} listen on port {port}, so they share its connections"
@@ -310,7 +310,7 @@ class Runner:
                 part = instance.part._replace(needs=[need for need in instance.part.needs if need in self.plan.parts])
                 if key in stopping_keys:
                     instance.state = status.WAITING
-                elif wait := rules.wait_for_needs(part, self.plan.parts, local, self._observation):
+                elif wait := dependencies.wait_for_needs(part, self.plan.parts, local, self._observation):
                     self._waits_for_switch |= wait.is_remote
                     text = f"waiting {wait.detail}" if wait.state == status.WAITING else f"not started: {wait.detail}"
                     self._set_state(instance, wait.state, wait.detail, text)
@@ -353,22 +353,22 @@ class Runner:
         assert child is not None
         assert child.exit_code is not None
         was_ready, was_stopped = instance.state == status.READY, child.program in self._observation.stopped
-        state, detail = rules.after_exit(part, child.exit_code, was_ready=was_ready, was_stopped=was_stopped)
+        state, detail = exits.after_exit(part, child.exit_code, was_ready=was_ready, was_stopped=was_stopped)
         instance.child = None
         self.stopper.stops[child] = StopRequest(part.key, instance.name, part.needs, STOP_TIMEOUT, is_cleanup=True)
-        if was_ready and time.monotonic() - child.started_at >= rules.STABLE_AFTER:
+        if was_ready and time.monotonic() - child.started_at >= exits.STABLE_AFTER:
             instance.failures = 0
         text = f"{state}: {detail}" if detail else state
         if state in (status.FAILED, status.RESTARTING):
             instance.last_lines, instance.hints = child.screen.last_lines(), tuple(instance.notices)
             instance.failures += 1
         if state == status.RESTARTING:
-            delay = rules.restart_delay(instance.failures)
+            delay = exits.restart_delay(instance.failures)
             instance.restart_at, text = time.monotonic() + delay, f"{detail}; restarting in {delay:g}s"
         self._set_state(instance, state, detail, text)
         if state == status.DONE:
             for need in (inst for key in part.needs for inst in self._instances.get(key, ())):
-                if need.state == status.FAILED and rules.is_optional(part, need.part):
+                if need.state == status.FAILED and dependencies.is_optional(part, need.part):
                     need.failures = 0
                     self._set_state(need, status.WAITING, "", f"starting again, now that {part.key} is done")
 
@@ -389,7 +389,7 @@ class Runner:
             marker: key
             for key, instances in self._instances.items()
             if (marker := instances[0].part.marker)
-            and rules.is_satisfied(instances[0].part, [instance.status() for instance in instances])
+            and dependencies.is_satisfied(instances[0].part, [instance.status() for instance in instances])
         }
         waiting = [inst.part.key for inst in self._all_instances() if inst.state == status.WAITING]
         if self.distributed and waiting and not any(inst.child for inst in self._all_instances()):

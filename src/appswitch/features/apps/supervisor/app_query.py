@@ -14,8 +14,8 @@ from appswitch.linux.sockets import sock_diag
 from appswitch.model.apps import app_tags
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.apps.link_names import assigned_host
+from appswitch.model.marks import CHECK
 from appswitch.model.service import PROTOCOLS, UDP
-from appswitch.model.states import CHECK
 from appswitch.switch import published_ports
 from appswitch.switch.policy import owners
 from appswitch.switch.queries.view import Row, View

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections import deque
 from collections.abc import Awaitable, Callable, Container
 from contextlib import suppress
 
@@ -15,6 +14,7 @@ from appswitch.features.secure.router.auditing import describe_host
 from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.features.secure.trust import certificates, issued_tokens
 from appswitch.features.secure.trust.signing import Untrusted
+from appswitch.limits.log_limiter import LogLimiter
 
 #: At most this many refusals in so many seconds also go to the switch's log, which strangers must not flood.
 _MAX_LOGGED, _LOG_PERIOD = 20, 60.0
@@ -27,7 +27,7 @@ class Admission:
         self, identity: HostCredentials, membership_path: str, apply: Callable[[], Awaitable[str | None]]
     ) -> None:
         self._identity, self._membership_path, self._apply = identity, membership_path, apply
-        self._logged_at: deque[float] = deque(maxlen=_MAX_LOGGED)
+        self._log_limiter = LogLimiter(_LOG_PERIOD, _MAX_LOGGED)
 
     async def serve(
         self, link: tls.TlsConnection, message: tls.Message, ring: Ring, live: Container[str]
@@ -63,15 +63,12 @@ class Admission:
         ledger = self._identity.ledger
         if admin := ledger.rotating_admin():
             raise Untrusted(f"{admin.name} is replacing the cluster's authority: afterwards, create a new token there")
-        if ledger.checkpoints and level < 2:  # it would accept the certificates that the checkpoints invalidate
+        if ledger.checkpoints and level < 2:  # 0.3.0 would accept the certificates that the checkpoints invalidate
             raise Untrusted("this host's version is too old for this cluster: upgrade AppSwitch, and join again")
 
     def _record_refusal(self, entry: AuditEntry) -> None:
-        now = time.monotonic()
-        is_flood = len(self._logged_at) == _MAX_LOGGED and now - self._logged_at[0] < _LOG_PERIOD
-        if not is_flood:
-            self._logged_at.append(now)
-        audit_log.record(self._membership_path, [entry], quiet=is_flood)
+        is_logged = self._log_limiter.should_log(None, object(), time.monotonic())  # each refusal is its own subject
+        audit_log.record(self._membership_path, [entry], quiet=not is_logged)
 
 
 def _name_in(message: tls.Message) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 
 from appswitch.features.secure.files import audit_log
 from appswitch.features.secure.files.audit_log import AuditEntry
@@ -11,19 +10,17 @@ from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.features.secure.trust.certificates import CertifiedHost, issuer_id
 from appswitch.features.secure.trust.ledger import Ledger
 from appswitch.features.secure.trust.signing import fingerprint
+from appswitch.linux.process import procfs
 from appswitch.switch.policy import users
-
-_NO_LOGIN = (1 << 32) - 1
 
 
 def describe_caller(caller: object) -> str:
     """Name the user of a command, given its [uid, pid], with the user who logged in if `sudo` was used. May block."""
     match caller:
         case [int(uid), int(pid)]:
-            name, login = users.name_of(uid) or str(uid), uid
-            with suppress(OSError, ValueError), open(f"/proc/{pid}/loginuid", "rb") as file:
-                login = int(file.read())
-            return name if login in (uid, _NO_LOGIN) else f"{users.name_of(login) or login} as {name}"
+            name = users.name_of(uid) or str(uid)
+            login = procfs.login_uid(pid)
+            return name if login is None or login == uid else f"{users.name_of(login) or login} as {name}"
     return ""
 
 

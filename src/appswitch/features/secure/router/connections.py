@@ -24,7 +24,7 @@ from appswitch.model.secure import tunnel
 from appswitch.table.connections.ends import INGRESS, REMOTE, read_ends
 
 #: The process name of the gateway, including an old one that drains its connections after an upgrade.
-_GATEWAY_PROCESS_NAME = b"appswitch-gw"
+_GATEWAY_PROCESS_NAME = "appswitch-gw"
 
 
 class _RemoteSocket(NamedTuple):
@@ -61,8 +61,8 @@ def record_gateway_connections(run_dir: RunDir, members: Container[str]) -> None
     """
     peers, inodes = _remote_sockets(), set[int]()
     for pid in procfs.processes():
-        with suppress(OSError), open(f"/proc/{pid}/comm", "rb") as name:
-            if name.read().strip() == _GATEWAY_PROCESS_NAME:
+        if procfs.process_name(pid) == _GATEWAY_PROCESS_NAME:
+            with suppress(OSError):
                 inodes.update(procfs.sockets(pid).values())
     if cookies := [peer.cookie for inode, peer in peers.items() if inode in inodes and peer.address in members]:
         storage.write_atomically(_gateway_record_path(run_dir), json.dumps(cookies).encode())

@@ -246,7 +246,7 @@ class Trust:
     async def answer(self, message: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
         """Handle a `ManageTrust` request and return the reply. `names` are the members that have not left."""
         try:
-            request = validation.parse({**message, "op": ManageTrust.op})  # a released supervisor may omit `op`
+            request = validation.parse({**message, "op": ManageTrust.op})  # a supervisor of 0.3.0 may omit `op`
             assert isinstance(request, ManageTrust)
             if request.action == "init":
                 await self._init()

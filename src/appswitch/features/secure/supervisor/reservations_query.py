@@ -11,7 +11,7 @@ from appswitch.table.store import Table
 
 
 def reservations(_: View, table: Table) -> Row:
-    """Return the held reservations, and the members that are too old to have any."""
+    """Return the held reservations, and the members that run 0.3.0, which has none."""
     members = table.members()
     held = sorted(reservation for reservation, is_held in table.reservations.all().items() if is_held)
     rows = [

@@ -37,7 +37,7 @@ def droppable(ledger: Ledger, own_key: bytes, *, has_all_admins: bool) -> list[C
 def compact(
     ledger: Ledger, admin: Signer, own_key: bytes, now: float, *, has_all_admins: bool, tokens: Container[str] = ()
 ) -> list[bytes]:
-    """Return the statements that drop former hosts. There are none while a member is too old to understand them.
+    """Return the statements that drop former hosts. There are none while a member runs 0.3.0, which ignores them.
 
     A removal may have revoked a token. A revocation takes its place if the token is among this admin's unexpired
     `tokens`, or may be another admin's.

@@ -25,9 +25,9 @@ from functools import partial
 from appswitch.channel import messages
 from appswitch.features.kernel.worker import inbound
 from appswitch.linux.events.timers import Timer
+from appswitch.model.marks import DRAIN
 from appswitch.model.service import KERNEL_LISTENER, TCP, Service, instance_number
 from appswitch.model.serving.takeover import may_take_over
-from appswitch.model.states import DRAIN
 from appswitch.switch import published_ports
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext

@@ -1,6 +1,6 @@
 """Handles `drain`, `undrain` and `stop`. A drained program gets no new connections; `stop` then terminates it.
 
-The state is a *mark* on the program or the host in the service table (model.states), so it survives a restart.
+The state is a *mark* on the program or the host in the service table (model.marks), so it survives a restart.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import Drain
 from appswitch.control.validation import malformed
 from appswitch.linux.isolation import namespace, program_cgroup
-from appswitch.model import states
+from appswitch.model.marks import DRAIN, HOST, most_severe
 from appswitch.model.serving import draining
 from appswitch.model.serving.draining import DrainRequest
 from appswitch.switch import short_names
@@ -134,17 +134,17 @@ def _contains_process(entry: ProgramEntry, pid: int | None) -> bool:
 
 def _mark(table: Table, request: DrainRequest, entries: list[ProgramEntry]) -> None:
     if request.action == draining.DRAIN:  # a drain must not cancel a stop
-        entries = [entry for entry in entries if states.DRAIN not in table.marks.of(entry.number)]
-    numbers = [states.HOST] if request.is_for_host else [entry.number for entry in entries]
+        entries = [entry for entry in entries if DRAIN not in table.marks.of(entry.number)]
+    numbers = [HOST] if request.is_for_host else [entry.number for entry in entries]
     if numbers:
-        table.marks.put(numbers, states.DRAIN, request.mark(time.monotonic()))
+        table.marks.put(numbers, DRAIN, request.mark(time.monotonic()))
         table.announce_drain()
         log.info("%s: %s", request.action, "this host" if request.is_for_host else f"programs {numbers}")
 
 
 def _row(table: Table, entry: ProgramEntry | None) -> wire.Message:
     """Return the reply's row for a program, or for the host if `entry` is None."""
-    mark = states.most_severe(table.marks.of(states.HOST), table.marks.of(entry.number) if entry else {}, instance=0)
+    mark = most_severe(table.marks.of(HOST), table.marks.of(entry.number) if entry else {}, instance=0)
     return {
         "program": entry and entry.number,
         "name": entry and entry.identity.name_or_address,

@@ -19,8 +19,9 @@ from appswitch.linux.isolation import namespace
 from appswitch.linux.process import program_processes
 from appswitch.linux.process.program_processes import ProcessInfo
 from appswitch.linux.sockets import sock_diag
+from appswitch.model.marks import DRAIN, Mark
 from appswitch.model.service import TCP, Service
-from appswitch.model.states import DRAIN, STOPPING, Mark
+from appswitch.model.states import STOPPING
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry

@@ -1,0 +1,58 @@
+"""Decides when a part of an application may start, given the states of the parts that it needs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from appswitch.features.apps import readiness, status
+from appswitch.features.apps.file.document import AUTO, EXTERNAL, LISTEN, ONCE, RUN
+from appswitch.features.apps.plan import Part
+from appswitch.features.apps.readiness import Observation
+from appswitch.features.apps.status import InstanceStatus
+
+
+class WaitReason(NamedTuple):
+    """The reason why a part cannot start. `is_remote` is true if only polling the switch will reveal a change."""
+
+    state: str
+    detail: str
+    is_remote: bool = False
+
+
+def wait_for_needs(
+    part: Part, parts: Mapping[str, Part], local: Mapping[str, Sequence[InstanceStatus]], observation: Observation
+) -> WaitReason | None:
+    """Return why a part must wait for its dependencies, or None if it may start. `local` has our instances, by key."""
+    waits, is_remote = [], False
+    for need in (parts[key] for key in part.needs):
+        rows = [row for row in local.get(need.key, ()) if row.state != status.STOPPED]
+        if not rows and not readiness.is_ready_anywhere(need, observation):
+            where = "" if need.kind == EXTERNAL else " (it does not run here)"
+            waits.append(f"{need.host if need.kind == EXTERNAL else need.key} {readiness.ready_condition(need)}{where}")
+            is_remote = True
+        elif status.unsettled(rows, [need.key]):
+            waits.append(f"{need.key} {readiness.ready_condition(need)}")
+        elif rows and not is_satisfied(need, rows) and not is_optional(part, need):
+            outcome = "has failed" if rows[0].has_failed else "has exited"
+            reason = "is blocked" if rows[0].state == status.BLOCKED else outcome
+            return WaitReason(status.BLOCKED, f"it needs {need.key}, which {reason}")
+    if not waits:
+        return None
+    more = f", and {len(waits) - 3} more" if len(waits) > 3 else ""
+    return WaitReason(status.WAITING, f"for {', '.join(waits[:3])}{more}", is_remote)
+
+
+def is_optional(part: Part, need: Part) -> bool:
+    """Return whether a dependency may fail, and then starts again after the step that needs it.
+
+    That is a Procfile's database: `release` usually needs it, but may instead create its files. In app.toml, only a
+    dependency in an included application has the condition AUTO.
+    """
+    return part.kind == ONCE and need.kind == RUN and need.ready == AUTO and need.host == part.host
+
+
+def is_satisfied(part: Part, rows: Sequence[InstanceStatus]) -> bool:
+    """Return whether these instances of a part allow its dependents to start."""
+    may_exit = part.ready != LISTEN
+    return any(row.state in (status.READY, status.DONE) or (may_exit and row.state == status.EXITED) for row in rows)

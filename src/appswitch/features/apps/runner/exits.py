@@ -1,0 +1,42 @@
+"""Decides what the exit of a part means, and when the part restarts."""
+
+from __future__ import annotations
+
+import signal
+
+from appswitch.features.apps import status
+from appswitch.features.apps.file.document import ALWAYS, LISTEN, ON_FAILURE, ONCE
+from appswitch.features.apps.plan import Part
+
+#: Seconds. The restart delay doubles up to the maximum.
+_MIN_RESTART_DELAY = 0.25
+_MAX_RESTART_DELAY = 30.0
+#: Seconds for which a part must have run for the delay to be reset.
+STABLE_AFTER = 10.0
+
+
+def after_exit(part: Part, code: int, *, was_ready: bool, was_stopped: bool) -> tuple[str, str]:
+    """Return an instance's state and detail after an exit. `was_stopped` is true if `appswitch stop` ended it."""
+    if was_stopped:
+        return status.STOPPED, "by appswitch stop"
+    if part.kind == ONCE and code == 0:
+        return status.DONE, ""
+    detail = f"exit code {code}" if code >= 0 else f"killed by {_signal_name(-code)}"
+    exited_early = code == 0 and not was_ready and (part.ready == LISTEN or bool(part.health))
+    if exited_early:
+        detail += " before it was ready; a server must stay in the foreground, and a step that ends uses `once`"
+    has_failed = code != 0 or exited_early
+    if part.restart == ALWAYS or (part.restart == ON_FAILURE and has_failed):
+        return status.RESTARTING, detail
+    return (status.FAILED, detail) if has_failed else (status.EXITED, detail)
+
+
+def restart_delay(failures: int) -> float:
+    return min(_MIN_RESTART_DELAY * 2.0 ** min(failures - 1, 16), _MAX_RESTART_DELAY)
+
+
+def _signal_name(number: int) -> str:
+    try:
+        return signal.Signals(number).name
+    except ValueError:
+        return f"signal {number}"

@@ -1,0 +1,29 @@
+"""Finds what the runner warns of: variables that have changed since a part started, and ports that parts share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from appswitch.features.apps.readiness import Observation
+
+#: Matches the variables that differ between the terminals and commands of one user.
+_SESSION_VARIABLE = re.compile(
+    r"_.*|(OLD)?PWD|SHLVL|LINES|COLUMNS|STY|GPG_TTY|.*SESSION_(ID|KEY)|INVOCATION_ID|JOURNAL_STREAM|SYSTEMD_EXEC_PID"
+    r"|(TERM|COLORTERM|WINDOW|TMUX|ZELLIJ).*|(SSH|XDG|VSCODE|GNOME|KONSOLE|KITTY|WEZTERM|ALACRITTY|DIRENV|ATUIN)_.*"
+)
+
+
+def changed_variables(old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
+    """Return the names of the variables that differ, except those that only describe a terminal."""
+    changed = (name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
+    return sorted(name for name in changed if not _SESSION_VARIABLE.fullmatch(name))
+
+
+def shared_ports(observation: Observation) -> set[tuple[int, tuple[str, ...]]]:
+    """Return the TCP ports on which several parts of one virtual host listen, each with those parts' labels."""
+    labels: dict[tuple[str | None, int], set[str]] = {}
+    for listener in observation.listeners:
+        if listener.protocol == "tcp" and listener.label and listener.label != listener.name:
+            labels.setdefault((listener.name, listener.port), set()).add(listener.label)
+    return {(port, tuple(sorted(sharing))) for (_, port), sharing in labels.items() if len(sharing) > 1}
