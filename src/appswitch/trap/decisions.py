@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_loopback
 from appswitch.model.options.health import COMMAND
 from appswitch.model.routing import balance
@@ -26,8 +27,10 @@ from appswitch.table.store import Table
 from appswitch.trap.program import TrappedProgram
 
 _MAX_DECISIONS = 10_000
-#: The maximum number of cached rotations, and of rows in all orders of one rotation.
-_MAX_ROTATIONS, _MAX_ROWS = 512, 1024
+#: The maximum number of cached rotations.
+_MAX_ROTATIONS = 512
+#: The maximum number of rows in all orders of one rotation.
+_MAX_ROWS = 1024
 
 #: A cached decision. It starts with the table version at which it was last valid, and is replaced when that changes.
 CacheEntry = tuple[int, Decision | Translate, Dependencies]
@@ -48,7 +51,8 @@ class Decisions:
     """The routing decisions. Each is kept until the service table changes in a relevant way."""
 
     def __init__(self, table: Table, routes: Routes) -> None:
-        self._table, self._routes = table, routes
+        self._table = table
+        self._routes = routes
         # Both are keyed by program, destination and port.
         self._known: Final[dict[tuple[int, bytes, int], CacheEntry]] = {}
         self._plans: Final[dict[tuple[int, bytes, int], EgressPlan]] = {}
@@ -125,7 +129,7 @@ class ProgramBalancer(Balancer):
     def __init__(self, hosts: Hosts, connections: OpenConnections) -> None:
         super().__init__(hosts, connections)
         #: The rotations by program number and by the id() of its routing decision.
-        self._rotations: Final[dict[tuple[int, int], Rotation]] = {}
+        self._rotations: Final = BoundedDict[tuple[int, int], Rotation](_MAX_ROTATIONS, evict_all=True)
 
     def order(self, reach: Reach, program: TrappedProgram) -> Sequence[Service]:
         """Return the instances in the order in which this program's connect() tries them."""
@@ -134,7 +138,8 @@ class ProgramBalancer(Balancer):
         turn = self.turns.get(known.service, 0) if known else 0
         if known and known.prepared and (ordered := known.prepared.order(turn, self._random)):
             return self._remember(known, ordered)
-        rows, check = reach.instances, program.options.health
+        rows = reach.instances
+        check = program.options.health
         if check is not None and check.kind == COMMAND and is_loopback(reach.destination):
             # A health check such as `curl localhost` must reach this instance, and no other.
             rows = [row for row in rows if not row.remote and row.program == program.number] or rows
@@ -154,8 +159,6 @@ class ProgramBalancer(Balancer):
     ) -> Rotation:
         key = program.number, id(reach)
         if key not in self._rotations:
-            if len(self._rotations) >= _MAX_ROTATIONS:
-                self._rotations.clear()
             service = rows[0].vip, rows[0].port
             is_one_service = all((row.vip, row.port) == service for row in rows)
             prepared = balance.prepare(rows, program.identity.vip) if is_one_service else None

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from appswitch.channel import messages
+from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.host import memory
 from appswitch.linux.host.memory import Headroom
 from appswitch.table.connections.ends import Ends
@@ -20,14 +21,15 @@ from appswitch.trap.supervisor_link import SupervisorLink
 log = logging.getLogger("appswitch.worker")
 
 #: Memory is low if less than a tenth of a limit is free, but 32 MiB is always enough.
-_RESERVE_DIVISOR, _MAX_RESERVE = 10, 32 << 20
+_RESERVE_DIVISOR = 10
+_MAX_RESERVE = 32 << 20
 #: Seconds for which a check is reused, which is a few hundred connections.
 _CHECK_INTERVAL = 0.05
-#: Seconds between log lines.
-_LOG_INTERVAL = 60.0
 #: Once the worker has MANY_ENDS records of connected sockets, those of closed ones are swept after a delay in seconds.
 #: Each sweep takes about 10 ms, so the delay doubles up to the maximum.
-MANY_ENDS, FIRST_SWEEP_DELAY, _MAX_SWEEP_DELAY = 8192, 10.0, 600.0
+MANY_ENDS = 8192
+FIRST_SWEEP_DELAY = 10.0
+_MAX_SWEEP_DELAY = 600.0
 
 
 def first_low(limits: Iterable[Headroom]) -> Headroom | None:
@@ -36,12 +38,13 @@ def first_low(limits: Iterable[Headroom]) -> Headroom | None:
 
 
 class MemoryMonitor:
-    __slots__ = ("_groups", "_logged_at", "_low", "_until")
+    __slots__ = ("_groups", "_log_limiter", "_low", "_until")
 
     def __init__(self) -> None:
         self._groups: list[str] | None = None  # this process's cgroups, once they are read
-        self._low, self._until = False, 0.0  # the last result, and when it expires
-        self._logged_at = -_LOG_INTERVAL
+        self._low = False  # the last result
+        self._until = 0.0  # when that expires
+        self._log_limiter = LogLimiter()
 
     def is_low(self) -> bool:
         """Return whether memory is too low for another connection. That is also logged, at a limited rate."""
@@ -56,8 +59,7 @@ class MemoryMonitor:
             self._groups = memory.groups()
         headroom = first_low(memory.headrooms(self._groups))
         self._low = headroom is not None
-        if headroom is not None and now - self._logged_at >= _LOG_INTERVAL:
-            self._logged_at = now
+        if headroom is not None and self._log_limiter.should_log(None, "low", now):
             log.error(
                 "memory is low (%d of %d MiB left): new connections are refused until some is freed",
                 headroom.available >> 20,
@@ -76,8 +78,11 @@ class MemoryReclaimer:
     """
 
     def __init__(self, events: Events, ends: Ends, supervisor: SupervisorLink) -> None:
-        self._events, self._ends, self._supervisor = events, ends, supervisor
-        self._delay, self._scheduled = FIRST_SWEEP_DELAY, False
+        self._events = events
+        self._ends = ends
+        self._supervisor = supervisor
+        self._delay = FIRST_SWEEP_DELAY
+        self._scheduled = False
 
     def schedule(self) -> None:
         """Schedule a sweep if there are many connections. Call this after connections may have been made."""

@@ -25,7 +25,7 @@ def send(table: Table, program: TrappedProgram, text: str) -> None:
     if (record := table.program(program.number)) is None:
         return
     if app_tags.MANAGED in tags and app_tags.FILE in tags:
-        with suppress(OSError):  # the runner was killed, or is of a released version
+        with suppress(OSError):  # the runner was killed, or is of 0.3.0 or older
             notices.send(os.path.dirname(table.directory), identity.uid, tags[app_tags.FILE], record["pid"], text)
             return
     with suppress(OSError):

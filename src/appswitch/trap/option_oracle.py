@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from socket import AF_INET, IPPROTO_TCP, SOCK_STREAM, TCP_CONGESTION
 from typing import Final
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.sockets.sockopt import TCP_ULP
 
 MAX_OPTION_SIZE = 1024
@@ -27,7 +28,7 @@ class OptionOracle:
     def __init__(self) -> None:
         #: By (family, listening): the reference socket, followed by its peer if it is connected.
         self._sockets: dict[tuple[int, bool], tuple[socket.socket, ...]] = {}
-        self._answers: Final[dict[tuple[int, bool, int, int, bytes, int], bytes]] = {}
+        self._answers: Final = BoundedDict[tuple[int, bool, int, int, bytes, int], bytes](_MAX_CACHED, evict_all=True)
 
     def set(self, family: int, listening: bool, level: int, name: int, value: bytes, uid: int) -> bytes | None:
         """Set an option as `uid` on a socket with default settings, and return the value that it then reads.
@@ -49,8 +50,6 @@ class OptionOracle:
             if answer is None:
                 return None
             if level == IPPROTO_TCP and name not in _UNCACHEABLE and len(value) <= _MAX_CACHED_SIZE:
-                if len(self._answers) >= _MAX_CACHED:
-                    self._answers.clear()
                 self._answers[key] = answer
         return answer
 

@@ -94,7 +94,7 @@ class ProgramOptions:
         return frozenset((*exposed, *opened, *published))
 
     def message(self) -> dict[str, Any]:
-        """Encode the options for a worker. Fields unknown to released versions are omitted at their default."""
+        """Encode the options for a worker. Fields that a release up to 0.4.0 lacks are omitted at their default."""
         message = {option.name: getattr(self, option.name) for option in fields(self)} | {
             "health": self.health and list(self.health),
             "wait_for": [[name, port, vip.hex()] for name, port, vip in self.wait_for],

@@ -16,6 +16,7 @@ from functools import partial
 from socket import SOL_SOCKET, socket
 from typing import Protocol
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.isolation import namespace, program_cgroup
 from appswitch.linux.process import namespace_processes, pidfd, procfs, procmem
 from appswitch.linux.record_log import RecordLog
@@ -37,13 +38,14 @@ from appswitch.trap.signals.interruptions import Interruptions
 _INT_SIZE = 4
 _MAX_PIDFDS = 512
 _MAX_CACHED_THREADS = 1 << 14
+_MAX_CACHED_NAMESPACES = 4096
 MAX_TRACKED_SOCKETS = 4096
 MAX_FDINFO_FILES = 64
 
 Borrowed = View  # a view of our copy of a program's descriptor
 
 #: Whether a program created a namespace, by the namespace's cookie, which is never reused. `namespaces` fills it.
-nested_namespaces: dict[bytes, bool] = {}
+nested_namespaces = BoundedDict[bytes, bool](_MAX_CACHED_NAMESPACES, evict_all=True)
 
 
 def cookie_of(sock: View) -> int:
@@ -172,7 +174,7 @@ class TrappedProgram:
         self.accepted = -1
         self._port_range = -1
         self._pidfds: OrderedDict[int, int] = OrderedDict()
-        self._groups: dict[int, int] = {}  # each thread's process id
+        self._groups = BoundedDict[int, int](_MAX_CACHED_THREADS, evict_all=True)  # each thread's process id
         self.epolls = Epolls(self.group, self._fdinfo_file)
         self._fdinfo: dict[tuple[int, int], int] = {}  # open fdinfo files, by thread and descriptor number
         #: Where its outside connections are made. An extension may replace this, and set `container`, in `attach`.
@@ -186,7 +188,8 @@ class TrappedProgram:
         """Share the state of the ports with a program of the same network namespace."""
         namespace_processes.forget(namespace.of_socket(self.diag.fileno()))
         other.members.add(self.number)
-        self.members, self.connection_ports = other.members, other.connection_ports
+        self.members = other.members
+        self.connection_ports = other.connection_ports
         self.is_recovered = other.is_recovered
 
     def close(self) -> None:
@@ -322,8 +325,6 @@ class TrappedProgram:
     def group(self, tid: int) -> int:
         """Return the process id of a thread."""
         if (pid := self._groups.get(tid)) is None:
-            if len(self._groups) >= _MAX_CACHED_THREADS:
-                self._groups.clear()
             pid = self._groups[tid] = pidfd.thread_group(tid)
         return pid
 

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from appswitch.header.connection import Header
 from appswitch.header.window import Windows
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.libc import libc
 from appswitch.linux.sockets import sockopt
@@ -25,6 +26,9 @@ from appswitch.model.service import Service
 from appswitch.table.connections.ends import Options
 from appswitch.trap.answering.waiting_calls import WaitingCall
 
+_MAX_CACHED_THREADS = 256
+#: The maximum number of clients whose admission is cached for one listener.
+_MAX_ADMITTED = 1024
 #: Trapped options that a Unix socket supports itself, so that they need only be copied.
 SUPPORTED_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, *SO_GENERIC)}
 #: getsockopt() returns twice the value that was set (socket(7)).
@@ -110,12 +114,13 @@ class Listener:
     is_shared: bool = False  # whether we keep it open for processes that have the native socket (`shared_listeners`)
     replaced_cookie: int = 0  # of the shut-down listener that this one replaces; other processes may still have it
     windows: Windows = field(default_factory=Windows)  # replay protection for identity headers
-    accepted_by: dict[int, int] = field(default_factory=dict)  # thread -> the code address of its last accept() call
+    #: The code address of each thread's last accept() call.
+    accepted_by: dict[int, int] = field(default_factory=lambda: BoundedDict(_MAX_CACHED_THREADS, evict_all=True))
     needs_tcp: bool = False  # whether one of them would die of a Unix socket's early SIGPIPE, or aborts connections
     accepts: int = 0  # the number of connections accepted so far
     host_ports: frozenset[object] | None = None  # where its program publishes it (`ProgramOptions.host_ports`)
     #: Verified identity headers, by the bytes that repeat. On a match, C code checks only the MAC and the counter.
-    admitted: dict[bytes, Admitted] = field(default_factory=dict)
+    admitted: dict[bytes, Admitted] = field(default_factory=lambda: BoundedDict(_MAX_ADMITTED, evict_all=True))
 
 
 def release_port(native: int) -> None:

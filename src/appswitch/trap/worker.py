@@ -22,6 +22,7 @@ from typing import Any, Final, Protocol
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.process import epoll, procfs
 from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets.sockopt import TCP_CLOSE, TCP_LISTEN
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.identity import Tags
 from appswitch.model.service import TCP, Service
@@ -67,7 +68,6 @@ log = logging.getLogger("appswitch.worker")
 
 #: The service table's descriptors are opened above this number.
 _TABLE_MIN_FD = 1000
-_TCP_CLOSE, _TCP_LISTEN = 7, 10
 #: Seconds without a failure before the next one of its kind is logged.
 _QUIET_PERIOD = 60.0
 #: These usually mean that the caller has exited, or passed an invalid address or descriptor. They are not logged.
@@ -253,7 +253,8 @@ class Worker:
 
     def _is_new_failure(self, kind: str) -> bool:
         """Record a failure, and return whether it follows a quiet period and should be logged."""
-        now, previous = time.monotonic(), self._failed_at.get(kind)
+        now = time.monotonic()
+        previous = self._failed_at.get(kind)
         self._failed_at[kind] = now
         return previous is None or now - previous > _QUIET_PERIOD
 
@@ -295,7 +296,7 @@ class Worker:
         if sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN) == socket.AF_UNIX:
             return not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and self.peers.is_ours(sock)
         try:
-            return state_of(sock) not in (_TCP_CLOSE, _TCP_LISTEN)
+            return state_of(sock) not in (TCP_CLOSE, TCP_LISTEN)
         except OSError:
             return False  # not TCP
 

@@ -73,7 +73,8 @@ def order(
     if len(rows) < 2:
         return rows
     chosen = method(instances)
-    local_first, by_connections = prefer_local and chosen in _LOCAL_FIRST, chosen == LEAST_CONNECTIONS
+    local_first = prefer_local and chosen in _LOCAL_FIRST
+    by_connections = chosen == LEAST_CONNECTIONS
     tiers: dict[tuple[bool, bool, bool], list[Service]] = {}
     for row in rows:
         remote = row.host != ""
@@ -118,7 +119,8 @@ class PreparedOrder:
 
 def prepare(instances: Sequence[Service], client: bytes) -> PreparedOrder | None:
     """Prepare `order`, given `prefer_local` and no failures. Return None if it depends on the open connections."""
-    rows, chosen = usable(instances), method(instances)
+    rows = usable(instances)
+    chosen = method(instances)
     if chosen == LEAST_CONNECTIONS or (chosen != HASH and any(row.state == SLOW for row in rows)):
         return None
     tiers: dict[tuple[bool, bool], list[Service]] = {}
@@ -129,7 +131,8 @@ def prepare(instances: Sequence[Service], client: bytes) -> PreparedOrder | None
 
 def preferred(instances: Sequence[Service]) -> list[Service]:
     """Return the best tier, from which `order` picks its first instance if none has failed recently."""
-    rows, local_first = usable(instances), method(instances) in _LOCAL_FIRST
+    rows = usable(instances)
+    local_first = method(instances) in _LOCAL_FIRST
     ranks = [(row.state == STALLED, row.remote and local_first) for row in rows]
     best = min(ranks, default=None)
     return [row for row, rank in zip(rows, ranks, strict=True) if rank == best]

@@ -97,7 +97,8 @@ def choices(
     if not service.endpoints:
         yield Choice(*at, Refuse(NO_LISTENER, cluster_ip=service.name))
     not_listening: list[Choice] = []
-    denied, count = [], len(service.endpoints)
+    denied = []
+    count = len(service.endpoints)
     for index in range(first, first + count):
         choice = _choice(service.endpoints[index % count], decide)
         if isinstance(choice.decision, Deny):

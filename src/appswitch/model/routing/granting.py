@@ -36,7 +36,8 @@ def check(allowed: AllowList, address: bytes, port: int, names: Sequence[str]) -
     """
     if allowed.has_address(address, port):
         return ""
-    name, reason = names[0] if names else "", NOT_LISTED
+    name = names[0] if names else ""
+    reason = NOT_LISTED
     entry = show(address, port) if port else unpack(address)
     if name and not may_stand_for(address, exact=True):
         reason += ", and no name grants a local or reserved address"

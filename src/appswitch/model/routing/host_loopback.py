@@ -20,7 +20,9 @@ from appswitch.model.routing.route import Caller, Lookup, route_address
 from appswitch.model.service import TCP
 
 #: Who listens at a port of the machine. Even with NOBODY, a DNAT rule may lead to a container.
-NOBODY, MACHINE, SWITCH = "nobody", "machine", "switch"
+NOBODY = "nobody"
+MACHINE = "machine"
+SWITCH = "switch"
 
 _NOT_BY_GATEWAY = Deny("--egress gateway does not lead to this machine's localhost", OUTSIDE, outside=True)
 

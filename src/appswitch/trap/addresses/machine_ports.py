@@ -10,6 +10,7 @@ import os
 from contextlib import suppress
 
 from appswitch.features.kernel import sockets as kernel_sockets
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import is_loopback
@@ -28,7 +29,7 @@ class MachinePorts:
     def __init__(self, table: Table) -> None:
         self._table = table
         #: MACHINE or SWITCH, by the listener's SO_COOKIE.
-        self._holders: dict[int, str] = {}
+        self._holders = BoundedDict[int, str](_MAX_CACHED_LISTENERS, evict_all=True)
 
     def lookup(self, client: Identity, destination: bytes, port: int) -> MachinePort | None:
         """Describe a destination. Return None if it is not on loopback, or if the machine cannot be inspected."""
@@ -50,8 +51,6 @@ class MachinePorts:
         if (found := sock_diag.loopback_listener(address, port)) is None:
             return NOBODY
         if found.cookie not in self._holders:
-            if len(self._holders) >= _MAX_CACHED_LISTENERS:
-                self._holders.clear()
             # Root's switch also holds sockets of other users, such as the backstop of a kernel generator's listener.
             is_ours = os.geteuid() in (0, found.uid) and _is_held_by_switch(found.inode)
             is_ours = is_ours or self._is_kernel_listener(found.inode)

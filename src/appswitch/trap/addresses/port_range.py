@@ -14,17 +14,17 @@ from contextlib import suppress
 from itertools import chain, repeat
 from socket import IPPROTO_IP
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux import libc
+from appswitch.linux.isolation.namespace import CLONE_NEWNET
 from appswitch.linux.process.capabilities import SIOCGSKNS
-from appswitch.linux.sockets.sockopt import IP_LOCAL_PORT_RANGE
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT, IP_LOCAL_PORT_RANGE, LAST_EPHEMERAL_PORT
 from appswitch.linux.sockets.view import View
 
 #: An open file shows the range of the namespace in which it was opened.
 _RANGE_FILE = "/proc/sys/net/ipv4/ip_local_port_range"
-_CLONE_NEWNET = 0x40000000
 LOCAL_PORT_RANGE = (IPPROTO_IP, IP_LOCAL_PORT_RANGE)
 MAX_TRIES = 64
-_FIRST_SOURCE_PORT, _LAST_SOURCE_PORT = 32768, 60999
 _MAX_ADDRESSES = 65_536
 
 
@@ -36,7 +36,7 @@ def open_range(socket_fd: int) -> int:
         """Open the file from a short-lived thread, so that the worker's own namespace does not change."""
         with suppress(OSError):
             with libc.closing_fd(fcntl.ioctl(socket_fd, SIOCGSKNS)) as namespace:
-                libc.call("setns", namespace, _CLONE_NEWNET)
+                libc.call("setns", namespace, CLONE_NEWNET)
             opened.append(os.open(_RANGE_FILE, os.O_RDONLY | os.O_CLOEXEC))
 
     thread = threading.Thread(target=enter)
@@ -51,7 +51,7 @@ def bounds(file: int, sock: View, narrowed: bool) -> tuple[int, int]:
     if narrowed:
         raw: bytes = sock.getsockopt(*LOCAL_PORT_RANGE, 4)
         lowest, highest = (int.from_bytes(part, "little") for part in (raw[:2], raw[2:]))
-        first, last = (lowest if first <= lowest <= last else first), (highest if first <= highest <= last else last)
+        return (lowest if first <= lowest <= last else first), (highest if first <= highest <= last else last)
     return first, last
 
 
@@ -68,13 +68,12 @@ class SourcePorts:
     """Hands out source ports in sequence, so that they rarely collide (RFC 6056, 3.3). Workers use disjoint sets."""
 
     def __init__(self, worker: int, workers: int) -> None:
-        self._ports = range(_FIRST_SOURCE_PORT + worker, _LAST_SOURCE_PORT + 1, workers)
-        self._by_address: dict[bytes, Iterator[int]] = {}
+        self._ports = range(FIRST_EPHEMERAL_PORT + worker, LAST_EPHEMERAL_PORT + 1, workers)
+        # 127.0.0.0/8 alone has more addresses than the limit.
+        self._by_address = BoundedDict[bytes, Iterator[int]](_MAX_ADDRESSES, evict_all=True)
 
     def next(self, source: bytes) -> int:
         if (ports := self._by_address.get(source)) is None:
-            if len(self._by_address) >= _MAX_ADDRESSES:  # 127.0.0.0/8 alone has more addresses than this
-                self._by_address.clear()
             rest = self._ports[random.randrange(len(self._ports)) :]
             ports = self._by_address[source] = chain(rest, chain.from_iterable(repeat(self._ports)))
         return next(ports)

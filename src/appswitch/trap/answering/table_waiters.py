@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.table.store import Table
 from appswitch.trap.events import Events
@@ -33,19 +34,17 @@ class TableWaiters:
         self._checks: list[Recheck] = []
         self._seen_version = -1
         self._armed = False
-        self._deadlines: dict[Key, float] = {}
-        self.held: Final[dict[int, bytes]] = {}
+        self._deadlines = BoundedDict[Key, float](_MAX_ENTRIES)
+        self.held: Final = BoundedDict[int, bytes](_MAX_ENTRIES)
 
     def deadline_for_thread(self, key: Key, now: float, seconds: float) -> float:
         """Return this thread's deadline. A call that is restarted after a signal keeps its original one."""
         deadline = self._deadlines.get(key, 0.0)
         if deadline <= now:
-            _evict_oldest(self._deadlines)
             deadline = self._deadlines[key] = now + seconds
         return deadline
 
     def hold(self, cookie: int, raw: bytes) -> None:
-        _evict_oldest(self.held)
         self.held[cookie] = raw
 
     def add(self, check: Recheck) -> None:
@@ -80,11 +79,6 @@ class TableWaiters:
             checks, self._checks = self._checks, []
             self._checks += [check for check in checks if _still_waiting(check)]
         self._arm()
-
-
-def _evict_oldest(entries: dict[Any, Any]) -> None:
-    if len(entries) >= _MAX_ENTRIES:
-        del entries[next(iter(entries))]
 
 
 def _still_waiting(check: Recheck) -> bool:

@@ -19,6 +19,7 @@ from functools import partial
 from socket import SOL_SOCKET
 from typing import Final
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.sockets.view import View
 from appswitch.linux.storage import reserve
 from appswitch.linux.syscalls.seccomp import Call
@@ -32,6 +33,8 @@ _TID = 0xFFFFFFFF  # masks the thread id in a slot
 #: The number of slots for bind() calls in progress. Interrupted calls may never return, so the oldest are overwritten.
 _BIND_SLOTS = 64
 _TIMEVAL = struct.Struct("qq")
+#: A port is not reused until this many others were, because a peer on another host may still know its previous use.
+_MAX_RECENT_PORTS = 1024
 
 
 def deadline_of(sock: View, option: int) -> float:
@@ -243,7 +246,7 @@ class PendingBinds:
             self._slots = memoryview(mmap.mmap(file.fileno(), _BIND_SLOTS * 8)).cast("Q")
         self._last = 0
         #: The recently bound ephemeral ports with their virtual IPs, oldest first. They are not stored in the file.
-        self.recent_ports: dict[tuple[bytes, int], None] = {}
+        self.recent_ports = BoundedDict[tuple[bytes, int], None](_MAX_RECENT_PORTS)
 
     def begin(self, cookie: int) -> None:
         free = (slot for slot in range(_BIND_SLOTS) if not self._slots[slot])

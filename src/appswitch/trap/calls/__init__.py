@@ -1,9 +1,18 @@
-"""The handlers of trapped calls, with one file for each family of calls.
+"""The handlers of trapped calls, with one file for each family of calls. Start reading at `connect`.
 
 A handler receives the worker, the program and the call. It answers the call, lets the kernel continue it, raises
 `Failure` with an errno, or *parks* it: leaves it blocked, to answer later. A *native* socket is one that the program
 created in its own empty namespace. connect() and listen() replace it, and the other handlers make the replacement look
 like the original. `or_nested` adds a second handler for sockets of namespaces that the program created itself.
+
+`listen` puts a Unix listener in the socket's place, and a row into the service table. `accept` takes the next
+connection from the kernel's queue of that listener. `wait_for` holds a connect() until its service exists
+(`--wait-for`), and `reconnect` answers a second connect() on the same socket.
+
+When a connect() to localhost finds no listener, `unknown_port` first asks the application's other hosts. Then
+`host_loopback` has `model/routing/host_loopback.py` decide whether it goes to the machine's localhost. The inputs come
+from `trap/addresses/machine_ports.py`, which knows who listens there, and from `table/own_ports.py`, which knows what
+this copy of the application has bound. `trap/notices.py` explains a refusal to the user.
 """
 
 from __future__ import annotations

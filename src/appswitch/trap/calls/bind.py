@@ -30,7 +30,7 @@ from socket import (
 from appswitch.linux import libc
 from appswitch.linux.process import capabilities
 from appswitch.linux.sockets import sockaddr
-from appswitch.linux.sockets.sockopt import SO_PROTOCOL
+from appswitch.linux.sockets.sockopt import DNS_PORT, SO_PROTOCOL
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.serving.port_conflicts import PortBinding
 from appswitch.trap.addresses import bound_ports, own_addresses, port_range
@@ -38,15 +38,11 @@ from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.calls import host_loopback, restarts
 from appswitch.trap.inspection.namespaces import is_nested, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
-from appswitch.trap.signals.interruptions import remember_for_thread
 from appswitch.trap.sockets import name_of, temporary_option
 from appswitch.trap.worker import Worker
 
 #: Seconds to wait for the relay to open a container's port. It may have died, or be delayed by a busy machine.
 _RELAY_TIMEOUT = 2.0
-#: A port is not reused until this many others were, because a peer on another host may still know its previous use.
-_MAX_RECENT_PORTS = 1024
-_DNS_PORT = 53
 
 
 def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
@@ -72,7 +68,7 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
         cookie = cookie_of(sock)
         # The socket's name alone proves no bind(): after a refused connect(), it still shows the port that it had.
         is_second = program.last_bound.get(call.tid) == cookie or _was_bound_earlier(worker, program, sock, cookie)
-        remember_for_thread(program.last_bound, call, cookie)
+        program.last_bound[call.tid] = cookie
         if is_second and restarts.repeats_bind(raw, family, name_of(sock)):
             restarts.answer_repeated_bind(worker, program, call, cookie)
             return
@@ -215,7 +211,8 @@ def _open_at_engine(worker: Worker, program: TrappedProgram, call: Call, sock: B
     """Answer a container's bind() when the relay has opened the port, because a client may then send at once."""
     cookie = cookie_of(sock)
     is_dual = sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET6 and not sock.getsockopt(IPPROTO_IPV6, IPV6_V6ONLY)
-    waiting, reply = worker.pending.park(program, call), partial(restarts.answer_bind, worker, program, call, cookie)
+    waiting = worker.pending.park(program, call)
+    reply = partial(restarts.answer_bind, worker, program, call, cookie)
     remember(program.bound_unanswered, cookie)  # a signal may restart the call meanwhile
     waiting.until(time.monotonic() + _RELAY_TIMEOUT, reply)
     name = name_of(sock)
@@ -228,7 +225,7 @@ def _claim_and_bind_udp(worker: Worker, program: TrappedProgram, call: Call, soc
     try:
         with claiming_port(worker, program, call, sock, sock, raw):
             code = raw_bind(sock.fileno(), raw)
-            if code == errno.EADDRINUSE and int.from_bytes(raw[2:4], "big") == _DNS_PORT:
+            if code == errno.EADDRINUSE and int.from_bytes(raw[2:4], "big") == DNS_PORT:
                 code = _bind_beside_resolver(sock, raw)
             if code:
                 raise Failure(code)
@@ -268,8 +265,10 @@ def bind_ephemeral(
     worker: Worker, program: TrappedProgram, sock: Borrowed, raw: bytes, taken: Container[int] = ()
 ) -> None:
     """Bind to a port that no program serves at this virtual IP. A port that the kernel chose could not be undone."""
-    fd, (address, _) = sock.fileno(), sockaddr.decode(raw)
-    vip, recent = program.identity.vip, worker.pending_binds.recent_ports
+    fd = sock.fileno()
+    (address, _) = sockaddr.decode(raw)
+    vip = program.identity.vip
+    recent = worker.pending_binds.recent_ports
     narrowed = bool(program.touched) and port_range.LOCAL_PORT_RANGE in program.touched.get(cookie_of(sock), ())
     first, last = port_range.bounds(program.port_range(), sock, narrowed)
     is_large_range = last - first >= port_range.MAX_TRIES
@@ -286,8 +285,6 @@ def bind_ephemeral(
             break
     if code:
         raise Failure(code)
-    if len(recent) >= _MAX_RECENT_PORTS:
-        del recent[next(iter(recent))]
     recent[vip, port] = None
 
 

@@ -22,6 +22,7 @@ from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKE
 
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
@@ -48,7 +49,6 @@ from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.transports.local_failover import CLOSED, offer
 from appswitch.trap.worker import Handler, Worker
 
-_DNS_PORT = 53
 _DOCKER_DNS = pack(DOCKER_DNS)
 # Plain ints compare faster than the enums of `socket`.
 _INET = int(AF_INET)
@@ -100,7 +100,7 @@ def _start(attempt: Attempt, raw: bytes, retry: Handler) -> None:
 
 def _route(attempt: Attempt, destination: bytes, port: int) -> None:
     """Decide where the connection goes, and execute that. A Kubernetes ClusterIP starts at a random endpoint."""
-    if port == _DNS_PORT and not _is_own_dns_server(attempt, destination):
+    if port == DNS_PORT and not _is_own_dns_server(attempt, destination):
         _connect_to_resolver(attempt, destination, port)
         return
     decision = attempt.worker.decide(attempt.program, destination, port)

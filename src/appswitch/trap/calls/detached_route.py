@@ -30,7 +30,7 @@ from appswitch.trap.transports.fallback import FallbackConnect
 from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.worker import Worker
 
-#: Released versions do not store which options were set, so those that programs commonly set are always copied.
+#: Releases up to 0.3.0 do not store which options were set, so those that programs commonly set are always copied.
 _COMMON_OPTIONS = [
     (_socket.IPPROTO_IP, _socket.IP_TOS),
     *((_socket.IPPROTO_TCP, name) for name in (_socket.TCP_NODELAY, _socket.TCP_USER_TIMEOUT)),
@@ -51,8 +51,11 @@ def execute(
 
     `thread` has called connect(), if that is known. With `may_ask`, other hosts are asked for a port that may be new.
     """
-    worker, program, (address, port) = connect.worker, connect.program, connect.end.peer
-    decision, flow = worker.decide(program, address, port), partial(flow_of, worker, program, address, port)
+    worker = connect.worker
+    program = connect.program
+    (address, port) = connect.end.peer
+    decision = worker.decide(program, address, port)
+    flow = partial(flow_of, worker, program, address, port)
     if isinstance(decision, cluster_ip.Translate):
         choices = cluster_ip.choices(decision, (address, port), 0, partial(worker.decide, program))
         usable = (choice for choice in choices if isinstance(choice.decision, Reach | ByEngine | Deny))
@@ -110,7 +113,8 @@ def recover(worker: Worker, program: TrappedProgram, placeholders: Mapping[int, 
 
 
 def _recover(worker: Worker, program: TrappedProgram, end: End, finder: SocketFinder, sock: _socket.socket) -> None:
-    end.in_progress, end.options = False, read_options(sock, [*end.options, *_COMMON_OPTIONS])
+    end.in_progress = False
+    end.options = read_options(sock, [*end.options, *_COMMON_OPTIONS])
     try:
         peer = placeholder.new_peer(placeholder.peer_port(sock))
     except OSError:

@@ -12,14 +12,23 @@ import fcntl
 import struct
 
 from appswitch.linux.process import capabilities
+from appswitch.linux.sockets.sockopt import SIOCGIFFLAGS, SIOCGIFINDEX
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.inspection.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.worker import Worker
 
-SIOCGIFNAME, SIOCGIFCONF, SIOCGIFFLAGS, SIOCGIFADDR = 0x8910, 0x8912, 0x8913, 0x8915
-SIOCGIFDSTADDR, SIOCGIFBRDADDR, SIOCGIFNETMASK, SIOCGIFMETRIC = 0x8917, 0x8919, 0x891B, 0x891D
-SIOCGIFMTU, SIOCGIFHWADDR, SIOCGIFINDEX, SIOCGIFTXQLEN, SIOCGIFMAP = 0x8921, 0x8927, 0x8933, 0x8942, 0x8970
+SIOCGIFNAME = 0x8910
+SIOCGIFCONF = 0x8912
+SIOCGIFADDR = 0x8915
+SIOCGIFDSTADDR = 0x8917
+SIOCGIFBRDADDR = 0x8919
+SIOCGIFNETMASK = 0x891B
+SIOCGIFMETRIC = 0x891D
+SIOCGIFMTU = 0x8921
+SIOCGIFHWADDR = 0x8927
+SIOCGIFTXQLEN = 0x8942
+SIOCGIFMAP = 0x8970
 SIOCOUTQNSD = 0x894B
 #: The requests that only fill in a struct ifreq.
 _QUERIES = {

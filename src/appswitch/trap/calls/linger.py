@@ -1,8 +1,20 @@
 """Handles setsockopt(SO_LINGER), with which a program aborts a connection: after {1, 0}, close() must send a reset.
 
-A TCP socket needs no help. For a Unix socket that stands in for one, `peer.unix_reset` arranges the reset. That holds
-only until the program next reads to the end of its input, so later connections of the same kind use TCP. An `End` is a
-worker's record of a connected socket.
+A TCP socket needs no help. A Unix socket that stands in for one stores the option, but ignores it: its peer reads an
+ordinary end of file, and would take a truncated response for a complete one. Nor can the worker act at the close(),
+which is not trapped.
+
+There is one case in which Linux does reset a Unix connection: if a socket is closed while it has unread data, its peer
+gets ECONNRESET. So the worker makes sure that the program's socket has unread data. It borrows the *peer's* socket, and
+sends one byte from there, the *trigger* (`peer.unix_reset`). That byte is sent out of band, so that an ordinary read
+never returns it. If the program turns the option off again, the trigger is removed.
+
+The trick has limits. A read that reaches the trigger discards it, so it holds only until the program next reads to the
+end of its input. A socket has room for only one out-of-band byte, and a second turns the first into ordinary data. With
+SO_OOBINLINE, the program would read the trigger. Therefore a program that has once aborted a connection gets TCP for
+its later ones, unless it has chosen a transport.
+
+An `End` is a worker's record of a connected socket.
 """
 
 from __future__ import annotations
@@ -69,17 +81,21 @@ def _set_inherited(worker: Worker, listener: Listener, value: bytes) -> None:
 
 
 def _arrange_reset(worker: Worker, program: TrappedProgram, sock: Borrowed, end: End) -> None:
-    """Make the socket's close() reset its connection."""
+    """Make the socket's close() reset its connection, by sending it the trigger from its peer's socket."""
     if unix_reset.urgent_byte(sock) or sock.getsockopt(SOL_SOCKET, SO_OOBINLINE):
         return  # an unread byte is there already, or the program would read ours as data
     if (peer := sock_diag.unix_peer(worker.diag, os.fstat(sock.fileno()).st_ino)) is None:
         return  # the peer has closed
     peer_end = worker.ends.get(peer.cookie) or worker.ends.find(peer.cookie)
     if peer_end is None:
+        # The peer is still in an accept queue, where no process has a descriptor of it. So send it a request, on which
+        # the worker that accepts it sends the trigger. A second request would turn the first into data.
         if not end.server and end.cookie not in program.requested_reset:
             remember(program.requested_reset, end.cookie)
             unix_reset.send(sock)
         return
+    # The worker keeps no copy of the peer, which would hide its close(). sock_diag has given its inode, by which it is
+    # found among the descriptors of its program's processes.
     netns = _namespace_of(worker, peer_end.program)
     if (fd := SocketFinder(netns, peer.inode).copy()) < 0:
         namespace_processes.forget(netns)  # only its own worker knows when a process enters a container

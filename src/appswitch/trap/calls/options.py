@@ -29,7 +29,7 @@ from appswitch.trap.calls.names import end_or_blank
 from appswitch.trap.listeners import listener_options
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
-from appswitch.trap.signals.interruptions import TakenError, remember_for_thread
+from appswitch.trap.signals.interruptions import TakenError
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX
 from appswitch.trap.transports import remote
 from appswitch.trap.transports.attempt import Attempt
@@ -218,7 +218,7 @@ def _answer_error(program: TrappedProgram, call: Call, cookie: int, code: int) -
 
     def keep(is_delivered: bool) -> None:
         if code:
-            remember_for_thread(program.interruptions.errors, call, TakenError(cookie, code, is_delivered))
+            program.interruptions.errors[call.tid] = TakenError(cookie, code, is_delivered)
 
     keep(False)  # the write raises if the call is gone
     _write_int(program, call, code)

@@ -12,7 +12,7 @@ import socket
 from contextlib import suppress
 from socket import AF_INET, SO_REUSEADDR, SOL_SOCKET
 
-from appswitch.linux.sockets.sockopt import SO_ERROR
+from appswitch.linux.sockets.sockopt import SO_ERROR, TCP_CLOSE, TCP_SYN_SENT
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer.tcp import state_of
 from appswitch.table.connections.ends import HIDDEN_REUSE, TCP, UNIX, End
@@ -23,7 +23,6 @@ from appswitch.trap.transports import egress, remote
 from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address, raw_connect
 from appswitch.trap.worker import Worker
 
-_TCP_SYN_SENT, _TCP_CLOSE = 2, 7
 _INET = int(AF_INET)
 
 
@@ -86,7 +85,7 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
         end.in_progress = False
         program.reply(call)
         return True
-    if end.in_progress and end.kind != TCP and state_of(sock) in (_TCP_CLOSE, _TCP_SYN_SENT):
+    if end.in_progress and end.kind != TCP and state_of(sock) in (TCP_CLOSE, TCP_SYN_SENT):
         end.in_progress = False  # an earlier worker started it, and it has failed or is still pending
     if end.in_progress:
         end.in_progress = False
@@ -96,18 +95,18 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
         return True
     # A real TCP socket knows its own state.
     state = state_of(sock)
-    if state == _TCP_CLOSE and end.kind != TCP:
+    if state == TCP_CLOSE and end.kind != TCP:
         if (code := sock.getsockopt(SOL_SOCKET, SO_ERROR)) not in (0, errno.ECONNRESET, errno.EPIPE):
             raise Failure(code)  # the result of a non-blocking connect()
         return False
-    if state == _TCP_SYN_SENT:
+    if state == TCP_SYN_SENT:
         if not os.get_blocking(sock.fileno()):
             raise Failure(errno.EALREADY)
         egress.wait_established(worker, program, call, os.dup(sock.fileno()))
         return True
     closed_address = loopback_address(end.family, CLOSED_PORT, v4=end.family == _INET)
     code = raw_connect(sock.fileno(), closed_address)
-    if state == _TCP_CLOSE and code in (errno.EINPROGRESS, errno.ECONNREFUSED):
+    if state == TCP_CLOSE and code in (errno.EINPROGRESS, errno.ECONNREFUSED):
         if code == errno.EINPROGRESS:
             raw_connect(sock.fileno(), closed_address)  # consume the refusal, or the next connect() would get it
         worker.ends.forget(end.cookie)  # the old connection is over, and the kernel has started a new one

@@ -16,7 +16,6 @@ from appswitch.linux.syscalls import restarted_call
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.options import PTRACE
 from appswitch.trap.program import TrappedProgram, remember
-from appswitch.trap.signals.interruptions import remember_for_thread
 from appswitch.trap.worker import Worker
 
 #: Seconds until a thread is examined again that the worker has preempted on its way to sleep.
@@ -46,7 +45,7 @@ def choose(
         waiting.until(time.monotonic() + _RETRY_DELAY, partial(worker.handle, retry, program, call))
     elif was_restarted:
         if program.generator.valid(call):
-            remember_for_thread(repeated, call, (call.nr, cookie))
+            repeated[call.tid] = (call.nr, cookie)
         if_restarted()
     else:
         otherwise()

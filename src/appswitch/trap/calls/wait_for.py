@@ -37,7 +37,9 @@ def _vip_of(worker: Worker, program: TrappedProgram, name: str) -> bytes | None:
 
 def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Handler) -> bool:
     """Hold the call and return True if its awaited service is missing. `raw` is its sockaddr; `retry` repeats it."""
-    worker, program, call = attempt.worker, attempt.program, attempt.call
+    worker = attempt.worker
+    program = attempt.program
+    call = attempt.call
     worker.table_waiters.forget(attempt.cookie)
     decision = worker.decide(program, destination, port)
     if _is_up(worker, program, destination, port) or not _is_awaited(attempt, destination, port):
@@ -47,7 +49,8 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
     code = decision.error if isinstance(decision, Refuse) else errno.EHOSTUNREACH
     socket_deadline = deadline_of(attempt.sock, SO_SNDTIMEO)
     if socket_deadline < deadline:
-        deadline, code = socket_deadline, errno.EINPROGRESS  # socket(7), SO_SNDTIMEO
+        deadline = socket_deadline
+        code = errno.EINPROGRESS  # socket(7), SO_SNDTIMEO
     waiting = worker.pending.park(program, call)
     cookie = attempt.cookie
 

@@ -1,6 +1,7 @@
 """A *generator* is the mechanism that traps a program's system calls (section 5.1 of the AppSwitch paper).
 
-`seccomp` and `ptrace` implement the interface below, and `trap.tracing.generator` wraps any implementation.
+Start reading at the interface below. `seccomp`, the default, and `ptrace` implement it, and `trap.tracing.generator`
+wraps any implementation. A worker extension may add another, as the kernel generator does.
 """
 
 from __future__ import annotations

@@ -47,8 +47,6 @@ QUEUE_TIMEOUT = 5.0
 MAX_HEADERLESS = 128
 #: The maximum number of connections that wait for space in one listener's queue. Further ones are reset.
 MAX_QUEUED = 128
-#: The maximum number of clients whose admission is cached for one listener.
-_MAX_ADMITTED = 1024
 
 
 class Arrivals:
@@ -186,8 +184,6 @@ def _cache_admission(listener: Listener, header: Header, ring: KeyRing, version:
     client, _, server, port, tags, instance, epoch, sender, _, party = header
     if epoch != listener.row.epoch:
         return  # the epoch has just been renewed
-    if len(listener.admitted) >= _MAX_ADMITTED:
-        listener.admitted.clear()
     key = pattern(ring, client, server, port, tags, instance, epoch, sender, party)
     source_number = int.from_bytes(pack(source)[-4:]) if source else 0  # 0 means any address
     listener.admitted[key] = Admitted(header, listener.row, version, source_number)

@@ -261,7 +261,8 @@ class PublishedPorts:
         if not published.programs:
             return  # the port was released meanwhile
         if published.held is not None:
-            held, published.held = published.held, None
+            held = published.held
+            published.held = None
             if not self._admit(worker, published, held):
                 return
         self._update_listening(worker, published)

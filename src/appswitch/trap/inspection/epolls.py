@@ -12,6 +12,7 @@ import os
 from collections.abc import Callable
 
 from appswitch.linux.arch import NUMBERS
+from appswitch.linux.libc import closing_fd
 from appswitch.linux.process import epoll, namespace_processes, pidfd, procfs
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.inspection.epoll_census import EpollCensus
@@ -238,8 +239,8 @@ class Epolls:
             try:
                 item, length = epoll.registration(self._fdinfo(*location), number)
             except FileNotFoundError:  # the cached file may be of an earlier thread with this id
-                with open(f"/proc/{location[0]}/fdinfo/{location[1]}", "rb") as file:
-                    item, length = epoll.registration(file.fileno(), number)
+                with closing_fd(procfs.open_fdinfo(*location)) as file:
+                    item, length = epoll.registration(file, number)
             self._note_length((self._group(location[0]), location[1]), length)  # or the core would read it first
             if item is not None and (copy := pidfd.copy_of(*location)) >= 0:
                 if copy == number:  # epoll keys an item by its number, so the move must put the socket there

@@ -13,13 +13,12 @@ import struct
 from socket import socket
 
 from appswitch.launch.namespace_setup import DEVICE
+from appswitch.linux.sockets.sockopt import SIOCGIFINDEX
 from appswitch.linux.sockets.view import View
 from appswitch.trap.network import namespaces_in_use
 from appswitch.trap.program import Failure, namespace_of, nested_namespaces
 
-_SIOCGIFINDEX = 0x8933
 _IFREQ = struct.Struct("16si20x")
-_MAX_CACHED = 4096
 
 
 class NestedNamespace(Failure):
@@ -39,8 +38,6 @@ def is_nested(sock: View) -> bool:
     """Return whether the socket belongs to a namespace that a program created."""
     namespace = namespace_of(sock)
     if (nested := nested_namespaces.get(namespace)) is None:
-        if len(nested_namespaces) >= _MAX_CACHED:
-            nested_namespaces.clear()
         nested = nested_namespaces[namespace] = not _is_outside(namespace) and not device_index(sock)
     return nested
 
@@ -63,7 +60,7 @@ def _is_outside(namespace: bytes) -> bool:
 def device_index(sock: View) -> int:
     """Return the index of the switch's device in the socket's namespace, or 0. Every program's namespace has one."""
     try:
-        answer = fcntl.ioctl(sock.fileno(), _SIOCGIFINDEX, _IFREQ.pack(DEVICE.encode(), 0))
+        answer = fcntl.ioctl(sock.fileno(), SIOCGIFINDEX, _IFREQ.pack(DEVICE.encode(), 0))
     except OSError:
         return 0
     return int(_IFREQ.unpack(answer)[1])

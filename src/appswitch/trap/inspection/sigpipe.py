@@ -20,7 +20,6 @@ from appswitch.trap.program import TrappedProgram
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 
-_MAX_CACHED_THREADS = 256
 _UNKNOWN = Dispositions(0, 0)
 
 
@@ -62,8 +61,6 @@ def at_accept(worker: Worker, program: TrappedProgram, call: Call, listener: Lis
     """Update a listener's transport for the accepting process, which may differ from the one that called listen()."""
     if listener.accepted_by.get(call.tid) == call.ip:
         return
-    if len(listener.accepted_by) >= _MAX_CACHED_THREADS:
-        listener.accepted_by.clear()
     listener.accepted_by[call.tid] = call.ip
     if listener.row.transport not in (options.AUTO, AUTO_TCP):
         return

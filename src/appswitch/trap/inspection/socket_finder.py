@@ -10,13 +10,14 @@ import os
 from collections.abc import Callable
 from typing import Any
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import namespace_processes, pidfd, procfs, sleepers
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.program import TrappedProgram, as_int
 
 _MAX_NAMESPACES = 8
 #: The (pid, fd) of each socket by its inode, from the latest search of a namespace. It serves later searches too.
-_last_seen: dict[int, dict[int, tuple[int, int]]] = {}
+_last_seen = BoundedDict[int, dict[int, tuple[int, int]]](_MAX_NAMESPACES, evict_all=True)
 
 
 class SocketFinder:
@@ -75,8 +76,6 @@ class SocketFinder:
 
 def _search(namespace: int) -> None:
     """Note where the processes of a namespace, or all for 0, have their sockets."""
-    if len(_last_seen) >= _MAX_NAMESPACES:
-        _last_seen.clear()
     pids = namespace_processes.of(namespace) if namespace else procfs.processes()
     _last_seen[namespace] = {
         int(link[len("socket:[") : -1]): (pid, number)

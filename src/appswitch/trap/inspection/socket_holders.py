@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux.process import namespace_processes, pidfd, procfs
@@ -61,8 +60,6 @@ def sockets_in(namespace: int, is_container: bool) -> Iterator[tuple[int, Descri
 
 def find_in_family(tid: int, number: int, inode: int) -> Descriptor | None:
     """Look for a thread's socket only where one fork() puts it: at the same number in its parent and children."""
-    relatives = procfs.read_text(f"/proc/{tid}/task/{tid}/children").split()
-    with suppress(IndexError):  # the thread has exited
-        relatives.insert(0, procfs.read_text(f"/proc/{tid}/stat").rpartition(")")[2].split()[1])
-    descriptors = (Descriptor(int(pid), number) for pid in relatives)
+    relatives = (procfs.parent(tid), *procfs.children(tid))
+    descriptors = (Descriptor(pid, number) for pid in relatives if pid is not None)
     return next((descriptor for descriptor in descriptors if descriptor.has(inode)), None)

@@ -2,7 +2,7 @@
 
 The program listens on a Unix socket. Its options are stored in a file for the next worker. The common ones are also
 set on the TCP socket that it originally bound (`native`), which the supervisor holds. They are read back from that if
-there is no file: a released version wrote none, or the listener has come from another run directory.
+there is no file: releases up to 0.3.0 wrote none, or the listener has come from another run directory.
 
 SO_RCVBUF is also published, because it sets the receive window in a handshake that the client's worker makes
 (`transports.acceptors`). It is stored as the target of a symbolic link below the run directory, which is the current

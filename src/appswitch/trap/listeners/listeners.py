@@ -25,6 +25,7 @@ from itertools import islice
 from typing import Final
 
 from appswitch.channel import messages
+from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import View, view
@@ -57,8 +58,6 @@ _SWEEP_THRESHOLD = 128
 _MIN_SWEEP_INTERVAL = 0.1
 #: Closed listeners are dropped in batches of this size, a millisecond or two each, so that calls are served in between.
 DROP_BATCH = 16
-#: Seconds between log lines about one user exceeding the limit.
-_LOG_INTERVAL = 60.0
 _PATH = re.compile("l/[0-9a-f]{7,}")
 
 
@@ -100,7 +99,7 @@ class Listeners:
         """`per_user` limits each user's listeners. It exempts root and the switch's owner."""
         self._per_user, self._unlimited = per_user, {0, os.geteuid()}
         self._count_by_user: Counter[int] = Counter()
-        self._logged_at: dict[int, float] = {}
+        self._log_limiter = LogLimiter()
         self._table = table
         self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
         self._events = events
@@ -208,8 +207,7 @@ class Listeners:
             self.drop(*islice((item for item in self._closed.values() if item.row.uid == uid), DROP_BATCH))
             if self._count_by_user[uid] < self._per_user:
                 return
-        if now - self._logged_at.get(uid, -_LOG_INTERVAL) >= _LOG_INTERVAL:
-            self._logged_at[uid] = now
+        if self._log_limiter.should_log(uid, "limit", now):
             log.warning("user %d has %d listeners, which is the limit (--per-user)", uid, self._count_by_user[uid])
         raise Failure(errno.ENOBUFS)
 

@@ -10,6 +10,7 @@ import socket
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import ANY
 from appswitch.model.cluster import relay_messages
 from appswitch.model.cluster.relay_messages import (
@@ -35,7 +36,7 @@ class RelayClient:
     def __init__(self, events: Events) -> None:
         self._events = events
         self._socket: socket.socket | None = None
-        self._callbacks: dict[bytes, AnswerCallback] = {}
+        self._callbacks = BoundedDict[bytes, AnswerCallback](_MAX_UNANSWERED)
 
     def ask(self, destination: bytes, port: int, on_answer: AnswerCallback, own_address: bytes = ANY) -> None:
         """Ask whether any host has a listener at this address (`WhoListens`). `on_answer` may never be called."""
@@ -57,8 +58,6 @@ class RelayClient:
 
     def _expect(self, on_answer: AnswerCallback) -> bytes:
         """Register a callback, and return the id of its request."""
-        if len(self._callbacks) >= _MAX_UNANSWERED:
-            del self._callbacks[next(iter(self._callbacks))]
         request_id = os.urandom(ID_SIZE)
         self._callbacks[request_id] = on_answer
         return request_id

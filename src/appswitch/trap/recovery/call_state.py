@@ -17,7 +17,8 @@ class CallState:
     """Has the deadlines of blocked calls, and the sockets whose repeated connect() must not report success."""
 
     def __init__(self, worker: Worker) -> None:
-        self._worker, self._path = worker, f"{worker.settings.run_dir}/state/calls-{worker.settings.index}"
+        self._worker = worker
+        self._path = f"{worker.settings.run_dir}/state/calls-{worker.settings.index}"
         self._refused: dict[str, list[int]] = {}
         with suppress(OSError, ValueError), open(self._path, encoding="ascii") as file:
             os.unlink(self._path)

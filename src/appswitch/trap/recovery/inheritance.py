@@ -40,7 +40,7 @@ def read(fd: int) -> tuple[list[End], list[int]]:
     for cookie, program, kind, family, server, names, closed, *rest in encoded:
         local, peer = ((bytes.fromhex(address), port) for address, port in names)
         ends.append(End(cookie, program, kind, family, server, local, peer, in_progress=not server, closed=closed))
-        options, ends[-1].binding = rest or ((), 0)  # released versions pass neither
+        options, ends[-1].binding = rest or ((), 0)  # releases up to 0.3.0 pass neither
         for level, name, value in options:
             ends[-1].options[level, name] = bytes.fromhex(value)
     return ends, threads

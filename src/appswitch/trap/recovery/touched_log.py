@@ -31,7 +31,9 @@ class TouchedLog:
 
     def attach(self, program: TrappedProgram) -> None:
         """Restore what the previous worker knew of a program, and record its later options."""
-        number, append, pack = program.number, self._log.append, _RECORD.pack
+        number = program.number
+        append = self._log.append
+        pack = _RECORD.pack
         for record in self._inherited.pop(number, ()):
             program.touch(*_RECORD.unpack_from(record)[1:])
         program.touched_log = self._log

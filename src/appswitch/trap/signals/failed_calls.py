@@ -17,12 +17,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux import libc
 from appswitch.linux.arch import NR, NUMBERS
 from appswitch.linux.process import procfs, program_processes
 from appswitch.linux.syscalls import restarted_call
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.trap.signals.interruptions import Interruptions, remember_for_thread
+from appswitch.trap.signals.interruptions import MAX_THREADS, Interruptions
 
 #: What is reported for a call that the worker has not received.
 UNKNOWN_CALL = "a call"
@@ -40,7 +41,6 @@ _PAUSE = 0.00002
 _RECURRING = sum(1 << each - 1 for each in (signal.SIGCHLD, signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF))
 _URGENT = 1 << signal.SIGURG - 1
 _NAMES = {number: name for name, number in NUMBERS.items()}
-_MAX_THREADS = 4096
 _INT_MASK = 0xFFFFFFFF
 
 
@@ -64,7 +64,7 @@ class FailedCalls:
         self._is_handling: Callable[[int], bool] = lambda tid: False
         self.state: Final = array("Q", [0, 0])
         #: The interrupted call of each thread that has made no other since, or None if it is known to be restarted.
-        self.interrupted: Final[dict[int, _Signature | None]] = {}
+        self.interrupted: Final = BoundedDict[int, _Signature | None](MAX_THREADS)
         self._gap_at = 0.0
         self._repeats = 0
 
@@ -86,7 +86,7 @@ class FailedCalls:
             state[_GAP_THREAD] = 0
         if call.tid in self.interrupted:
             if (interrupted := self.interrupted.pop(call.tid)) is None:
-                remember_for_thread(self._interruptions.restarts, call, call.id)
+                self._interruptions.restarts[call.tid] = call.id
             else:
                 self._compare(interrupted, call)
         elif call.id != last_id + 1 and last_id:
@@ -97,8 +97,6 @@ class FailedCalls:
     def on_restart(self, tid: int) -> None:
         """Record a signal tracer's notice that the thread's next call repeats an interrupted one."""
         self._interruptions.expect_more()
-        if len(self.interrupted) >= _MAX_THREADS:  # threads exit unnoticed
-            self.interrupted.clear()
         self.interrupted[tid] = None
 
     def _on_gone(self, call: Call) -> None:
@@ -106,7 +104,7 @@ class FailedCalls:
         is_new = call.id == self.state[_LAST_ID] and self._is_handling(call.tid)
         if is_new and call.nr not in (NR.accept, NR.accept4, NR.ptrace):
             with suppress(OSError):  # the thread was killed
-                remember_for_thread(self.interrupted, call, _signature(call))
+                self.interrupted[call.tid] = _signature(call)
 
     def _compare(self, interrupted: _Signature, call: Call) -> None:
         with suppress(OSError):  # the thread was killed

@@ -11,17 +11,17 @@ from __future__ import annotations
 import errno
 import time
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.arch import NR
 from appswitch.linux.syscalls.seccomp import Call
-
-T = TypeVar("T")
 
 #: Seconds after an interruption during which more are expected. The period grows each time that it was too short.
 _FIRST_PERIOD = 10.0
 _PERIOD_GROWTH = 4
-_MAX_THREADS = 4096
+#: The size of each dictionary that is keyed by thread. The oldest entry makes room, because threads exit unnoticed.
+MAX_THREADS = 4096
 #: The errors of a handler that gave up because its call was gone, and those that only report a socket's state.
 _NOT_REPEATED = (errno.ENOENT, errno.ENOBUFS, errno.EFAULT, errno.EBADF, errno.EISCONN, errno.EALREADY)
 
@@ -47,12 +47,12 @@ class Interruptions:
     __slots__ = ("_period", "connects", "errors", "expected_until", "on_note", "repeated", "restarts")
 
     def __init__(self) -> None:
-        self.connects: dict[int, LostConnect] = {}
-        self.errors: dict[int, TakenError] = {}
+        self.connects = BoundedDict[int, LostConnect](MAX_THREADS)
+        self.errors = BoundedDict[int, TakenError](MAX_THREADS)
         #: The number and the socket's cookie of the last call that `calls.restarts` took for a restart.
-        self.repeated: dict[int, tuple[int, int]] = {}
+        self.repeated = BoundedDict[int, tuple[int, int]](MAX_THREADS)
         #: The id of the last call that a signal tracer has announced as a restart.
-        self.restarts: dict[int, int] = {}
+        self.restarts = BoundedDict[int, int](MAX_THREADS)
         self.on_note: Callable[[Call], None] = lambda call: None
         #: The monotonic time until which further interruptions are likely.
         self.expected_until = 0.0
@@ -63,7 +63,7 @@ class Interruptions:
         self.expect_more()
         self.on_note(call)
         if call.nr == NR.connect and error not in _NOT_REPEATED:
-            remember_for_thread(self.connects, call, LostConnect(call.a0, error))
+            self.connects[call.tid] = LostConnect(call.a0, error)
 
     def expect_more(self) -> None:
         """Record that a signal has just interrupted some call."""
@@ -76,10 +76,3 @@ class Interruptions:
         """Forget the thread's lost connect(), and return its result if this call is for the same descriptor."""
         lost = self.connects.pop(call.tid, None)
         return lost.error if lost is not None and lost.number == call.a0 else None
-
-
-def remember_for_thread(records: dict[int, T], call: Call, record: T) -> None:
-    """Store a record for the calling thread. The oldest makes room, because threads exit unnoticed."""
-    if len(records) >= _MAX_THREADS:
-        del records[next(iter(records))]
-    records[call.tid] = record

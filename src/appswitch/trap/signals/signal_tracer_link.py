@@ -13,6 +13,7 @@ from appswitch.linux import libc
 from appswitch.linux.arch import NR
 from appswitch.linux.events import continue_timer
 from appswitch.linux.process import pidfd, procfs
+from appswitch.linux.sockets.sockopt import TCP_CLOSE, TCP_SYN_SENT
 from appswitch.linux.sockets.view import View, view
 from appswitch.linux.syscalls import ptrace
 from appswitch.linux.syscalls.seccomp import Call
@@ -28,8 +29,6 @@ from appswitch.trap.worker import Worker
 _DETACH_TIMEOUT = continue_timer.MAX_STOP + 2.0
 #: The maximum number of packets that are handled before other events.
 _MAX_BATCH = 64
-_TCP_SYN_SENT = 2
-_TCP_CLOSE = 7
 
 
 class SignalTracerLink:
@@ -134,8 +133,8 @@ class SignalTracerLink:
             state = state_of(sock)
         except OSError:  # it is not TCP
             return False
-        if state == _TCP_CLOSE and was_parked:
+        if state == TCP_CLOSE and was_parked:
             if self.owes_interruption(cookie):  # the restart has not begun it either
                 return True
             remember(self._owed, cookie)  # it waits for a full accept queue, and after EINTR nothing would connect it
-        return state == _TCP_SYN_SENT
+        return state == TCP_SYN_SENT

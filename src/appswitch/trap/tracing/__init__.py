@@ -1,5 +1,6 @@
 """Implements `run --trace`, which prints a line for each trapped call of one program, like strace(1).
 
-`generator` wraps that program's generator, so other programs pay nothing. `formatting` renders a call, and `sink`
-writes the line without ever blocking the worker.
+Start reading at `generator`, which wraps that program's generator, so that other programs pay nothing. `formatting`
+renders a call. The line is written by `linux/process/sink.py`, which never blocks the worker. The processes that use
+ptrace are not here, but in `trap/tracer/`.
 """

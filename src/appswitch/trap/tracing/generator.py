@@ -12,6 +12,7 @@ from appswitch.linux.arch import NR
 from appswitch.linux.process import procmem
 from appswitch.linux.process.sink import Sink
 from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_loopback, show
@@ -29,7 +30,6 @@ _CHECK_INTERVAL = 1.0
 _MAX_VALUE_SIZE = 64
 #: How many of the worker's newest socket records (`End`) are searched for a connection's server.
 _MAX_ENDS_SEARCHED = 64
-_DNS_PORT = 53
 _REFUSALS = {errno.ECONNREFUSED: "nothing listens there", errno.EHOSTUNREACH: "no program has this virtual IP"}
 #: Errors of connect() that do not come from the routing decision.
 _UNDECIDED = {
@@ -165,7 +165,7 @@ class TracingGenerator:
             return ""
         if self._is_nested(entry.call):
             return "in its own namespace"
-        if address[1] == _DNS_PORT:
+        if address[1] == DNS_PORT:
             return "answered by the switch"
         if code in (0, errno.EINPROGRESS) and (description := self._describe_connection(entry.call, address)):
             return description

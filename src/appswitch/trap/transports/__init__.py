@@ -1,7 +1,12 @@
-"""The transports, which carry out a connect() that routing has allowed.
+"""The transports, which carry out a connect() that routing has allowed. Start reading at `attempt`, then `unix`.
 
-On one host, `unix` replaces the caller's socket with one end of a Unix pair, and `tcp` connects it inside its own
-namespace. `remote` reaches another host, `egress` the outside, and `gateway` the outside through an egress gateway.
-Each works on an `Attempt`, which holds the caller's socket and replaces it. `background` covers connects that need an
-answer from the network before the program may get a socket, and `full_queue` those that wait for queue space.
+Each works on an `Attempt`, which holds the caller's socket and replaces it. On one host, `unix` replaces the caller's
+socket with one end of a Unix pair, and `tcp` connects it inside its own namespace, which is the default for a program's
+own ports. `remote` reaches another host, `egress` the outside, and `gateway` the outside through an egress gateway.
+`fallback` takes the pod network when another node's real ports are blocked. `full_queue` has the connects that wait for
+space in an accept queue.
+
+A connect() that needs an answer from the network first runs in `background`. The program holds a *placeholder*
+meanwhile, a TCP socket that stays in SYN_SENT, and gets the real socket when it asks for the result. If it never asks,
+the gateway process splices the two.
 """

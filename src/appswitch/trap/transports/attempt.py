@@ -21,7 +21,7 @@ from appswitch.linux import libc
 from appswitch.linux.events import clock
 from appswitch.linux.process import epoll, procfs
 from appswitch.linux.sockets import sockaddr
-from appswitch.linux.sockets.sockopt import SO_PROTOCOL
+from appswitch.linux.sockets.sockopt import SO_PROTOCOL, TCP_CLOSE, TCP_LISTEN
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import ANY, LOOPBACK4, LOOPBACK6, is_any, is_link_local6, is_loopback, pack, unpack
@@ -45,7 +45,6 @@ _COPIED_OPTIONS = tuple((name, size, bytes(size)) for name, size in _OPTION_SIZE
 
 #: Nothing can listen at this port, so a connect() to it is refused.
 CLOSED_PORT = 0
-_TCP_CLOSE, _TCP_LISTEN = 7, 10  # linux/tcp_states.h
 _INET, _INET6 = int(socket.AF_INET), int(socket.AF_INET6)
 _DISCONNECT = bytes(16)  # a sockaddr of AF_UNSPEC
 _MAPPED_LOOPBACK = pack(MAPPED_LOOPBACK)
@@ -291,7 +290,7 @@ class Attempt:
         # In another namespace this would reach another program's port, or hang for minutes.
         if not self.program.owns(self.sock):
             return errno.ENETUNREACH
-        if self.sock.getsockopt(IPPROTO_TCP, TCP_INFO, 1)[0] not in (_TCP_CLOSE, _TCP_LISTEN):
+        if self.sock.getsockopt(IPPROTO_TCP, TCP_INFO, 1)[0] not in (TCP_CLOSE, TCP_LISTEN):
             # A previous worker connected it and died before answering, so no program has the other end.
             raw_connect(self.sock.fileno(), _DISCONNECT)
         return raw_connect(self.sock.fileno(), address)

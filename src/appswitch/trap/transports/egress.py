@@ -42,7 +42,9 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow, check: 
 
     `check` gets the new socket and the errno of its connect(). If it raises, the caller's socket stays as it is.
     """
-    worker, program, call = attempt.worker, attempt.program, attempt.call
+    worker = attempt.worker
+    program = attempt.program
+    call = attempt.call
     source = shown_source(program, destination)
     attempt.check_unique(source, destination, port)
     with closing(program.network.create_socket(attempt.family, program.identity.uid, call)) as new:

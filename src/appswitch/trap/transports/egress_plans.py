@@ -68,7 +68,9 @@ def wait(worker: Worker, program: TrappedProgram, call: Call, fd: int, plan: Egr
 
 def take_over(worker: Worker, handshake: Handshake, plan: EgressPlan) -> None:
     """Continue a blocking connect() that the core has parked. If the program has stopped waiting, only record that."""
-    program, waiter, started_at = handshake.program, handshake.waiter, handshake.timestamp
+    program = handshake.program
+    waiter = handshake.waiter
+    started_at = handshake.timestamp
     if waiter is None or not waiter.is_pending():
         record(worker, plan, started_at, errno.ETIMEDOUT)
         return

@@ -1,1 +1,6 @@
-"""The worker's part of applications: it brings browsers at opened ports to the right program."""
+"""The worker's part of applications: it routes the clients of opened ports, such as a browser at `NAME.localhost`.
+
+Start reading at `localhost_routing`, which is the worker extension. It peeks at a client's Host header, and hands the
+socket over. `opened_targets` finds the program by its link (`model/apps/link_names.py`), or by the focus. `focus_mark`
+marks the connections that the focus has routed, so that the supervisor can make browsers reconnect when it moves.
+"""

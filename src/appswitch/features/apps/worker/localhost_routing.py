@@ -25,6 +25,7 @@ from typing import NamedTuple
 from appswitch.channel import messages
 from appswitch.features.apps.worker import focus_mark
 from appswitch.features.apps.worker.opened_targets import OpenedService, OpenedTargets
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import view
@@ -46,8 +47,10 @@ from appswitch.trap.worker import Worker
 TIMEOUT = 10.0
 #: The maximum number of clients in each stage, for each worker.
 MAX_WAITING = 256
-#: Seconds until a silent client gets a stand-in, and until a few words without an end count as another protocol.
-_SILENCE, _PAUSE = 0.1, 0.5
+#: Seconds until a silent client gets a stand-in.
+_SILENCE = 0.1
+#: Seconds until a few words without an end count as another protocol.
+_PAUSE = 0.5
 #: The maximum number of listeners whose protocol is remembered.
 _MAX_LEARNED = 4096
 #: Edge-triggered, because bytes that were only peeked at keep a socket readable.
@@ -100,7 +103,7 @@ class OpenedPorts(WorkerExtension):
         self._refused: _Stage = {}
         self._targets = OpenedTargets(worker.table)
         #: Whether a listener's server speaks first, by cookie. It probably does not if it has been sent HTTP or TLS.
-        self._speaks_first: dict[int, bool] = {}
+        self._speaks_first = BoundedDict[int, bool](_MAX_LEARNED, evict_all=True)
 
     def open_ports(self, program: TrappedProgram, ports: dict[PublishedSocket, int]) -> None:
         for endpoint in [endpoint for endpoint in ports if endpoint.by_host]:
@@ -275,7 +278,8 @@ class OpenedPorts(WorkerExtension):
     def _on_greeting(self, client: _Client) -> None:
         """Handle data or the end of the connection at a client's stand-in."""
         assert client.stand_in is not None
-        data, listeners = _unread(client.stand_in.sock), client.stand_in.listeners
+        data = _unread(client.stand_in.sock)
+        listeners = client.stand_in.listeners
         if data is None or self._peek(client, events=0):
             return
         if not data or data.startswith(b"HTTP/") or client.is_web:  # the server has given up on an idle connection
@@ -295,8 +299,6 @@ class OpenedPorts(WorkerExtension):
             self._route(client)
 
     def _learn(self, listeners: list[int], *, speaks_first: bool) -> None:
-        if len(self._speaks_first) > _MAX_LEARNED:
-            self._speaks_first.clear()
         self._speaks_first.update(dict.fromkeys(listeners, speaks_first))
         if not speaks_first:
             for other in self._reading:
@@ -318,7 +320,8 @@ class OpenedPorts(WorkerExtension):
             urls = self._targets.urls(client.host_port, lambda: self._user(client))
             self._refuse(client, opening_http.unknown_host(client.host, urls))
             return
-        client.name, rows = service.name, self._targets.listeners(service)
+        client.name = service.name
+        rows = self._targets.listeners(service)
         allowed = self._worker.flows.admit_outsider(client.address, rows)
         if rows and not allowed:
             self._refuse_routed(client, opening_http.denied(service.name))
@@ -376,7 +379,8 @@ class OpenedPorts(WorkerExtension):
         """Respond, then read until the client closes. Closing with unread data would reset it, and lose the error."""
         self._leave(client)
         self._worker.counters.add("exposed_refused")
-        sock, is_alert = client.sock, client.is_tls and client.host
+        sock = client.sock
+        is_alert = client.is_tls and client.host
         response = opening_tls.alert(error.status) if is_alert else error.encode(with_body=client.wants_body)
         with suppress(OSError):  # the client is gone, which `_discard` notices
             sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)

@@ -33,7 +33,8 @@ class OpenedTargets:
     """A view of the service table, which is cached until the focus or a program with such a port changes."""
 
     def __init__(self, table: Table) -> None:
-        self._table, self._version = table, -1
+        self._table = table
+        self._version = -1
         #: The programs of all workers by host port and name: those that opened it, and those that it is forwarded to.
         self._opened: dict[int, dict[str, list[_Target]]] = {}
         self._forwarded: dict[int, dict[str, list[_Target]]] = {}
@@ -45,12 +46,17 @@ class OpenedTargets:
         if (version := self._table.openings_version()) == self._version:
             return
         state = FocusState.from_document(self._table.focus())
-        self._opened, self._forwarded, self._version = {}, {}, version
-        self._winners, self._labels = state.winners(), state.labels
+        self._opened = {}
+        self._forwarded = {}
+        self._version = version
+        self._winners = state.winners()
+        self._labels = state.labels
         self._reserved = {link_names.link_label(name) for names in state.known.values() for name in names}
         for number, record in self._table.programs().items():
-            name, tags = record["name"], app_tags.pairs(record["tags"])
-            key, is_private = focus.key_of(record["uid"], tags), app_tags.PRIVATE in dict(tags)
+            name = record["name"]
+            tags = app_tags.pairs(record["tags"])
+            key = focus.key_of(record["uid"], tags)
+            is_private = app_tags.PRIVATE in dict(tags)
             ports = copy.forwarded if key and (copy := state.find(key)) else {}
             openings = [(self._opened, Opening(*item)) for item in record["options"].get("open", ())]
             openings += [(self._forwarded, Opening(port, port)) for port in ports if ports[port] == name]
@@ -62,7 +68,8 @@ class OpenedTargets:
     def named(self, host: str, host_port: int, user: Callable[[], int | None]) -> OpenedService | None:
         """Return what a link's host leads to. A forwarded or private port serves only the `user` who owns it."""
         self._refresh()
-        opened, forwarded = self._opened.get(host_port, {}), self._forwarded.get(host_port, {})
+        opened = self._opened.get(host_port, {})
+        forwarded = self._forwarded.get(host_port, {})
         name = link_names.name_for(host, opened.keys() | forwarded.keys(), self._labels, self._reserved) or ""
         targets = _admitting(opened.get(name, ()), user) or _admitting(forwarded.get(name, ()), user)
         return OpenedService(name, targets) if targets else None

@@ -19,6 +19,7 @@ from appswitch.linux.firewall import firewall_copy
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.process import credentials
 from appswitch.linux.sockets import ports, sock_diag
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_loopback, pack
 from appswitch.model.containers import detours
@@ -31,7 +32,6 @@ from appswitch.trap.network import ProgramNetwork, namespaces_in_use
 from appswitch.trap.program import Failure, TrappedProgram, namespace_of
 from appswitch.trap.worker import Worker
 
-_DNS_PORT = 53
 _DOCKER_DNS = pack(DOCKER_DNS)
 
 
@@ -106,7 +106,7 @@ class EngineNetwork(ProgramNetwork):
         """Return whether a container outside AppSwitch, but in the same pod, listens on this loopback port."""
         if not is_loopback(destination):
             return False
-        if self._program.options.is_confined and (destination == _DOCKER_DNS or port == _DNS_PORT):
+        if self._program.options.is_confined and (destination == _DOCKER_DNS or port == DNS_PORT):
             return False  # a DNS server there would forward any name; Docker's listens at a random port
         try:
             return port in sock_diag.tcp_ports_listening(self.diag)

@@ -52,7 +52,8 @@ def admit(
     worker: Worker, container: Container, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]
 ) -> list[Service]:
     """Return the instances that this client may reach. A client at a container's address has its identity."""
-    address, engine_namespaces = client[0], worker.table.engine_namespaces
+    address = client[0]
+    engine_namespaces = worker.table.engine_namespaces
     own = engine_namespaces.of(container)
     engine_namespace = None if is_loopback(address) else engine_namespaces.at(address, own)
     party = outsider(address) if engine_namespace is None else engine_namespace.party(worker.table.policy.access())

@@ -7,7 +7,6 @@ cannot close that copy. It shuts the socket down with the listener, and lets the
 
 from __future__ import annotations
 
-import os
 from collections.abc import Collection
 from contextlib import suppress
 
@@ -32,7 +31,7 @@ def show(program: TrappedProgram, call: Call, native: int, port: int) -> None:
     """Give the calling process a copy of the native socket, if it has room."""
     with suppress(OSError, Failure):  # the call was interrupted, or its process has exited
         limit = procfs.open_files_limit(call.tid)
-        number = free_number(set(map(int, os.listdir(f"/proc/{call.tid}/fd"))), limit)
+        number = free_number(set(procfs.descriptors(call.tid)), limit)
         if number is not None and not procfs.same_socket(call.tid, native):
             program.connection_ports.add(port)
             program.replace(call, native, number, True)

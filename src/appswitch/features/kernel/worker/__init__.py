@@ -1,7 +1,11 @@
 """The worker's part in the kernel generator: the mode in which BPF programs (*hooks*) handle connect() without a trap.
 
-`programs` handles the few calls that are still trapped: socket(), bind() and listen(). `bound_sockets` reserves their
-ports, and `tcp_tables` lists the sockets in /proc/net. In the *fallback*, the worker relays what the hooks cannot
-connect directly: `outbound` completes a hooked client's connect, and `inbound` brings clients without hooks to a
-hooked listener.
+Start reading at `programs`, which is the worker extension. It handles the few calls that are still trapped: socket(),
+bind() and listen(). `bound_sockets` reserves their ports, and `tcp_tables` lists the sockets in /proc/net.
+`compiled_maps` delays every program's listen() until the hooks know the new listener. A *gate*, the BPF program on a
+listener, admits only known clients. `backstop` has the worker's socket at the listener's real port, which takes over
+when that closes.
+
+In the *fallback*, the worker relays what the hooks cannot connect directly: `outbound` completes a hooked client's
+connect, and `inbound` brings clients without hooks to a hooked listener.
 """

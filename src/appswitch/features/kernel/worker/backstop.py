@@ -36,14 +36,18 @@ class Backstop:
     """Accepts at `fd`, the result of `Hooks.open_backstop` for the real port `port`. Owns `fd`."""
 
     def __init__(self, worker: Worker, hooks: Hooks, listener: Listener, fd: int, port: int) -> None:
-        self._worker, self._listener, self._port = worker, listener, port
-        self._arrivals, self._gates = hooks.arrivals, hooks.gate_map
+        self._worker = worker
+        self._listener = listener
+        self._port = port
+        self._arrivals = hooks.arrivals
+        self._gates = hooks.gate_map
         self._acceptor = Acceptor(worker.events, fd, self._on_accept, worker.handle_fd_shortage)
         self._acceptor.start()
 
     def retire(self) -> None:
         """Close it when other hosts no longer need it. Call this once, after its listener has closed."""
-        self._arrivals, self._gates = self._arrivals.dup(), self._gates.dup()  # the program may exit meanwhile
+        self._arrivals = self._arrivals.dup()  # the program may exit meanwhile
+        self._gates = self._gates.dup()
         self._worker.listeners.real_ports.lingering.add(self._listener.row, self._port, self._close)
 
     def release(self) -> None:

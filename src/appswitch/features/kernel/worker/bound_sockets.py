@@ -1,8 +1,19 @@
 """Reserves the ports of a program's bound TCP sockets, whose addresses exist only in the storage of BPF *hooks*.
 
-close() is not trapped, so each bound socket is added to an epoll that is never waited on. The kernel removes the entry
-with the socket's last descriptor (epoll(7)). To judge a bind(), the sockets that still have its port get *twins* for a
-moment: sockets with the same address and options in the program's private namespace, where the kernel finds conflicts.
+Such a socket belongs to the host's namespace, and is not really bound, so the kernel would let any number of them have
+one port. Two tricks restore the kernel's own behaviour.
+
+The first tells which sockets are still open. close() is not trapped, and a copy of a socket in the worker would keep it
+open. But an epoll does not keep its files open: the kernel removes an entry when the socket's last descriptor is
+closed, in whichever process (epoll(7)). So each bound socket is added to an epoll that is never waited on, and the
+worker closes its copy. The epoll's file in /proc/self/fdinfo lists the remaining entries with their 64 bits of user
+data, which hold a `_Reservation`. The supervisor has a copy of the epoll, so the next worker reads the same list.
+
+The second decides whether a bind() conflicts with those sockets, without imitating the kernel's rules for wildcards,
+SO_REUSEADDR, SO_REUSEPORT and IPV6_V6ONLY. Each open socket that has the port gets a *twin* for a moment: a socket with
+the same address and options, which is really bound in the program's private namespace. The new socket's twin is then
+bound there too, and the kernel's answer is the program's. The options may have changed since the bind(), so they are
+read from the program's socket, which is found by its inode. Sockets that were bound alike need only one twin.
 """
 
 from __future__ import annotations
@@ -42,7 +53,10 @@ def key_of(program: int) -> str:
 
 
 class _Reservation(NamedTuple):
-    """The data of an epoll entry. Sockets of one `kind` were bound to the same address with the same options."""
+    """The data of an epoll entry. Sockets of one `kind` were bound to the same address with the same options.
+
+    It has 32 bits for the socket's inode, 16 for the port, and 16 for the kind, which is a checksum.
+    """
 
     inode: int
     port: int
@@ -60,14 +74,17 @@ class BoundSockets:
     """One program's bound sockets. `port in` tests whether an open one has that port."""
 
     def __init__(self, program: TrappedProgram, hooks: Hooks, supervisor: SupervisorLink) -> None:
-        self._program, self._hooks, self._supervisor = program, hooks, supervisor
+        self._program = program
+        self._hooks = hooks
+        self._supervisor = supervisor
         self._epoll = -1
         self._by_port: dict[int, dict[_Reservation, SocketFinder]] = {}
         self._adds_until_prune = _PRUNE_THRESHOLD
 
     def resume(self, fd: int) -> None:
         """Take ownership of the previous worker's epoll."""
-        self._epoll, host = fd, procfs.network_namespace(os.getpid())
+        self._epoll = fd
+        host = procfs.network_namespace(os.getpid())
         for each in self._open_reservations():
             self._by_port.setdefault(each.port, {})[each] = SocketFinder(host, each.inode)
 
@@ -83,6 +100,7 @@ class BoundSockets:
             self._supervisor.store(key_of(self._program.number), self._program.number, [self._epoll])
         options = bytes((sock.getsockopt(SOL_SOCKET, SO_REUSEADDR), state.reuseport, state.v6only))
         new = _Reservation(os.fstat(sock.fileno()).st_ino, state.local_port, zlib.crc32(state.local + options) & 0xFFFF)
+        # The entry asks for no event. Only its presence and its data matter.
         try:
             epoll.add(self._epoll, sock.fileno(), select.EPOLLONESHOT, new.packed())
         except FileExistsError:  # the call was interrupted before
@@ -111,6 +129,7 @@ class BoundSockets:
         for each, finder in list(self._by_port.get(port, {}).items()):
             if each.kind in kinds or each not in self._by_port.get(port, ()):
                 continue
+            # If the socket has left its descriptor, the epoll tells whether searching all processes is worthwhile.
             if (fd := finder.copy(lambda: each in self._prune())) >= 0:  # noqa: B023
                 with closing(_socket.socket(fileno=fd)) as sock:
                     state = self._hooks.state(sock)
@@ -123,8 +142,10 @@ class BoundSockets:
 
     def _prune(self) -> set[_Reservation]:
         """Forget the closed sockets, and return the reservations of the others."""
-        remaining, before = self._open_reservations(), self._by_port
-        self._by_port, self._adds_until_prune = {}, len(remaining) + _PRUNE_THRESHOLD
+        remaining = self._open_reservations()
+        before = self._by_port
+        self._by_port = {}
+        self._adds_until_prune = len(remaining) + _PRUNE_THRESHOLD
         for each in remaining:
             with suppress(KeyError):
                 finder = before[each.port][each]

@@ -33,7 +33,8 @@ class CompiledMaps:
 
     def delay_reply(self, program: TrappedProgram, call: Call) -> bool:
         """Return False if the maps reflect the current table. Otherwise reply once they do, or after a timeout."""
-        directory, version = self._table.directory, self._table.version()
+        directory = self._table.directory
+        version = self._table.version()
         if not compiled.is_behind(directory, version):
             return False
         self.watch()

@@ -71,8 +71,12 @@ class KernelListener:
         gate: int,
         on_closed: Callable[[], None],
     ) -> None:
-        self._worker, self._hooks, self._unix_listener, self._gate = worker, hooks, unix_listener, gate
-        self.listener, self.port = listener, port
+        self._worker = worker
+        self._hooks = hooks
+        self._unix_listener = unix_listener
+        self._gate = gate
+        self.listener = listener
+        self.port = port
         self._on_closed = on_closed
         self._backstop: Backstop | None = None
         self._dialing = 0
@@ -126,7 +130,9 @@ class KernelListener:
 
     def _dial(self, near: _socket.socket, note: Note) -> None:
         """Connect to the real listener from a random loopback address, so that TIME_WAIT never exhausts the ports."""
-        worker, arrivals, source = self._worker, self._hooks.arrivals, b"\x7f" + os.urandom(2) + b"\2"
+        worker = self._worker
+        arrivals = self._hooks.arrivals
+        source = b"\x7f" + os.urandom(2) + b"\2"
         tcp.reset_on_close(near)
         far = _socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         far.bind((socket.inet_ntoa(source), 0))

@@ -18,6 +18,7 @@ from appswitch.features.kernel.hooks import Hooks
 from appswitch.features.kernel.worker.inbound import splice
 from appswitch.linux.events import clock
 from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import is_loopback
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
@@ -35,14 +36,14 @@ from appswitch.trap.transports.background import DetachedConnect
 from appswitch.trap.transports.local_failover import offer
 from appswitch.trap.worker import Worker
 
-_DNS_PORT = 53
-
 
 class FallbackPort:
     """The loopback listener that gets one program's redirected connects. BPF keeps others out. Owns `fd`."""
 
     def __init__(self, worker: Worker, program: TrappedProgram, hooks: Hooks, fd: int) -> None:
-        self._worker, self._program, self._hooks = worker, program, hooks
+        self._worker = worker
+        self._program = program
+        self._hooks = hooks
         self._acceptor = Acceptor(worker.events, fd, self._on_accept, worker.handle_fd_shortage)
         self._acceptor.start()
 
@@ -59,7 +60,8 @@ class FallbackPort:
         state = self._hooks.state(near)
         if state.path == layout.FALLBACK:
             # `state` describes the accepted socket, so its peer is the program.
-            local, peer = (state.peer, state.peer_port), (state.local, state.local_port)
+            local = (state.peer, state.peer_port)
+            peer = (state.local, state.local_port)
             end = End(0, self._program.number, REMOTE, socket.AF_INET, server=False, local=local, peer=peer)
             _FallbackConnect(self._worker, self._program, end, near).start()
         else:
@@ -71,7 +73,8 @@ class _FallbackConnect(DetachedConnect):
 
     def __init__(self, worker: Worker, program: TrappedProgram, end: End, near: _socket.socket) -> None:
         super().__init__(worker, program, end)
-        self._near, self._started_at = near, clock.now()
+        self._near = near
+        self._started_at = clock.now()
         self._note = Note(REMOTE, *end.local, *end.peer)
 
     def succeed(self, real: _socket.socket) -> None:
@@ -85,7 +88,7 @@ class _FallbackConnect(DetachedConnect):
         tcp.reset(self._near)
 
     def start(self) -> None:
-        if self.end.peer[1] == _DNS_PORT:
+        if self.end.peer[1] == DNS_PORT:
             self._connect_to_resolver()
         else:
             detached_route.execute(self, self._started_at, self._connect_to_service, self._dial_outside)
@@ -99,7 +102,8 @@ class _FallbackConnect(DetachedConnect):
         self._near.close()
 
     def _connect_to_service(self, reach: Reach, _routed_port: int) -> None:
-        worker, port = self.worker, self.end.peer[1]
+        worker = self.worker
+        port = self.end.peer[1]
         self._note = self._note._replace(server=reach.destination) if reach.is_redirected else self._note
         rows = worker.balancer.order(reach, self.program)
         worker.balancer.count(rows)

@@ -68,7 +68,8 @@ class KernelCalls(WorkerExtension):
     provides = Feature.KERNEL_GENERATOR
 
     def __init__(self, worker: Worker, supervisor: SupervisorLink) -> None:
-        self._worker, self._supervisor = worker, supervisor
+        self._worker = worker
+        self._supervisor = supervisor
         self._host = procfs.network_namespace(os.getpid())
         self._hooks: dict[int, Hooks] = {}
         self._ports: dict[int, FallbackPort] = {}
@@ -206,9 +207,11 @@ class KernelCalls(WorkerExtension):
         otherwise(worker, program, call)
 
     def _bind(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
-        raw, state = read_address(program, call), hooks.state(sock)
+        raw = read_address(program, call)
+        state = hooks.state(sock)
         raw = own_addresses.for_bind(self._worker.table, program.identity.vip, raw)
-        wanted_port, bound_sockets = int.from_bytes(raw[2:4]), self._bound_sockets[program.number]
+        wanted_port = int.from_bytes(raw[2:4])
+        bound_sockets = self._bound_sockets[program.number]
         if self._waits_for_port(program, call, wanted_port):
             return
         with closing(new_twin(program, sock, state)) as twin:
@@ -249,7 +252,9 @@ class KernelCalls(WorkerExtension):
         return held
 
     def _listen(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
-        worker, state, backlog = self._worker, hooks.state(sock), listen.backlog_of(call)
+        worker = self._worker
+        state = hooks.state(sock)
+        backlog = listen.backlog_of(call)
         self._remove_if_closed(self._servers.get(state.real_port))
         if self._waits_for_port(program, call, state.local_port if state.bound else 0):
             return
@@ -277,7 +282,9 @@ class KernelCalls(WorkerExtension):
         self, program: TrappedProgram, sock: Borrowed, hooks: Hooks, twin: _socket.socket, backlog: int
     ) -> Service:
         """Listen at a real port, and publish a Unix listener at which the worker accepts clients without hooks."""
-        worker, identity, instance = self._worker, program.identity, self._worker.listeners.new_instance(program)
+        worker = self._worker
+        identity = program.identity
+        instance = self._worker.listeners.new_instance(program)
         address, port = name_of(twin)
         state = hooks.state(sock)._replace(local=address, local_port=port, program=program.number)
         state = state._replace(bound=state.bound or layout.BOUND_PORT)
