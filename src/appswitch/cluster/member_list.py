@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 #: The gossip tag that holds a member's version of AppSwitch.
 VERSION = "appswitch"
 #: The kinds of member: hosts of the cluster, and other agents that are known through Serf.
-SWITCH, SERF = "switch", "serf"
+SWITCH = "switch"
+SERF = "serf"
 _STATES = {
     MemberState.ALIVE: "alive",
     MemberState.SUSPECT: "suspect",
@@ -44,7 +45,8 @@ class MemberList:
     """Updates the table's members, and records changes as events. `own` is this host's name."""
 
     def __init__(self, table: Table, own: str) -> None:
-        self._table, self._own = table, own
+        self._table = table
+        self._own = own
         #: Returns a description of the tunnel to a member.
         self.tunnel_of: Callable[[str], dict[str, Any] | None] = lambda name: None
         #: The time at which each member entered its state, by the wall clock and by `linux.events.clock`.
@@ -79,7 +81,8 @@ class MemberList:
 
     def drop_inherited(self) -> None:
         """Record as gone the inherited members that have not appeared since this router started."""
-        gone, self._inherited = self._inherited, {}
+        gone = self._inherited
+        self._inherited = {}
         hosts = [(name, record) for name, record in gone.items() if is_switch(record)]
         events.add(self._table.directory, [entry for host in hosts for entry in event.of_host(*host, None)])
 

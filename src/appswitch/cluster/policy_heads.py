@@ -42,7 +42,8 @@ class CutReport(NamedTuple):
     unjudged: list[str]
 
     def truncated(self) -> CutReport:
-        lines, omitted = self.unjudged[:_MAX_LINES], len(self.unjudged) - _MAX_LINES
+        lines = self.unjudged[:_MAX_LINES]
+        omitted = len(self.unjudged) - _MAX_LINES
         rest = [f"{omitted} more connections: see `appswitch logs` on that host"] if omitted > 0 else []
         return self._replace(unjudged=[line[:_MAX_LINE_LENGTH] for line in lines] + rest)
 

@@ -14,9 +14,11 @@ from appswitch.model.states import DRAINING, SLOW, STALLED, STARTING, STOPPING, 
 _BY_SEVERITY = (UP, SLOW, STALLED, STARTING, UNHEALTHY, DRAINING, STOPPING)
 
 #: The causes that affect all instances of a program.
-CHECK, DRAIN = "check", "drain"
+CHECK = "check"
+DRAIN = "drain"
 #: Causes whose marks change no state. Their `detail` names the program's egress gateway for one address family.
-GATEWAY4, GATEWAY6 = "gateway 4", "gateway 6"
+GATEWAY4 = "gateway 4"
+GATEWAY6 = "gateway 6"
 #: Used in place of a program's number to mark all programs of this host, including future ones.
 HOST = 0
 DEFAULT_GRACE = 15.0  # seconds

@@ -33,8 +33,10 @@ from appswitch.table.telemetry import events
 
 log = logging.getLogger("appswitch.router")
 
-#: Seconds between checks of the key's usage, and until a failed rotation is retried.
-_POLL_INTERVAL, _RETRY_INTERVAL = 1.0, 60.0
+#: Seconds between checks of the key's usage.
+_POLL_INTERVAL = 1.0
+#: Seconds until a failed rotation is retried.
+_RETRY_INTERVAL = 60.0
 #: All hosts reach the limit at about the same time. Each waits a random part of these seconds, so that one goes first.
 _MAX_JITTER = 5.0
 
@@ -51,8 +53,13 @@ class ClusterKeys:
         replication: Replication,
         send: Callable[[Message], None],
     ) -> None:
-        self._host, self._table_path, self._key_names = settings.name, table_path, settings.ring.names
-        self._mirror, self._members, self._replication, self._send = mirror, members, replication, send
+        self._host = settings.name
+        self._table_path = table_path
+        self._key_names = settings.ring.names
+        self._mirror = mirror
+        self._members = members
+        self._replication = replication
+        self._send = send
         #: Set when gossip has started.
         self.node: Node | None = None
         self._usage = KeyUsage(settings.wear)  # "wear" is the stored name of the packet counts
@@ -64,7 +71,8 @@ class ClusterKeys:
 
     def adopt(self, ring: Ring) -> None:
         """Replace the ring with the one that an admin sent at enrollment, before gossip starts."""
-        self.changes.ring, self._key_names = ring, ring.names
+        self.changes.ring = ring
+        self._key_names = ring.names
         self._send(messages.RingChanged(ring.document()))
 
     def on_confirmed(self, ring: Ring) -> None:
@@ -96,7 +104,8 @@ class ClusterKeys:
     async def keep_rotating(self, is_isolated: Callable[[], bool]) -> None:
         """Rotate the key whenever that is due. `is_isolated` tells if this host knows members but reaches none."""
         loop = asyncio.get_running_loop()
-        next_try, grace_until = 0.0, loop.time() + _RETRY_INTERVAL
+        next_try = 0.0
+        grace_until = loop.time() + _RETRY_INTERVAL
         while True:
             self._update_usage()
             in_grace = is_isolated() and loop.time() < grace_until  # it may still find the others
@@ -113,7 +122,8 @@ class ClusterKeys:
 
     def _update_usage(self) -> None:
         """Add the packets sealed since the last call, and save or broadcast the counts if that is due."""
-        ring, node = self.changes.ring, self._members.node
+        ring = self.changes.ring
+        node = self._members.node
         hosts = sum(member.state != MemberState.LEFT for member in node.members())
         self._usage.add(ring.primary, node.sealed - self._counted, hosts)
         self._counted = node.sealed

@@ -33,7 +33,9 @@ class HostQueries:
     """Both directions of the forwarding. `name` is this host's name in the cluster."""
 
     def __init__(self, run_dir: RunDir, name: str, security: ClusterSecurity) -> None:
-        self._run_dir, self._name, self._security = run_dir, name, security
+        self._run_dir = run_dir
+        self._name = name
+        self._security = security
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
 
     async def open(self, node: Node) -> None:
@@ -44,7 +46,8 @@ class HostQueries:
         """Read a local process's requests by host, send them in parallel, and write back all replies."""
         with closing(writer), suppress(OSError, EOFError, wire.MalformedMessage):
             message = wire.decode(await _read(reader, wire.REPLY_LIMIT))
-            members, requests = {member.name: member for member in self._node.members()}, message["requests"]
+            members = {member.name: member for member in self._node.members()}
+            requests = message["requests"]
             replies = await asyncio.gather(
                 *(self._ask(members.get(host), message["uid"], request) for host, request in requests.items())
             )

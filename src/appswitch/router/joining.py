@@ -30,8 +30,10 @@ log = logging.getLogger("appswitch.router")
 JOIN_TIMEOUT = 8.0
 #: Seconds for a second attempt through the tunnel. WireGuard repeats a lost handshake after 5 s.
 _TUNNEL_RETRY_TIMEOUT = 6.0
-#: Seconds between attempts to reach former members: while this host is alone, and the limit of the backoff afterwards.
-RETRY_INTERVAL, MAX_RETRY_INTERVAL = 5.0, 60.0
+#: Seconds between attempts to reach former members, while this host is alone.
+RETRY_INTERVAL = 5.0
+#: The limit of the backoff afterwards, in seconds.
+MAX_RETRY_INTERVAL = 60.0
 #: Seconds after which a host that has found some members stops looking for the rest.
 RECONNECT_TIMEOUT = 24 * 3600.0
 
@@ -150,7 +152,8 @@ def is_alone(node: Node) -> bool:
 
 async def reconnect(node: Node, seeds: list[Address], on_attempt: Callable[[], None]) -> None:
     """Contact former members until gossip knows them all. Stopping at the first could leave the cluster split."""
-    interval, deadline = RETRY_INTERVAL, time.monotonic() + RECONNECT_TIMEOUT
+    interval = RETRY_INTERVAL
+    deadline = time.monotonic() + RECONNECT_TIMEOUT
     while is_alone(node) or time.monotonic() < deadline:
         known = [node.local] if is_alone(node) else node.members()
         seeds = list(set(seeds) - {(member.address, member.port) for member in known})

@@ -40,7 +40,10 @@ class Members:
         network: ClusterNetwork,
         save: Callable[[messages.MembersChanged], None],
     ) -> None:
-        self._own_name, self._mirror, self._network, self._save = settings.name, mirror, network, save
+        self._own_name = settings.name
+        self._mirror = mirror
+        self._network = network
+        self._save = save
         self._records = table.records
         self.listing = MemberList(table, settings.name)
         self.listing.tunnel_of = network.describe_tunnel
@@ -71,7 +74,8 @@ class Members:
     def write(self, serf_members: Iterable[Member]) -> None:
         """Update the table. Save the live members' addresses, and all members but those that have left for good."""
         self.listing.write(self.all(), self._mirror, serf_members)
-        live, gossiped = self.addresses(self.others())[:_MAX_SAVED_ADDRESSES], self.node.members()
+        live = self.addresses(self.others())[:_MAX_SAVED_ADDRESSES]
+        gossiped = self.node.members()
         left = {member.name for member in gossiped if member.state == MemberState.LEFT}
         standby = {name for name in left if self._mirror.last_seen(name).standby}
         self._report_standby(standby - {self._own_name})
@@ -79,7 +83,8 @@ class Members:
         kept = [member for member in gossiped + self._still_absent(gossiped) if member.name not in omitted]
         peers = sorted((member.name, member.address, member.port) for member in kept)[:MAX_PEERS]
         if (live and set(live) != set(self._saved_addresses)) or peers != self._saved_peers:
-            self._saved_addresses, self._saved_peers = live, peers
+            self._saved_addresses = live
+            self._saved_peers = peers
             self._save(messages.MembersChanged(live, peers))
 
     def _report_standby(self, names: Iterable[str]) -> None:
@@ -97,7 +102,8 @@ class Members:
         if not self._absent:
             return []
         # A host that was renamed is recognized by its address.
-        names, addresses = {member.name for member in known}, {(member.address, member.port) for member in known}
+        names = {member.name for member in known}
+        addresses = {(member.address, member.port) for member in known}
         self._absent = [
             member
             for member in self._absent

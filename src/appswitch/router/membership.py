@@ -34,9 +34,11 @@ _STATE = "/var/lib/appswitch"
 #: joining the other hosts without the tunnel.
 _SECURE_SEEDS = "secure_seeds"
 _MACHINE_IDS = ("/etc/machine-id", "/sys/class/dmi/id/product_uuid")
-MAX_SEEDS, MAX_PEERS = 16, 256
+MAX_SEEDS = 16
+MAX_PEERS = 256
 #: Values of `SavedOption.origin`.
-FLAG, ENVIRONMENT = "flag", "environment"
+FLAG = "flag"
+ENVIRONMENT = "environment"
 #: The `enrollment` of a host that creates the certificate authority.
 FOUNDER = "found"
 NO_ADDRESS_PROBLEM = "this host has no address by which others could reach it: see `appswitch logs`"

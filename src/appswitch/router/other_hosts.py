@@ -28,8 +28,10 @@ from appswitch.table.store import Table
 OPERATIONS = (Drain.op, ChangeTags.op, ListEvents.op, ListFlows.op, ListPrograms.op, ListServices.op, GetTraffic.op)
 #: The operations that change the other host. In a secure cluster they need an admin's signature.
 ADMIN_OPERATIONS = (Drain.op, ChangeTags.op)
-#: Seconds to wait for a host's first response, and for all answers.
-FIRST_RESPONSE_TIMEOUT, ANSWER_TIMEOUT = 3.0, 10.0
+#: Seconds to wait for a host's first response.
+FIRST_RESPONSE_TIMEOUT = 3.0
+#: Seconds to wait for all answers.
+ANSWER_TIMEOUT = 10.0
 #: The request key that holds the remote user for whom the router makes a request.
 ON_BEHALF = "on_behalf_of"
 _STANDBY = "its switch is down, with programs on standby: repeat this when it is up, or choose a host with --host"
@@ -107,7 +109,8 @@ def forward(run_dir: RunDir, table: Table, uid: int, request: AskHosts) -> HostA
     known_hosts = names(table)
     hosts = known_hosts if request.hosts is None else request.hosts
     result = ask(run_dir, uid, {host: request.request for host in known_hosts if host in hosts})
-    members, problems = table.members(), result["problems"]
+    members = table.members()
+    problems = result["problems"]
     for host in hosts:
         if host not in known_hosts:
             is_on_standby = members.get(host, {}).get("standby")
@@ -115,7 +118,8 @@ def forward(run_dir: RunDir, table: Table, uid: int, request: AskHosts) -> HostA
     if (name := request.name) is not None:  # ignore the problems of hosts that do not run this program
         result["warnings"] = {}
         for host in problems.keys() & members.keys():
-            state, last_names = members[host]["state"], members[host].get("names")
+            state = members[host]["state"]
+            last_names = members[host].get("names")
             if state == "alive" and host not in result["unreached"] and not _runs(table, host, name):
                 del problems[host]
             elif last_names is not None and name not in last_names:

@@ -54,7 +54,9 @@ class OwnAddress:
 
     def watch(self, members: Callable[[], list[Address]], on_change: Callable[[], None]) -> None:
         """Call `on_change` whenever the address changes. `members` returns the addresses that it must reach."""
-        self._netlink, self._members, self._on_change = addresses.watch(), members, on_change
+        self._netlink = addresses.watch()
+        self._members = members
+        self._on_change = on_change
         asyncio.get_running_loop().add_reader(self._netlink, self._refresh)
 
     def _refresh(self) -> None:

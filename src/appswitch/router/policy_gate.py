@@ -50,13 +50,17 @@ class PolicyGate:
         cluster: str,
         starting: bool,
     ) -> None:
-        self._table, self._mirror, self._replication, self._cluster = table, mirror, replication, cluster
+        self._table = table
+        self._mirror = mirror
+        self._replication = replication
+        self._cluster = cluster
         self._verify = verify
         self._deadline = asyncio.get_running_loop().time() + SYNC_TIMEOUT
         self._changed = asyncio.Event()  # set when `_is_ready` may have a new answer
         self._contacted = asyncio.Event()  # set when there is no more need to wait for a member's first answer
         self._done = asyncio.Event()  # set when the policy is synced and the gate is open
-        self._tried_all_seeds = self._is_founding = False
+        self._tried_all_seeds = False
+        self._is_founding = False
         self._is_starting = starting
         replication.on_written = self._changed.set
 
@@ -81,7 +85,8 @@ class PolicyGate:
         await asyncio.gather(self._sync(), self._follow_owners())
 
     async def _follow_owners(self) -> None:
-        loop, policy_changed = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        policy_changed = asyncio.Event()
         with closing(changes.Watcher(self._table.directory, changes.ACCESS)) as watcher:
             while True:
                 watcher.clear()  # only between rounds: `changes.wait_until_handled` takes it to mean "done"
@@ -106,7 +111,8 @@ class PolicyGate:
             self._mirror.retry()
 
     async def _sync(self) -> None:
-        loop, watcher = asyncio.get_running_loop(), self._table.records.watch(policy_heads.HEAD)
+        loop = asyncio.get_running_loop()
+        watcher = self._table.records.watch(policy_heads.HEAD)
 
         def on_head() -> None:
             watcher.clear()

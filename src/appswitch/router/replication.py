@@ -45,7 +45,10 @@ class Replication:
     node: Node = field(init=False)  # set by the router
 
     def __post_init__(self) -> None:
-        self._writing = self._comparing = self._retrying = False  # whether that task is running or scheduled
+        #: Whether each of these tasks is running or scheduled.
+        self._writing = False
+        self._comparing = False
+        self._retrying = False
         #: Whether another member's state has been received.
         self.has_merged = False
         #: Called after received rows have been written.
@@ -57,7 +60,8 @@ class Replication:
 
     def begin(self) -> None:
         """Read this host's rows, and prepare the first broadcasts of this epoch."""
-        self._first_broadcasts, self._first_epoch = self._mirror.publish_all(), self._mirror.replica.epoch
+        self._first_broadcasts = self._mirror.publish_all()
+        self._first_epoch = self._mirror.replica.epoch
 
     def announce(self) -> None:
         """Broadcast this host's changes or else its latest update number, so that others can fetch what they lack."""
@@ -197,7 +201,8 @@ class Replication:
 
     def _arm_repair(self) -> None:
         """Set the timer for the next repair, unless it is already set to fire earlier."""
-        due, timer = self._repair.due(), self._repair_timer
+        due = self._repair.due()
+        timer = self._repair_timer
         if due == math.inf or (timer is not None and timer.when() <= due):
             return
         if timer is not None:
@@ -207,6 +212,7 @@ class Replication:
     def _on_repair(self) -> None:
         self._repair_timer = None
         for request in self._repair.tick(asyncio.get_running_loop().time()):
-            member, wanted = request.member, request.wanted
+            member = request.member
+            wanted = request.wanted
             self._spawn(self.node.fetch(member, wanted) if wanted else self.node.sync(member))
         self._arm_repair()

@@ -79,42 +79,47 @@ class Router:
         options: messages.StartRouter,
         security_class: type[ClusterSecurity],
     ) -> None:
-        self._counters, self._options = counters, options
-        self._settings = settings = Membership.of(options.membership)
-        self._table = table = Table(RunDir(run_dir).table)
+        self._counters = counters
+        self._options = options
+        self._settings = Membership.of(options.membership)
+        self._table = Table(RunDir(run_dir).table)
         self._stopping = asyncio.Event()
         self._supervisor = SupervisorChannel(control, self._stopping.set)
         self._tasks: set[asyncio.Task[None]] = set()
+        settings = self._settings
         count_refusal = partial(counters.add, "rows_refused")
-        self._mirror = mirror = Mirror(
-            table,
+        self._mirror = Mirror(
+            self._table,
             settings.name,
             random.getrandbits(32),
             count_refusal,
             self.on_ring_received,
             lambda key, count: self._keys.merge_usage(key, count),
         )
-        self._security = security = security_class(
-            SecurityContext(settings, options.membership_path, options.starting, table, mirror, self)
-        )
-        self._network = network = security.network
-        self._members = members = Members(settings, table, mirror, network, self._supervisor.send)
+        context = SecurityContext(settings, options.membership_path, options.starting, self._table, self._mirror, self)
+        self._security = security_class(context)
+        self._network = self._security.network
+        self._members = Members(settings, self._table, self._mirror, self._network, self._supervisor.send)
         # If only the router has restarted, the others are probably alive: they get time to answer first.
-        members.lists_absent = options.starting
-        self._replication = Replication(mirror, members.others, count_refusal, self.spawn, self._on_member_change)
+        self._members.lists_absent = options.starting
+        self._replication = Replication(
+            self._mirror, self._members.others, count_refusal, self.spawn, self._on_member_change
+        )
         self._gate = PolicyGate(
-            table, mirror, self._replication, security.verify_policy, settings.label, options.starting
+            self._table, self._mirror, self._replication, self._security.verify_policy, settings.label, options.starting
         )
         self._joiner = ClusterJoiner(
-            settings, members, network, self._replication, self._gate, self.spawn, list(settings.seeds)
+            settings, self._members, self._network, self._replication, self._gate, self.spawn, list(settings.seeds)
         )
         self._keys: ClusterKeys = ClusterKeys(
-            settings, table.directory, mirror, members, self._replication, self._supervisor.send
+            settings, self._table.directory, self._mirror, self._members, self._replication, self._supervisor.send
         )
         self._own_address = OwnAddress(settings)
         self._serf = self._create_serf_member()
-        #: Whether gossip has started, and whether programs' traffic uses the tunnel.
-        self._is_gossiping = self._is_encrypting = False
+        #: Whether gossip has started.
+        self._is_gossiping = False
+        #: Whether programs' traffic uses the tunnel.
+        self._is_encrypting = False
 
     # Starting and stopping
 
@@ -151,13 +156,15 @@ class Router:
 
     async def _start_gossip(self, host_queries: HostQueries) -> None:
         """Find this host's address, listen, and join if that is required. Raises JoinError or SwitchError."""
-        own_address, settings, options = self._own_address, self._settings, self._options
+        own_address = self._own_address
+        settings = self._settings
+        options = self._options
         self._security.prepare()
         await own_address.find(wait=lambda: not options.must_join and not self._stopping.is_set())
         await self._secure_gossip()
         tunnel_address = self._network.gossip_address()
         address = (tunnel_address or own_address.here.address, settings.gossip_port)
-        self._replication.node = self._members.node = node = Node(
+        node = Node(
             NodeSettings(
                 name=settings.name,
                 bind=address if tunnel_address else (own_address.wildcard, settings.gossip_port),
@@ -174,6 +181,8 @@ class Router:
             versioned_state=self._replication,
             answerer=host_queries.answer,
         )
+        self._replication.node = node
+        self._members.node = node
         self._gate.begin(has_seeds=any(seed != address for seed in self._joiner.seeds))
         self._replication.begin()
         self.spawn(self._gate.run())
@@ -181,7 +190,8 @@ class Router:
             with explain_bind_errors(address[1], "perhaps another switch on this host: choose one with --gossip-port"):
                 await node.start()
             undo.push_async_callback(node.close)
-            self._is_gossiping, self._keys.node = True, node
+            self._is_gossiping = True
+            self._keys.node = node
             self._supervisor.set_handler(self._on_message)
             await host_queries.open(node)
             if self._serf is not None:

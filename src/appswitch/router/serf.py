@@ -27,8 +27,10 @@ log = logging.getLogger("appswitch.router")
 
 #: The gossip tag in which a host advertises its Serf port to the other AppSwitch hosts.
 PORT_TAG = "serf"
-#: Seconds between attempts to reach agents, and the timeout of one attempt.
-_RETRY_INTERVAL, _JOIN_TIMEOUT = 3.0, 8.0
+#: Seconds between attempts to reach agents.
+_RETRY_INTERVAL = 3.0
+#: Seconds for one attempt.
+_JOIN_TIMEOUT = 8.0
 #: The number of AppSwitch hosts that are tried as Serf seeds in one round.
 _MAX_SEED_HOSTS = 3
 #: The number of members to sync with after a successful join.

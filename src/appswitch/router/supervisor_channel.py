@@ -17,7 +17,8 @@ class SupervisorChannel:
     """Queues incoming messages until there is a handler. Calls `on_close` when the supervisor hangs up."""
 
     def __init__(self, sock: socket.socket, on_close: Callable[[], None]) -> None:
-        self._sock, self._on_close = sock, on_close
+        self._sock = sock
+        self._on_close = on_close
         self._queue: list[Message] = []
         self._handle: Callable[[Message], None] = self._queue.append
         asyncio.get_running_loop().add_reader(sock, self._on_readable)

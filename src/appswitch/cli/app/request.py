@@ -71,8 +71,12 @@ class StartRequest:
         for_command: bool = False,
         env_files: Sequence[Path] | None = None,
     ) -> None:
-        self.plan, self.keys, self._distributed, self._restart = plan, keys, distributed, list(restart)
-        self._for_command, self._env_files = for_command, env_files
+        self.plan = plan
+        self.keys = keys
+        self._distributed = distributed
+        self._restart = list(restart)
+        self._for_command = for_command
+        self._env_files = env_files
         self.state = StateDir(run_dir, plan.name, os.environ)
         self.names = [name for key in keys for name in plan.parts[key].instance_names]
         self.errors = Printer(self.names, 2)
@@ -139,7 +143,8 @@ class StartRequest:
 
     def _prepare(self) -> None:
         """Stop what a killed runner has left, before a new one starts. Raises SwitchError if the names are taken."""
-        plan, record = self.plan, self.state.read()
+        plan = self.plan
+        record = self.state.read()
         if record is None or record.digest != plan.digest:
             record = CopyRecord(plan.name, plan.file)
         observed = self._ask_switch()
@@ -204,7 +209,8 @@ class StartRequest:
 
     def wait_until_settled(self, timeout: float) -> int:
         """Wait until the parts are ready or have failed. Return the signal that interrupted the wait, or 0."""
-        session, caught = self.session, []
+        session = self.session
+        caught = []
 
         def on_interrupt(signum: int, _: object) -> None:
             caught.append(signum)
@@ -239,7 +245,8 @@ class StartRequest:
 
     def release(self) -> None:
         """Stop the application and wait for it, if it runs only for this command. Another Ctrl-C kills it."""
-        session, started_at = self.session, time.monotonic()
+        session = self.session
+        started_at = time.monotonic()
 
         def kill(*_: object) -> None:
             if session.is_ending and time.monotonic() - started_at > REPEAT_DELAY:

@@ -1,7 +1,14 @@
-"""Implements `appswitch app`, a client of the switch that runs the programs of an application file (docs/apps.md).
+"""Applications: `appswitch app` runs the programs of an application file, and browsers reach them (docs/apps.md).
 
-A *part* is one entry of app.toml. A *copy* is one running application, such as that of a git worktree. `file/` turns
-app.toml into a plan (`plan.py`), and `runner/` is the background process that carries it out. Commands find a runner
-through its directory (`state.py`) and talk to it with `session.py`. `readiness.py` asks the switch which parts are
+A *part* is one entry of app.toml. A *copy* is one running application, such as that of a git worktree. Start reading at
+`plan.py`, which describes a copy. `file/`, `runner/` and the modules here are a client of the switch. `supervisor/` and
+`worker/` run inside it.
+
+On `app up`, `file/planner.py` turns each part into arguments of `run`, and `model/apps/app_tags.py` has the tags that
+make that program a part. A background process, the *runner*, starts it when `runner/dependencies.py` allows. The runner
+then asks the switch who listens (`supervisor/app_query.py`), and `readiness.py` decides from the answer which parts are
 ready.
+
+Later commands find the runner through its directory (`state.py`), and talk to it with `session.py`. If it was killed,
+`leftovers.py` stops its parts. `systemd.py` generates units that run the parts without a runner.
 """

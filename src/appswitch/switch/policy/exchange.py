@@ -49,7 +49,8 @@ def publish(
 
     An admin host offers all, so that no member can block a version by falsely claiming to offer it.
     """
-    previous, own_host = head_of(table), table.policy.access().host
+    previous = head_of(table)
+    own_host = table.policy.access().host
 
     def is_offered(id_: str) -> bool:
         holders = [host for host, head in heads.items() if id_ in head.has]

@@ -201,7 +201,9 @@ class Store:
 
     def _adopt(self, updated: History, current: str, heads: dict[str, Head]) -> None:
         """Enforce, save, then announce. In this order, a full disk cannot keep the previous version in force."""
-        previous, report, failure = policy_heads.head_of(self.table), None, None
+        previous = policy_heads.head_of(self.table)
+        report = None
+        failure = None
         if current != previous.current:
             version = updated.version(current)
             self._enforce(version, _parse_version(updated, current))
@@ -239,7 +241,8 @@ class Store:
 
     def _enforce(self, version: Version, document: PolicyDocument) -> None:
         """Write the policy into the table. If it has changed, wait until the other processes have applied it."""
-        policy, had_owners = self.table.policy, bool(self.table.policy.owners())
+        policy = self.table.policy
+        had_owners = bool(self.table.policy.owners())
         new_owners = Owners(document.owners, version.title, self.view.network)
         if not policy.put(version.title, document.compiled, document.default, document.default_line, new_owners):
             return

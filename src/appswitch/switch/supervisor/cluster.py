@@ -48,7 +48,8 @@ log = logging.getLogger("appswitch.supervisor")
 #: Seconds for the router to join or to leave.
 _ROUTER_TIMEOUT = 20.0
 #: The limits on the names in one release, which must fit into one message to the router.
-_MAX_TARGETS, _MAX_TARGET_LENGTH = 128, 255
+_MAX_TARGETS = 128
+_MAX_TARGET_LENGTH = 255
 _NOT_IN_A_CLUSTER = (
     "this switch is not in a cluster: create one with `appswitch up --node-interface eth0`, or with the address "
     "at which other hosts reach this one"
@@ -63,8 +64,12 @@ class Cluster:
     """Runs the router while this switch is a member. The keeper, a process, holds the state for the next supervisor."""
 
     def __init__(self, context: SupervisorContext, membership_path: str, failover_grace: str) -> None:
-        self._run_dir, self._roles, self._router = context.run_dir, context.roles, context.roles.router
-        self._keeper, self._children, self._control = context.keeper, context.children, context.control
+        self._run_dir = context.run_dir
+        self._roles = context.roles
+        self._router = context.roles.router
+        self._keeper = context.keeper
+        self._children = context.children
+        self._control = context.control
         self.membership_path = membership_path
         self._identity = context.features.host_identity(membership_path)
         self._failover_grace = grace_seconds(failover_grace)
@@ -74,7 +79,8 @@ class Cluster:
         self.membership: Membership | None = None
         self.node = LocalNode()
         #: The arguments of `begin`. A rejoin succeeds even if no member answers.
-        self._must_join = self._rejoining = False
+        self._must_join = False
+        self._rejoining = False
         #: True if the pending join fails unless it can be saved.
         self._must_save = False
         #: The members that were last known to be alive.
@@ -112,8 +118,12 @@ class Cluster:
                 table.announce_drain()
         settings = self._with_host_state(settings)
         self._file.load()
-        self._rejoining, self._must_save = rejoining, not self._file.is_up_to_date(settings)
-        self.membership, self._must_join, self.failure, self._leaving = settings, must_join, None, False
+        self._rejoining = rejoining
+        self._must_save = not self._file.is_up_to_date(settings)
+        self.membership = settings
+        self._must_join = must_join
+        self.failure = None
+        self._leaving = False
         self._join_seeds = list(settings.seeds)
         if not settings.seeds:
             self.on_founded(settings.label)
@@ -139,7 +149,8 @@ class Cluster:
         """Save the host's drain and options with its membership, if it has one. Raises SwitchError if that fails."""
         if self.membership is None or self._leaving:
             return
-        before, self.membership = self.membership, self._with_host_state(self.membership)
+        before = self.membership
+        self.membership = self._with_host_state(self.membership)
         if self._must_save or (before == self.membership and self._file.is_up_to_date(before)):
             return
         self._save()
@@ -264,7 +275,8 @@ class Cluster:
     def _begin_leaving(self, failure: str | None, advice: str | None = None) -> None:
         """Start leaving the cluster. `failure` is reported once this host has left."""
         self._file.cancel_retry()
-        self.failure, self._leave_advice = failure, advice
+        self.failure = failure
+        self._leave_advice = advice
         with suppress(OSError), closing(Table(self._run_dir.table)) as table:  # if it is full, the advice applies
             table.records.put(DEPARTURE, "", REQUESTED)
         self._leaving = True
@@ -281,7 +293,8 @@ class Cluster:
         """Forward the request to the router, whose reply goes to the client."""
         self._check_ready(client)
         self._require_router()
-        action, key = request.action, request.key
+        action = request.action
+        key = request.key
         if action == "add":
             try:
                 key = (parse(key) if key is not None else keys.new_secret()).hex()
@@ -444,7 +457,8 @@ class Cluster:
         self._finish(reason)
 
     def _complete_leave(self) -> None:
-        self.membership, self._leaving = None, False
+        self.membership = None
+        self._leaving = False
         self._keeper.drop("cluster")
         with closing(Table(self._run_dir.table)) as table:
             departure = table.records.get(DEPARTURE, "")
@@ -472,9 +486,12 @@ class Cluster:
 
     def _finish(self, failure: str | None, remark: str = "") -> None:
         """Finish the pending join or leave, and reply to the clients that wait for it. `remark` is about a leave."""
-        self.failure, self.pending, self._must_save = failure, False, False
+        self.failure = failure
+        self.pending = False
+        self._must_save = False
         self._timeout.cancel()
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for client in waiting:
             result = {"remark": remark} if remark else self._join_result()
             reply = {"ok": True, "result": result} if failure is None else {"ok": False, "error": failure}
@@ -491,7 +508,8 @@ class Cluster:
         """Return the membership for `status`, or None outside a cluster."""
         if self.membership is None:
             return None
-        serf, key = self.membership.serf, self.membership.ring.primary
+        serf = self.membership.serf
+        key = self.membership.ring.primary
         return {
             "label": self.membership.label,
             "name": self.membership.name,

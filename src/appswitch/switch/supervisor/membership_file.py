@@ -24,7 +24,8 @@ class MembershipFile:
     """Remembers what the file at `path` contains. The `retry` timer's callback must call `save` again."""
 
     def __init__(self, path: str, retry: Timer) -> None:
-        self._path, self._retry = path, retry
+        self._path = path
+        self._retry = retry
         self._saved: Membership | None = None
         #: Why the last `save` failed, until one succeeds or the retry is cancelled.
         self.error: str | None = None

@@ -28,18 +28,25 @@ from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.policy")
 
-#: Seconds between two updates (every host of a large cluster announces each version), and after a failed one.
-_MIN_INTERVAL, _RETRY_DELAY = 0.05, 3.0
+#: Seconds between two updates, because every host of a large cluster announces each version.
+_MIN_INTERVAL = 0.05
+#: Seconds after a failed update.
+_RETRY_DELAY = 3.0
 
 
 class PolicyUpdates:
     """Updates this host's policy whenever another host announces a version (HEAD) or a part of its text (PIECE)."""
 
     def __init__(self, context: SupervisorContext, cluster: Cluster, view: Callable[[], View]) -> None:
-        self._run_dir, self._loop, self._forks = context.run_dir, context.loop, context.forks
-        self._cluster, self._view, self._path = cluster, view, sibling_path(cluster.membership_path, "policy")
+        self._run_dir = context.run_dir
+        self._loop = context.loop
+        self._forks = context.forks
+        self._cluster = cluster
+        self._view = view
+        self._path = sibling_path(cluster.membership_path, "policy")
         self._security = context.features.policy_security(cluster.membership_path)
-        self._is_requested = self._adopted = False
+        self._is_requested = False
+        self._adopted = False
         #: The pidfd of the running update.
         self._running: int | None = None
         self._not_before = 0.0
@@ -91,7 +98,9 @@ class PolicyUpdates:
         view = self._view()
         keep = [entry.diags.queries for entry in view.entries]  # sockets in the programs' network namespaces
         process = self._forks.spawn("appswitch-policy", partial(self._run, view), keep, signal.SIGTERM, self._on_exit)
-        self._is_requested, self._adopted, self._running = False, False, process.pidfd
+        self._is_requested = False
+        self._adopted = False
+        self._running = process.pidfd
         self._timer.cancel()
 
     def _run(self, view: View) -> None:
@@ -108,7 +117,8 @@ class PolicyUpdates:
         return Store(view, table, self._security, self._path, label, label == self._founded)
 
     def _on_exit(self, status: Exit) -> None:
-        self._running, self._not_before = None, time.monotonic() + _MIN_INTERVAL
+        self._running = None
+        self._not_before = time.monotonic() + _MIN_INTERVAL
         if self._is_requested or status.code:
             self._timer.start(_MIN_INTERVAL if self._is_requested else _RETRY_DELAY)
 

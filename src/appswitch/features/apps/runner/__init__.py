@@ -1,5 +1,10 @@
 """The runner: the background process that starts, watches and stops the parts of one running application.
 
-`server.py` is its main loop, and `clients.py` its connections to commands. `runner.py` brings each instance
-(`instance.py`) to the requested state, as `rules.py` decides. `stopper.py` stops processes in order.
+Start reading at `runner.py`, which brings each instance (`instance.py`) to the requested state. `server.py` is the main
+loop, and `clients.py` has its connections to commands.
+
+A part starts when `dependencies.py` allows. The runner then asks the switch who listens, as often as `polling.py` says,
+until the part is ready. `screen.py` turns its output into lines for the log, and `warnings.py` finds what the user
+should be told of. When the part exits, `exits.py` decides whether it has failed, and when it restarts. `stopper.py`
+stops each part after those that need it.
 """

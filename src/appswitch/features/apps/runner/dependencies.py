@@ -24,7 +24,8 @@ def wait_for_needs(
     part: Part, parts: Mapping[str, Part], local: Mapping[str, Sequence[InstanceStatus]], observation: Observation
 ) -> WaitReason | None:
     """Return why a part must wait for its dependencies, or None if it may start. `local` has our instances, by key."""
-    waits, is_remote = [], False
+    waits = []
+    is_remote = False
     for need in (parts[key] for key in part.needs):
         rows = [row for row in local.get(need.key, ()) if row.state != status.STOPPED]
         if not rows and not readiness.is_ready_anywhere(need, observation):

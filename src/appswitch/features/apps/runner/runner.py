@@ -35,8 +35,10 @@ from appswitch.linux.process import program_processes
 
 #: The maximum number of programs that register with the switch at the same time.
 _MAX_LAUNCHING = 16
-#: Seconds after a start until a part that is not ready is reported, and for which its ports are watched.
-_SLOW_START_TIME, _PORT_WATCH_TIME = 5.0, 30.0
+#: Seconds after a start until a part that is not ready is reported.
+_SLOW_START_TIME = 5.0
+#: Seconds after a start for which its ports are watched.
+_PORT_WATCH_TIME = 30.0
 #: Seconds between polls after that time, which go on for a Procfile's servers.
 _LATE_PORT_INTERVAL = 3.0
 _UPGRADE_ADVICE = "run `appswitch up --upgrade`, and restart this part"
@@ -49,15 +51,20 @@ class Runner:
     """Manages the instances of all parts. `log` is called with a part's key and its output lines."""
 
     def __init__(self, loop: EventLoop, run_dir: RunDir, plan: Plan, log: Callable[[str, list[LogLine]], None]) -> None:
-        self._loop, self._run_dir, self.plan, self._log = loop, run_dir, plan, log
+        self._loop = loop
+        self._run_dir = run_dir
+        self.plan = plan
+        self._log = log
         self._environment: Mapping[str, str] = {}
         self.distributed = False
         self._instances: dict[str, list[PartInstance]] = {}
         self.stopper = Stopper(run_dir, plan.digest, self._report)
         self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._report, self._mark_dirty)
         self._observation = Observation()
-        self._changed_at = self._observe_at = 0.0
-        self._waits_for_switch = self._is_switch_down = False
+        self._changed_at = 0.0
+        self._observe_at = 0.0
+        self._waits_for_switch = False
+        self._is_switch_down = False
         self._warned: set[object] = set()
         self._input_receiver: PartInstance | None = None
         #: True if `reconcile` must be called now, regardless of its deadline.
@@ -70,13 +77,15 @@ class Runner:
         """Adopt `plan` and start the parts in `start`, unless they already run unchanged. Stop the removed parts."""
         self._environment = env
         for key, instances in list(self._instances.items()):
-            part, old = plan.parts.get(key), instances[0].part
+            part = plan.parts.get(key)
+            old = instances[0].part
             if part is None or key in restart or (key in start and not old.runs_like(part)):
                 self.stop([key], STOP_TIMEOUT)
             if part is None:
                 del self._instances[key]
         for key in start:
-            part, instances = plan.parts[key], self._instances.get(key, [])
+            part = plan.parts[key]
+            instances = self._instances.get(key, [])
             for instance in instances[part.instances :]:
                 self._stop(instance, STOP_TIMEOUT)
             reused = {inst.number: inst for inst in instances if inst.child or inst.state == status.DONE}
@@ -157,7 +166,8 @@ class Runner:
         return [instance for instances in self._instances.values() for instance in instances]
 
     def _mark_dirty(self) -> None:
-        self.is_dirty, self._changed_at = True, time.monotonic()
+        self.is_dirty = True
+        self._changed_at = time.monotonic()
         self._observe_at = min(self._observe_at, self._changed_at + polling.poll_interval(0))
 
     def _must_observe(self) -> bool:
@@ -176,7 +186,8 @@ class Runner:
         try:
             self._observation = readiness.observe(self._run_dir, self.plan.digest, readiness.names_of(self.plan))
         except SwitchError as error:  # the switch may be restarting
-            self._observation, self._is_switch_down = Observation(self._observation.cluster), True
+            self._observation = Observation(self._observation.cluster)
+            self._is_switch_down = True
             self._observe_at = time.monotonic() + polling.poll_interval(_PORT_WATCH_TIME)
             for instance in self._all_instances():
                 if instance.state == status.STARTING:
@@ -186,7 +197,8 @@ class Runner:
         programs = {program.pid: program for program in self._observation.own_programs(self.plan.digest)}
         for instance in self._all_instances():
             if (child := instance.child) and (program := programs.get(child.pid)):
-                child.program, instance.observed = program.number, program
+                child.program = program.number
+                instance.observed = program
                 if not child.tree.namespace:
                     child.tree.pin(program.namespace, [child.pid])
                 if child.exit_code is None:
@@ -239,7 +251,7 @@ class Runner:
         for port in servers.web_ports(part, self._ports_of(program, "tcp")):
             if port in instance.opened:
                 continue
-            if servers.is_private(part) and program.link_host is None:  # an older switch would admit every user
+            if servers.is_private(part) and program.link_host is None:  # a switch up to 0.3.0 would admit every user
                 instance.opened[port] = False
                 text = f"warning: port {port} is not open to browsers, because the switch is older: {_UPGRADE_ADVICE}"
                 self._report(part.key, instance.name, text)
@@ -297,7 +309,8 @@ class Runner:
 
     def _start_due(self) -> None:
         """Start the waiting instances whose dependencies are ready and whose restart delay has passed."""
-        now, self._waits_for_switch = time.monotonic(), False
+        now = time.monotonic()
+        self._waits_for_switch = False
         stopping_keys = {stop.key for stop in self.stopper.stops.values()}
         launching = sum(bool(inst.child and inst.child.program is None) for inst in self._all_instances())
         local: dict[str, list[InstanceStatus]] = {}
@@ -327,7 +340,9 @@ class Runner:
 
     def _start(self, instance: PartInstance) -> None:
         part = instance.part
-        instance.activity, instance.slow_start_reported, instance.opened = None, False, {}
+        instance.activity = None
+        instance.slow_start_reported = False
+        instance.opened = {}
         instance.notices.clear()
         try:
             instance.child = PartProcess(
@@ -349,10 +364,12 @@ class Runner:
         return instance.part.environment({**self._environment, "PAGER": "cat", "GIT_PAGER": "cat"}, instance.number)
 
     def _after_exit(self, instance: PartInstance) -> None:
-        part, child = instance.part, instance.child
+        part = instance.part
+        child = instance.child
         assert child is not None
         assert child.exit_code is not None
-        was_ready, was_stopped = instance.state == status.READY, child.program in self._observation.stopped
+        was_ready = instance.state == status.READY
+        was_stopped = child.program in self._observation.stopped
         state, detail = exits.after_exit(part, child.exit_code, was_ready=was_ready, was_stopped=was_stopped)
         instance.child = None
         self.stopper.stops[child] = StopRequest(part.key, instance.name, part.needs, STOP_TIMEOUT, is_cleanup=True)
@@ -360,11 +377,13 @@ class Runner:
             instance.failures = 0
         text = f"{state}: {detail}" if detail else state
         if state in (status.FAILED, status.RESTARTING):
-            instance.last_lines, instance.hints = child.screen.last_lines(), tuple(instance.notices)
+            instance.last_lines = child.screen.last_lines()
+            instance.hints = tuple(instance.notices)
             instance.failures += 1
         if state == status.RESTARTING:
             delay = exits.restart_delay(instance.failures)
-            instance.restart_at, text = time.monotonic() + delay, f"{detail}; restarting in {delay:g}s"
+            instance.restart_at = time.monotonic() + delay
+            text = f"{detail}; restarting in {delay:g}s"
         self._set_state(instance, state, detail, text)
         if state == status.DONE:
             for need in (inst for key in part.needs for inst in self._instances.get(key, ())):
@@ -379,7 +398,9 @@ class Runner:
             self.stopper.stops[instance.child] = request
             instance.child.leave_prompt()
         if instance.state != status.FAILED:
-            instance.child, instance.state, instance.detail = None, status.STOPPED, ""
+            instance.child = None
+            instance.state = status.STOPPED
+            instance.detail = ""
 
     def _wanted_markers(self) -> dict[str, str]:
         """Map the name of each marker that should run to the key under which its problems are logged."""
@@ -406,7 +427,8 @@ class Runner:
 
     def _set_state(self, instance: PartInstance, state: str, detail: str, message: str) -> None:
         if (instance.state, instance.detail) != (state, detail):
-            instance.state, instance.detail = state, detail
+            instance.state = state
+            instance.detail = detail
             self._report(instance.part.key, instance.name, message)
             self._mark_dirty()
 

@@ -1,1 +1,10 @@
-"""The supervisor's part of applications: the focus, opened ports, and the runner's query."""
+"""The supervisor's part of applications: the focus, opened ports, and the runner's query.
+
+Start reading at `focus.py`. Several copies of an application may want the same port of the host, and the *focus* says
+which one gets it.
+
+When the focus moves, `focus.py` ranks the copies (`model/apps/focus.py`) and writes that to the table. `focus_ports.py`
+moves exposed and forwarded ports between programs, and `stale_connections.py` makes browsers reconnect.
+
+`app_query.py` tells a runner who listens, and `open_request.py` opens a port for a program that already runs.
+"""

@@ -32,8 +32,10 @@ ACTIONS = (
     "authority-replaced",
 )
 JOINED, REFUSED, REMOVED, TOKEN_CREATED, TOKEN_REVOKED, POLICY_APPLIED, EXPORTED, IMPORTED, REPLACED = ACTIONS
-#: The size in bytes at which a file is full, and the maximum length of a field.
-MAX_FILE_SIZE, _MAX_TEXT = 2 << 20, 300
+#: The size in bytes at which a file is full.
+MAX_FILE_SIZE = 2 << 20
+#: The maximum length of a field.
+_MAX_TEXT = 300
 
 
 class AuditEntry(NamedTuple):
@@ -54,8 +56,10 @@ def record(membership_path: str, entries: Sequence[AuditEntry], *, quiet: bool =
     """Append entries of which all or none are refusals. Unless `quiet`, repeat them in the switch's log."""
     if not entries:
         return
-    now, is_refusal = datetime.datetime.now(datetime.UTC).isoformat("T", "milliseconds"), entries[0].action == REFUSED
-    path, lines = _path(membership_path, refusals=is_refusal), []
+    now = datetime.datetime.now(datetime.UTC).isoformat("T", "milliseconds")
+    is_refusal = entries[0].action == REFUSED
+    path = _path(membership_path, refusals=is_refusal)
+    lines = []
     for entry in entries:
         truncated = AuditEntry(*(text[:_MAX_TEXT] for text in entry))
         lines.append(json.dumps({"time": now, **truncated._asdict()}))

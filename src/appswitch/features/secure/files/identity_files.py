@@ -79,10 +79,12 @@ def _remove(path: str) -> bool:
 
 def advice_on_leaving(membership_path: str) -> str:
     """Return what is left to do if this host deletes its identity without notifying the other members, or ""."""
-    name, is_known_to_others = "NAME", False
+    name = "NAME"
+    is_known_to_others = False
     with suppress(SwitchError):  # `leave --force` is the remedy for damaged files
         if (saved := membership.load(membership_path)) is not None:
-            name, is_known_to_others = saved.name, saved.secure
+            name = saved.name
+            is_known_to_others = saved.secure
     with suppress(SwitchError):
         if (stored := trust_file.load(membership_path)) is not None:
             is_known_to_others = bool(stored.authority and stored.others and not stored.is_removed)

@@ -44,7 +44,8 @@ def load(path: str, label: str) -> SavedReservations | None:
         if document["label"] != label:
             return None
         reserved = {Reservation.of(row): int(epoch) for *row, epoch in document["reserved"]}
-        released, left_out = list(map(Reservation.of, document["released"])), frozenset(map(str, document["left_out"]))
+        released = list(map(Reservation.of, document["released"]))
+        left_out = frozenset(map(str, document["left_out"]))
         keys = frozenset((str(name), bytes.fromhex(key)) for name, key in document.get("keys", ()))
         return SavedReservations(reserved, released, bytes.fromhex(document["pin"]), left_out, keys)
     except (FileNotFoundError, NotADirectoryError):

@@ -75,8 +75,11 @@ def load(membership_path: str) -> TrustState | None:
             raise SwitchError(f"{path} is from a later version of AppSwitch: use that version")
         keys = (b64decode(document[key]) for key in ("secret", "tunnel_secret", "authority", "authority_secret"))
         secret, tunnel_secret, authority, authority_secret = keys
-        statements, tokens = list(map(b64decode, document["statements"])), list(map(list, document["tokens"]))
-        label, others, is_removed = str(document["label"]), document["others"], document.get("is_removed", False)
+        statements = list(map(b64decode, document["statements"]))
+        tokens = list(map(list, document["tokens"]))
+        label = str(document["label"])
+        others = document["others"]
+        is_removed = document.get("is_removed", False)
         return TrustState(
             label,
             secret,

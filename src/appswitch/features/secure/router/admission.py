@@ -17,7 +17,8 @@ from appswitch.features.secure.trust.signing import Untrusted
 from appswitch.limits.log_limiter import LogLimiter
 
 #: At most this many refusals in so many seconds also go to the switch's log, which strangers must not flood.
-_MAX_LOGGED, _LOG_PERIOD = 20, 60.0
+_MAX_LOGGED = 20
+_LOG_PERIOD = 60.0
 
 
 class Admission:
@@ -26,15 +27,19 @@ class Admission:
     def __init__(
         self, identity: HostCredentials, membership_path: str, apply: Callable[[], Awaitable[str | None]]
     ) -> None:
-        self._identity, self._membership_path, self._apply = identity, membership_path, apply
+        self._identity = identity
+        self._membership_path = membership_path
+        self._apply = apply
         self._log_limiter = LogLimiter(_LOG_PERIOD, _MAX_LOGGED)
 
     async def serve(
         self, link: tls.TlsConnection, message: tls.Message, ring: Ring, live: Container[str]
     ) -> list[bytes]:
         """Certify the host, and return the statements for it. Raises Untrusted if it is refused."""
-        ledger, level = self._identity.ledger, message.get("level")
-        level, known = level if isinstance(level, int) else 1, set(ledger.members)
+        ledger = self._identity.ledger
+        level = message.get("level")
+        level = level if isinstance(level, int) else 1
+        known = set(ledger.members)
         secret = message.get("token")
         who = (
             f"token {issued_tokens.id_of(secret)}"

@@ -35,7 +35,8 @@ def changes(identity: HostCredentials, previous: Iterable[CertifiedHost], previo
 
     Joins at this host are left out, because their admission has recorded them.
     """
-    ledger, before = identity.ledger, {host.key: host for host in previous}
+    ledger = identity.ledger
+    before = {host.key: host for host in previous}
     successions = identity.successions if ledger.authority.pin != previous_pin else []
     for succession in successions[-1:]:
         name = fingerprint(succession.authority.der)
@@ -55,7 +56,8 @@ def changes(identity: HostCredentials, previous: Iterable[CertifiedHost], previo
             yield AuditEntry(audit_log.REMOVED, host.name, detail=reason)
     for host in ledger.members.values():
         if host.key not in before and host.issuer != issuer_id(identity.host.key):
-            endpoint, who = ledger.endpoint(host.key), host.token and f"token {host.token}"
+            endpoint = ledger.endpoint(host.key)
+            who = host.token and f"token {host.token}"
             yield AuditEntry(
                 audit_log.JOINED, host.name, who, endpoint.address if endpoint else "", describe_host(ledger, host)
             )

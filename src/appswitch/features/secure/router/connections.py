@@ -59,7 +59,8 @@ def record_gateway_connections(run_dir: RunDir, members: Container[str]) -> None
 
     Later connections with them outside the tunnel count as external traffic. Raises OSError if the file is unwritable.
     """
-    peers, inodes = _remote_sockets(), set[int]()
+    peers = _remote_sockets()
+    inodes = set[int]()
     for pid in procfs.processes():
         if procfs.process_name(pid) == _GATEWAY_PROCESS_NAME:
             with suppress(OSError):

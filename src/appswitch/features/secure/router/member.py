@@ -48,8 +48,10 @@ CHECK_INTERVAL = 1.0
 _ADJUST_DELAY = 0.02
 #: Seconds that a starting router waits for the other members' answers before it starts gossip.
 INTRODUCTION_TIMEOUT = 2.0
-#: Seconds between ledger comparisons with a random member: normally, and while a tunnel is down.
-SYNC_INTERVAL, RETRY_INTERVAL = 30.0, 3.0
+#: Seconds between ledger comparisons with a random member.
+SYNC_INTERVAL = 30.0
+#: Seconds between them while a tunnel is down.
+RETRY_INTERVAL = 3.0
 #: Seconds before a host starts a handshake with a peer that has just announced itself. Two handshakes that cross cancel
 #: each other, and WireGuard needs 5 s or more to recover.
 HANDSHAKE_DELAY = 0.5
@@ -65,8 +67,11 @@ class SecureMember:
     def __init__(
         self, identity: HostCredentials, membership_path: str, gossip_port: int, table: Table, router: RouterInterface
     ) -> None:
-        self.identity, self.ledger = identity, identity.ledger
-        self._gossip_port, self._table, self._router = gossip_port, table, router
+        self.identity = identity
+        self.ledger = identity.ledger
+        self._gossip_port = gossip_port
+        self._table = table
+        self._router = router
         device = WireGuardDevice(trust_file.device_name(membership_path), str(self.ledger.authority.network))
         self.mesh = Mesh(identity, device, lambda: router.settings, lambda: router.here.bind, table.records)
         self.transport = tls.TlsTransport(identity, self._serve)
@@ -76,12 +81,16 @@ class SecureMember:
         self.clones = clones.CloneWatch(identity, self.transport, lambda: router.here.address, report_clone)
         self._lock = asyncio.Lock()
         self._adjusting: asyncio.TimerHandle | None = None
-        self._membership_path, self._admission = membership_path, Admission(identity, membership_path, self.apply)
+        self._membership_path = membership_path
+        self._admission = Admission(identity, membership_path, self.apply)
         #: Set when this host has tried once to sync with all members.
         self.introduced = asyncio.Event()
-        self._applied_digest, self._applied_pin = b"", self.ledger.authority.pin
-        #: The members as of the last change, and their addresses outside the tunnel.
-        self._members, self._outer = list(self.ledger.members.values()), self._endpoint_addresses(identity.peers)
+        self._applied_digest = b""
+        self._applied_pin = self.ledger.authority.pin
+        #: The members as of the last change.
+        self._members = list(self.ledger.members.values())
+        #: Their addresses outside the tunnel.
+        self._outer = self._endpoint_addresses(identity.peers)
         #: The outer addresses of hosts whose removal is too old to be in the ledger, until their connections are reset.
         self._dropped_outer: set[str] = set()
         self._peers: list[CertifiedHost] = identity.peers
@@ -96,7 +105,8 @@ class SecureMember:
         """Start the tunnel and TLS, or raise SwitchError. Announce our endpoint; `wait` briefly awaits answers."""
         if wait:
             await self.clones.refuse_start(self._router.here.bind)
-        port, family = tunnel.port_beside(self._gossip_port), socket.AF_INET6 if ":" in wildcard else socket.AF_INET
+        port = tunnel.port_beside(self._gossip_port)
+        family = socket.AF_INET6 if ":" in wildcard else socket.AF_INET
         try:
             listener = socket.create_server((wildcard, port), family=family, backlog=tls.MAX_CONNECTIONS)
         except OSError as error:
@@ -163,7 +173,8 @@ class SecureMember:
         """Return the `tunnel` field of a row of `appswitch members`, or None for a host that is not a member."""
         if (host := self.ledger.members.get(name)) is None or not self.identity.is_member:
             return None
-        announced, measured = self.ledger.endpoint(host.key), self.tunnels.describe(host)
+        announced = self.ledger.endpoint(host.key)
+        measured = self.tunnels.describe(host)
         if host.key == self.identity.host.key and "tunnel" in self.problems:
             measured["state"] = DOWN
         endpoint, port = (announced.address, announced.port) if announced else (None, None)
@@ -183,7 +194,8 @@ class SecureMember:
 
     def _sign_endpoint(self, *, always: bool = False) -> bool:
         """Add this host's endpoint to the ledger if it has changed, or `always`. Return whether it was added."""
-        identity, address = self.identity, self._router.here.address
+        identity = self.identity
+        address = self._router.here.address
         current = HostEndpoint(
             address, self._gossip_port, self.mesh.session, identity.admin is not None, self.tunnels.server.port
         )
@@ -221,7 +233,9 @@ class SecureMember:
 
     async def _apply_changes(self) -> None:
         """Bring the trust file, the table, the tunnel and the open connections in line with the ledger."""
-        identity, previous_peers, self._peers = self.identity, self._peers, self.identity.peers
+        identity = self.identity
+        previous_peers = self._peers
+        self._peers = self.identity.peers
         identity.tokens = issued_tokens.reconciled(identity.tokens, self.ledger)
         self.transport.refresh()
         self._record_changes()
@@ -235,7 +249,8 @@ class SecureMember:
         self._write_table()
         keys = {host.key for host in self._peers}
         removed_names = [host.name for host in previous_peers if host.key not in keys]
-        previous_outer, self._outer = self._outer, self._endpoint_addresses(self._peers)
+        previous_outer = self._outer
+        self._outer = self._endpoint_addresses(self._peers)
         if any(self.ledger.host(host.key) is None for host in previous_peers):
             self._dropped_outer |= previous_outer - self._outer
         if removed_names:
@@ -248,13 +263,15 @@ class SecureMember:
 
     def _record_changes(self) -> None:
         audit_log.record(self._membership_path, list(auditing.changes(self.identity, self._members, self._applied_pin)))
-        self._members, self._applied_pin = list(self.ledger.members.values()), self.ledger.authority.pin
+        self._members = list(self.ledger.members.values())
+        self._applied_pin = self.ledger.authority.pin
 
     def _write_table(self) -> None:
         """Once trust is enforced, write the authority and the members' tunnel addresses for the other processes."""
         if self.ledger.stage < ENFORCED:
             return
-        hosts, previous_key = (self.identity.host, *self._peers), self._table.trust.authority()
+        hosts = (self.identity.host, *self._peers)
+        previous_key = self._table.trust.authority()
         try:
             if previous_key is None:
                 connections.record_gateway_connections(self._run_dir, self._endpoint_addresses(self._peers))
@@ -346,7 +363,8 @@ class SecureMember:
         waited = 0.0
         while True:
             await asyncio.sleep(RETRY_INTERVAL)
-            waited, peers = waited + RETRY_INTERVAL, self.identity.peers
+            waited = waited + RETRY_INTERVAL
+            peers = self.identity.peers
             down = [host for host in peers if self.tunnels.health(host).is_failing]
             # A peer that is down may have moved, or may not know this host.
             if peers and (down or waited >= SYNC_INTERVAL):
@@ -381,7 +399,8 @@ class SecureMember:
         results = await asyncio.gather(*map(self.tunnels.check, peers))
         contacted = {(row.host, row.real[0]) for row in self._table.all_services() if row.remote}
         contacted |= {(host.name, relay.address[0]) for host in peers if (relay := self._table.relay(host.name))}
-        members, network = self.ledger.members, self.ledger.authority.network
+        members = self.ledger.members
+        network = self.ledger.authority.network
         clear = {
             name for name, address in contacted if name in members and not tunnel.is_tunnel_address(address, network)
         }

@@ -35,8 +35,12 @@ class AuthorityRotation:
     """`label` is the cluster's ID. Methods raise Untrusted or SwitchError."""
 
     def __init__(self, member: SecureMember, label: str, table: Table, router: RouterInterface) -> None:
-        self._member, self._identity, self._ledger = member, member.identity, member.ledger
-        self._label, self._table, self._router = label, table, router
+        self._member = member
+        self._identity = member.identity
+        self._ledger = member.ledger
+        self._label = label
+        self._table = table
+        self._router = router
         self._lock = asyncio.Lock()
 
     async def replace(self, user: str, *, force: bool) -> str | None:
@@ -53,7 +57,9 @@ class AuthorityRotation:
                 self.withdraw()
 
     async def _replace(self, admin: Signer, user: str, *, force: bool) -> str | None:
-        ledger, own, current = self._ledger, self._identity.host, self._ledger.authority
+        ledger = self._ledger
+        own = self._identity.host
+        current = self._ledger.authority
         if not force and (rival := ledger.rotating_admin()) and rival.key != own.key:
             raise _superseded(rival.name)
         new_admin = Signer.generate()
@@ -93,7 +99,8 @@ class AuthorityRotation:
 
     def withdraw(self) -> None:
         """Withdraw this host's proposal, if a failure or a crash has left one."""
-        proposer, admin = self._ledger.rotating_admin(), self._identity.admin
+        proposer = self._ledger.rotating_admin()
+        admin = self._identity.admin
         if admin and proposer and proposer.key == self._identity.host.key:
             self._router.spawn(self._member.exchange.sync_all([self._propose(admin, b"")]))
 

@@ -50,7 +50,10 @@ class Trust:
     """This host's security state. `member` is None until the host has a certificate and a tunnel."""
 
     def __init__(self, settings: Membership, membership_path: str, table: Table, router: RouterInterface) -> None:
-        self._settings, self._membership_path, self._table, self._router = settings, membership_path, table, router
+        self._settings = settings
+        self._membership_path = membership_path
+        self._table = table
+        self._router = router
         self.member: SecureMember | None = None
         self._identity: HostCredentials | None = None
         self._wildcard = ""
@@ -75,7 +78,8 @@ class Trust:
 
     async def obtain(self, *, starting: bool) -> Ring | None:
         """Load or request any certificate that this host needs, or raise SwitchError. Return any key ring received."""
-        settings, ring = self._settings, None
+        settings = self._settings
+        ring = None
         if settings.enrollment == FOUNDER:
             self._identity = HostCredentials.create_authority(*self._keys_for_join(), settings.name)
             self._identity.ledger.add(ledger.stage_statement(self._identity.require_admin("found"), ledger.ENFORCED))
@@ -83,7 +87,8 @@ class Trust:
         elif settings.enrollment:  # a join token
             token = token_text.decode(settings.enrollment)
             address, port = token.addresses[0]
-            admin, proof = (address, tunnel.port_beside(port)), {"token": token.secret}
+            admin = (address, tunnel.port_beside(port))
+            proof = {"token": token.secret}
             self._identity, ring = await enrollment.enroll(
                 *self._keys_for_join(), settings.name, admin, token.pin, proof
             )
@@ -101,13 +106,15 @@ class Trust:
 
     def _keys_for_join(self) -> tuple[str, TrustState]:
         """Return the path beside which to save a new identity without replacing an existing one, and its keys."""
-        keys, path = self._host_keys(), identity_files.path_for_join(self._membership_path)
+        keys = self._host_keys()
+        path = identity_files.path_for_join(self._membership_path)
         earlier = None if keys.authority else trust_file.load(path)
         if self._settings.secure and keys.is_removed:  # only a host that was removed for its absence returns by itself
             if not (former := HostCredentials(self._membership_path, keys)).is_removed_for_absence:
                 raise SwitchError(removal_message(former))
             staged = trust_file.load(path)
-            keys, earlier = new_keys(keys.label), staged if staged and staged.secret != keys.secret else None
+            earlier = staged if staged and staged.secret != keys.secret else None
+            keys = new_keys(keys.label)
         return path, earlier if earlier is not None and earlier.label == keys.label else keys
 
     def _host_keys(self) -> TrustState:
@@ -149,7 +156,9 @@ class Trust:
 
     async def watch(self) -> None:
         """Wait until another member starts to convert the cluster, and then enroll."""
-        loop, watcher, changed = asyncio.get_running_loop(), self._table.records.watch(AUTHORITY), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        watcher = self._table.records.watch(AUTHORITY)
+        changed = asyncio.Event()
 
         def on_change() -> None:
             watcher.clear()
@@ -184,7 +193,8 @@ class Trust:
             _, pin, admin = min(offers)
             try:
                 if self._identity is None:
-                    proof, name = {"key": enrollment.proof_of(self._router.ring.secret)}, self._settings.name
+                    proof = {"key": enrollment.proof_of(self._router.ring.secret)}
+                    name = self._settings.name
                     self._identity, _ = await enrollment.enroll(
                         self._membership_path, self._host_keys(), name, admin, pin, proof
                     )
@@ -200,15 +210,14 @@ class Trust:
 
     def publish(self) -> None:
         """Update this host's records: its problems, its unreachable members, and its offer during a conversion."""
-        member, records = self.member, self._table.records
+        member = self.member
+        records = self._table.records
         problems = [self._problem] if self._problem else []
         faults: dict[str, str] = {}
         offer = None
         if member:
-            problems, faults = (
-                self._problems_of(member),
-                dict(sorted(member.tunnels.faults().items())[:_MAX_NAMES_LISTED]),
-            )
+            problems = self._problems_of(member)
+            faults = dict(sorted(member.tunnels.faults().items())[:_MAX_NAMES_LISTED])
             if member.identity.admin and member.ledger.stage < ledger.ENFORCED:
                 port = tunnel.port_beside(self._settings.gossip_port)
                 offer = [member.ledger.authority.pin, self._router.here.address, port]
@@ -220,7 +229,8 @@ class Trust:
                     records.put(kind, "", value)
 
     def _problems_of(self, member: SecureMember) -> list[str]:
-        problems, name = [*member.problems.values()], self._settings.name
+        problems = [*member.problems.values()]
+        name = self._settings.name
         problems += self._upkeep.problems.values() if self._upkeep else ()
         if member.ledger.stage >= ledger.ENCRYPTING and not self._router.here.address:
             problems.append(NO_ADDRESS_PROBLEM)  # the supervisor knows only the tunnel's address, which stays
