@@ -15,11 +15,9 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetApp
 from appswitch.features.apps.file.document import AUTO, EXTERNAL, LISTEN, ONCE, RUN, START
 from appswitch.features.apps.plan import Part, Plan
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.apps.link_names import SUFFIX, with_host
 from appswitch.model.states import HEALTHY, UP
-
-#: The kernel may have chosen any port from this one up.
-FIRST_EPHEMERAL_PORT = 32768
 
 
 class ObservedProgram(NamedTuple):

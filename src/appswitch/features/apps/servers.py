@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable
 
 from appswitch.features.apps.plan import URL_VARIABLE, Part
-from appswitch.features.apps.readiness import FIRST_EPHEMERAL_PORT
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.apps import app_tags
 
 #: The usual ports of databases, caches and message brokers.

@@ -23,7 +23,7 @@ from appswitch.features.apps.file.document import AUTO, ONCE, format_names
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import MANAGED_OPTION, Plan
 from appswitch.features.apps.process_tree import STEP_INTERVAL, STOP_TIMEOUT
-from appswitch.features.apps.readiness import FIRST_EPHEMERAL_PORT, Observation, ObservedProgram
+from appswitch.features.apps.readiness import Observation, ObservedProgram
 from appswitch.features.apps.runner import dependencies, exits, notices, polling, warnings
 from appswitch.features.apps.runner.instance import PartInstance, PartProcess
 from appswitch.features.apps.runner.markers import Markers
@@ -32,6 +32,7 @@ from appswitch.features.apps.runner.typed_input import InputCandidate
 from appswitch.features.apps.status import InstanceStatus
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import program_processes
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 
 #: The maximum number of programs that register with the switch at the same time.
 _MAX_LAUNCHING = 16
