@@ -66,7 +66,7 @@ class CheckRunner:
         libc.call("prctl", _PR_SET_NAME, _NAME.encode() + b"\0", 0, 0, 0)
         libc.call("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         signal.signal(signal.SIGTERM, lambda *_: None)  # the signal is meant for the program, which may survive it
-        for fd in {*map(int, os.listdir("/proc/self/fd"))} - {self._socket_fd, self._program_pidfd}:
+        for fd in set(procfs.descriptors("self")) - {self._socket_fd, self._program_pidfd}:
             with suppress(OSError):
                 os.close(fd)
         for _ in range(3):  # stdin, stdout and stderr
@@ -113,7 +113,7 @@ def is_descendant(pid: int) -> bool:
     with suppress(OSError):  # it has exited, or the search has passed the first process
         for _ in range(_MAX_DEPTH):
             [pid] = procfs.stat_numbers(pid, procfs.STAT_PARENT)
-            if procfs.read_text(f"/proc/{pid}/comm").strip() == _NAME:
+            if procfs.process_name(pid) == _NAME:
                 return True
     return False
 

@@ -21,6 +21,7 @@ from appswitch.launch import filter, namespace_setup, outer_listener, sysfs
 from appswitch.launch.namespace_setup import NamespacePlan
 from appswitch.linux import arch
 from appswitch.linux.isolation import landlock, program_cgroup
+from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.syscalls import seccomp
 
@@ -55,11 +56,8 @@ def is_nested() -> bool:
     """Return whether this process already runs under AppSwitch."""
     if program_cgroup.of_group(os.getpid()):
         return True
-    try:
-        with open("/proc/self/net/dev", "rb") as devices, open("/proc/self/status", "rb") as status:
-            return f"{namespace_setup.DEVICE}:".encode() in devices.read() and b"\nSeccomp:\t2" in status.read()
-    except OSError:
-        return False  # without /proc, installing the filter will reveal it
+    # Without /proc this is false, and installing the filter will reveal it.
+    return procfs.has_device("self", namespace_setup.DEVICE) and procfs.has_seccomp_filter("self")
 
 
 def check_nested() -> None:
@@ -193,10 +191,10 @@ def inherited_environment() -> dict[bytes, bytes]:
     """Return the environment as it was inherited, undoing any LC_CTYPE that Python has set for itself (PEP 538)."""
     environment = dict(os.environb)
     if environment.get(b"LC_CTYPE") == b"C.UTF-8" and not _is_environment_replaced:
-        with suppress(OSError), open("/proc/self/environ", "rb") as file:
-            _, given, rest = (b"\0" + file.read()).partition(b"\0LC_CTYPE=")
+        with suppress(OSError):
+            given = [entry for entry in procfs.environment("self") if entry.startswith("LC_CTYPE=")]
             if given:
-                environment[b"LC_CTYPE"] = rest.partition(b"\0")[0]
+                environment[b"LC_CTYPE"] = os.fsencode(given[0].partition("=")[2])
             else:
                 del environment[b"LC_CTYPE"]
     return environment

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from appswitch.launch import filter_32_bits
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
+from appswitch.linux.isolation.namespace import CLONE_NEWNET
 from appswitch.linux.sockets import sockopt
 
 #: The system calls that are always trapped.
@@ -88,7 +89,6 @@ SET_SOCKET = (
 #: SIOCGSKNS, which would expose the host's network namespace.
 IOCTL_FIRST, IOCTL_LAST = 0x890B, 0x8BFF
 MSG_FASTOPEN = 0x20000000
-CLONE_NEWNET = 0x40000000
 X32_BIT = 0x40000000  # set in the call numbers of the x32 ABI
 #: PTRACE_TRACEME, PTRACE_ATTACH and PTRACE_SEIZE.
 _PTRACE_ATTACHING = (0, 16, 0x4206)

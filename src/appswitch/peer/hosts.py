@@ -9,12 +9,12 @@ from __future__ import annotations
 import errno
 import os
 import time
-from collections import OrderedDict
 from collections.abc import Collection
 from typing import Final
 
 from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
@@ -72,7 +72,7 @@ class Hosts:
         self.node = LocalNode()
         self.ring: KeyRing | None = None
         self._sender: Final = Sender(os.urandom)
-        self._peers: Final[OrderedDict[str, Peer]] = OrderedDict()
+        self._peers: Final = BoundedDict[str, Peer](_MAX_PEERS)
         #: Maps each address or endpoint that failed to the time until which it is tried last.
         self._silent: Final[dict[str, float]] = {}
 
@@ -97,8 +97,6 @@ class Hosts:
 
     def peer(self, address: str) -> Peer:
         if (peer := self._peers.get(address)) is None:
-            if len(self._peers) >= _MAX_PEERS:
-                self._peers.popitem(last=False)
             peer = self._peers[address] = Peer()
         return peer
 

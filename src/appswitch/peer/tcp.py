@@ -11,11 +11,11 @@ from contextlib import suppress
 from socket import AF_INET6, IPPROTO_TCP, SOL_SOCKET
 
 from appswitch.linux import libc
+from appswitch.linux.sockets.sockopt import TCP_CLOSE, TCP_ESTABLISHED, TCP_SYN_SENT
 
 #: The SO_LINGER values that make close() send a reset, or a normal FIN.
 RESET_AT_CLOSE, END_AT_CLOSE = struct.pack("ii", 1, 0), bytes(8)
 _INET, _STREAM = int(socket.AF_INET), int(socket.SOCK_STREAM)  # the socket's real family does not matter here
-_ESTABLISHED, _SYN_SENT, _CLOSE = 1, 2, 7  # linux/tcp_states.h
 _PROBES_OFFSET, _TOTAL_RETRANS_OFFSET = 3, 100  # tcpi_probes and tcpi_total_retrans of struct tcp_info
 _U32 = struct.Struct("=I")
 _MSG_FASTOPEN = 0x20000000
@@ -30,24 +30,24 @@ def state_of(sock: _socket.socket) -> int:
 
 
 def is_connecting(sock: _socket.socket) -> bool:
-    return state_of(sock) == _SYN_SENT
+    return state_of(sock) == TCP_SYN_SENT
 
 
 def is_established(sock: _socket.socket) -> bool:
     """Return whether the connection is established, and neither side has sent a FIN or a reset."""
-    return state_of(sock) == _ESTABLISHED
+    return state_of(sock) == TCP_ESTABLISHED
 
 
 def has_failed(sock: _socket.socket) -> bool:
-    return state_of(sock) == _CLOSE
+    return state_of(sock) == TCP_CLOSE
 
 
 def is_connected(sock: _socket.socket) -> bool:
     """Return False while the connect is in progress. Raises the socket's error if it has failed."""
     state = state_of(sock)
-    if state == _CLOSE:
+    if state == TCP_CLOSE:
         raise OSError(sock.getsockopt(SOL_SOCKET, socket.SO_ERROR) or errno.ECONNREFUSED, "connect")
-    return state != _SYN_SENT
+    return state != TCP_SYN_SENT
 
 
 def connect(sock: _socket.socket, peer: tuple[str, int]) -> None:

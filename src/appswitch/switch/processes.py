@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from appswitch.installation import pinning
 from appswitch.linux import libc
+from appswitch.linux.process import procfs
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -97,7 +98,7 @@ def fork(
 def close_others(keep: set[int]) -> None:
     """Close all descriptors but `keep` and those of the pinned installation."""
     keep = keep | pinning.descriptors()
-    for text in os.listdir("/proc/self/fd"):
-        if int(text) not in keep:
+    for fd in procfs.descriptors("self"):
+        if fd not in keep:
             with suppress(OSError):  # the descriptor of the listing itself
-                os.close(int(text))
+                os.close(fd)

@@ -12,7 +12,6 @@ import faulthandler
 import json
 import os
 import signal
-import socket
 import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
@@ -21,6 +20,7 @@ from typing import Any
 from appswitch.control.paths import RunDir
 from appswitch.linux import storage
 from appswitch.linux.isolation import program_cgroup
+from appswitch.linux.network import proc_net
 from appswitch.linux.process import procfs
 
 #: One program: the `_SAVED_FIELDS`, its network namespace (`net`), and the clock tick when it was recorded (`until`).
@@ -32,7 +32,6 @@ Row = dict[str, Any]
 _SAVED_FIELDS = ("pid", "uid", "name", "vip", "tags", "argv", "since")
 #: Its engine's network namespace, its ID, and whether it is in a pod. Released versions lack some of them.
 _CONTAINER_FIELDS = ("sandbox", "container", "pod")
-_BOOT_ID = "/proc/sys/kernel/random/boot_id"
 REMEDY = "runs without network, because its switch has stopped: restart it"
 
 
@@ -208,12 +207,11 @@ def _namespaces() -> dict[int, dict[int, int]]:
     ours = procfs.network_namespace(os.getpid())
     by_namespace: dict[int, dict[int, int]] = {}
     for pid in procfs.processes():
-        net, proc_dir = program_cgroup.namespace_of(pid, ours), f"/proc/{pid}"
-        if net not in (0, ours):
-            with suppress(OSError), open(f"{proc_dir}/stat", "rb") as stat, open(f"{proc_dir}/status", "rb") as status:
-                if b"\nSeccomp:\t2" in status.read():
-                    fields = stat.read().rpartition(b")")[2].split()
-                    by_namespace.setdefault(net, {})[pid] = int(fields[19])  # starttime in proc_pid_stat(5)
+        net = program_cgroup.namespace_of(pid, ours)
+        if net not in (0, ours) and procfs.has_seccomp_filter(pid):
+            with suppress(OSError):
+                [start_time] = procfs.stat_numbers(pid, procfs.STAT_START_TIME)
+                by_namespace.setdefault(net, {})[pid] = start_time
     return by_namespace
 
 
@@ -221,14 +219,12 @@ def _has_address(pid: int, address: str) -> bool:
     """Return whether the process's network namespace has this address."""
     if (cgroup_address := program_cgroup.address_of(pid)) is not None:
         return cgroup_address == address
-    try:
-        if ":" in address:
-            with open(f"/proc/{pid}/net/if_inet6", encoding="ascii") as addresses:
-                return socket.inet_pton(socket.AF_INET6, address).hex() in addresses.read()
-        with open(f"/proc/{pid}/net/fib_trie", encoding="ascii") as routes:
-            return f"|-- {address}\n" in routes.read()
-    except OSError:
-        return False
+    return proc_net.has_address(pid, address)
+
+
+def _boot() -> str:
+    """Return the boot ID as the file of unserved programs has it, with a newline."""
+    return f"{procfs.boot_id()}\n"
 
 
 def _read(run_dir: RunDir) -> list[Row]:
@@ -238,9 +234,8 @@ def _read(run_dir: RunDir) -> list[Row]:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
                 return []
             document = json.load(file)
-        with open(_BOOT_ID, encoding="ascii") as boot:
-            rows: list[Row] = document["programs"] if document["boot"] == boot.read() else []
-            return rows
+        rows: list[Row] = document["programs"] if document["boot"] == _boot() else []
+        return rows
     except (OSError, ValueError, KeyError, TypeError):
         return []
 
@@ -252,6 +247,5 @@ def _write(run_dir: RunDir, rows: list[Row]) -> None:
         with suppress(OSError):
             os.unlink(path)
         return
-    with open(_BOOT_ID, encoding="ascii") as boot:
-        document = {"boot": boot.read(), "programs": rows}
+    document = {"boot": _boot(), "programs": rows}
     storage.write_atomically(path, json.dumps(document).encode())

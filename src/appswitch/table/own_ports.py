@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, NamedTuple
 
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.address import unpack as address_text
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import Identity
@@ -21,7 +22,6 @@ from appswitch.table.storage import TableStorage, with_prefix
 USED, BOUND, SERVED = "used", "bound", "served"
 #: A virtual IP that needs more entries than the table holds gets one for `_EVERY_PORT`, so that it fails closed.
 MAX_ENTRIES, _EVERY_PORT = 100_000, 0
-_FIRST_EPHEMERAL_PORT = 32768
 
 
 class PortUse(NamedTuple):
@@ -63,7 +63,7 @@ class OwnPorts:
         has_room = txn.stat(self._database)["entries"] < MAX_ENTRIES // 2
         for key, value in list(with_prefix(txn, self._database, vip)):
             use, port = PortUse(*unpack(value)), _port_of(key)
-            is_fixed = use.kind == BOUND or (use.kind == SERVED and port < _FIRST_EPHEMERAL_PORT)
+            is_fixed = use.kind == BOUND or (use.kind == SERVED and port < FIRST_EPHEMERAL_PORT)
             if not (has_room and use.copy and is_fixed and port != _EVERY_PORT):
                 txn.delete(key, db=self._database)
 

@@ -10,9 +10,10 @@ import pytest
 
 from appswitch.cluster.token import Token
 from appswitch.control import wire
-from appswitch.features.kubernetes import host, install, joining, pods, services, state
+from appswitch.features.kubernetes import install, joining, pods, services, state
 from appswitch.features.kubernetes.secure_joining import Step
 from appswitch.features.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, AgentState, Update
+from appswitch.linux.isolation import control_groups
 from appswitch.model.identity import check_tags
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
@@ -217,7 +218,7 @@ def test_switches_converge_on_the_cluster_of_the_secret() -> None:
 
 def test_control_groups_of_both_versions_are_found() -> None:
     mounts = "none /a cgroup rw,cpuset 0 0\nnone /b cgroup rw,cpu,cpuacct 0 0\nnone /c cgroup2 rw 0 0\n"
-    assert host.control_groups("2:cpu,cpuacct:/\n1:pids:/\n0::/init\n", mounts) == ["/b", "/c/init"]
+    assert control_groups.directories_in("2:cpu,cpuacct:/\n1:pids:/\n0::/init\n", mounts) == ["/b", "/c/init"]
 
 
 def test_the_unit_runs_the_release_with_the_pods_settings() -> None:

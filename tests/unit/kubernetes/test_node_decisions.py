@@ -4,7 +4,7 @@ import pytest
 
 from appswitch.cluster.token import Token
 from appswitch.features.containers.engines.settings import default_runtime
-from appswitch.features.kubernetes import host, probe
+from appswitch.features.kubernetes import probe
 from appswitch.features.kubernetes.obstacles import NodeFacts, obstacle
 from appswitch.features.kubernetes.secure_joining import (
     SecureView,
@@ -12,6 +12,7 @@ from appswitch.features.kubernetes.secure_joining import (
     next_secure_step,
 )
 from appswitch.features.secure.trust.issued_tokens import id_of
+from appswitch.linux.host import systemd_units
 
 
 @pytest.mark.parametrize(
@@ -32,8 +33,8 @@ def test_an_unsupported_node_is_refused_with_the_reason(facts: NodeFacts, reason
 
 def test_containerd_in_a_service_of_its_own_is_supported() -> None:
     for membership in ("0::/runtime.slice/containerd.service\n", "2:pids:/\n1:name=systemd:/a/containerd.service/b\n"):
-        assert host.service_of(membership) == "containerd.service"
-    assert host.service_of("0::/init.scope\n") == ""
+        assert systemd_units.service_in(membership) == "containerd.service"
+    assert systemd_units.service_in("0::/init.scope\n") == ""
     assert obstacle(NodeFacts("ID=debian\n", unit="containerd.service")) == obstacle(NodeFacts()) == ""
 
 

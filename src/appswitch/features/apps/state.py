@@ -25,8 +25,6 @@ from appswitch.features.apps.status import InstanceStatus
 from appswitch.linux import libc, storage
 from appswitch.linux.process import procfs
 
-_BOOT_ID = "/proc/sys/kernel/random/boot_id"
-
 
 class CopyRecord(NamedTuple):
     """The contents of status.json, whose keys are these field names."""
@@ -44,7 +42,7 @@ class CopyRecord(NamedTuple):
 
     @property
     def is_of_this_boot(self) -> bool:
-        return self.boot == procfs.read_text(_BOOT_ID).strip()
+        return self.boot == procfs.boot_id()
 
 
 class StateDir:
@@ -112,7 +110,7 @@ class StateDir:
     def write(self, record: CopyRecord) -> None:
         """Save the status, without fsync because the parts do not survive a crash. Needs the lock. Raises OSError."""
         document = record._asdict() | {"parts": [row._asdict() for row in record.parts]}
-        document["boot"] = record.boot or procfs.read_text(_BOOT_ID).strip()
+        document["boot"] = record.boot or procfs.boot_id()
         (self.path / "status.new").write_text(json.dumps(document))
         os.replace(self.path / "status.new", self.path / "status.json")
 

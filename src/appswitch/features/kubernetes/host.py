@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import select
 import signal
 import socket
@@ -16,6 +15,9 @@ from typing import NamedTuple
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.linux import libc
+from appswitch.linux.host import systemd_units
+from appswitch.linux.isolation import control_groups
+from appswitch.linux.process import procfs
 
 #: The host's root directory, as seen from the container.
 ROOT = Path("/proc/1/root")
@@ -32,23 +34,10 @@ def enter() -> None:
         for file in [stack.enter_context(open(f"/proc/1/ns/{name}", "rb")) for name in names]:
             libc.call("setns", file.fileno(), 0)
     if not has_systemd():  # otherwise the unit has a control group of its own
-        for group in control_groups(Path("/proc/1/cgroup").read_text(), Path("/proc/mounts").read_text()):
+        for group in control_groups.directories_of(1):
             Path(group, "cgroup.procs").write_text(str(os.getpid()))
     with suppress(PermissionError):
         Path("/proc/self/oom_score_adj").write_text("0")
-
-
-def control_groups(membership: str, mounts: str) -> list[str]:
-    """Return the directories of a process's control groups, given its /proc/PID/cgroup and /proc/mounts."""
-    directories = []
-    for line in membership.splitlines():
-        _, controllers, path = line.split(":", 2)
-        for _, directory, kind, options, *_ in map(str.split, mounts.splitlines()):
-            has_controllers = set(controllers.split(",")) <= set(options.split(","))
-            if (kind == "cgroup" and has_controllers) if controllers else kind == "cgroup2":
-                directories.append(directory + path.rstrip("/"))
-                break
-    return directories
 
 
 def has_systemd() -> bool:
@@ -59,12 +48,6 @@ def run(*argv: str | Path) -> None:
     """Run a command. Raises SwitchError if it fails."""
     if code := subprocess.run(argv, stdin=subprocess.DEVNULL).returncode:
         raise SwitchError(f"`{' '.join(map(str, argv))}` failed with exit code {code}: the lines above say why")
-
-
-def service_of(membership: str) -> str:
-    """Return the innermost systemd service of a process, given its /proc/PID/cgroup, or ""."""
-    services: list[str] = re.findall(r"^(?:0:|\d+:name=systemd):.*/([^/\n]+\.service)(?:/|$)", membership, re.MULTILINE)
-    return services[0] if services else ""
 
 
 class Containerd(NamedTuple):
@@ -83,10 +66,11 @@ class Containerd(NamedTuple):
         """Return the daemon that listens at this socket path. Raises SwitchError if there is none."""
         if not (pid := listener_pid(path)):
             raise SwitchError(f"containerd does not listen at {path} on the node: give its socket with --containerd")
-        argv, variables = _proc_strings(pid, "cmdline"), _proc_strings(pid, "environ")
-        environment = dict(variable.split("=", 1) for variable in variables if "=" in variable)
+        argv = procfs.arguments(pid)
+        environment = dict(variable.split("=", 1) for variable in procfs.environment(pid) if "=" in variable)
         program, directory, log = (os.readlink(f"/proc/{pid}/{link}") for link in ("exe", "cwd", "fd/2"))
-        unit, log = service_of(Path(f"/proc/{pid}/cgroup").read_text()), log if os.path.isfile(log) else os.devnull
+        unit = systemd_units.service_of(pid)
+        log = log if os.path.isfile(log) else os.devnull
         return cls(path, program.removesuffix(" (deleted)"), argv, environment, directory, unit, log)
 
     @property
@@ -134,10 +118,6 @@ def _terminate(pid: int) -> None:
         signal.pidfd_send_signal(process, signal.SIGTERM)
         if not select.select([process], [], [], RESTART_TIMEOUT)[0]:
             raise SwitchError("containerd does not end: restart it yourself, so that it reads its settings")
-
-
-def _proc_strings(pid: int, name: str) -> list[str]:
-    return os.fsdecode(Path(f"/proc/{pid}/{name}").read_bytes()).split("\0")[:-1]
 
 
 def listener_pid(path: str) -> int:

@@ -31,10 +31,9 @@ from appswitch.linux import features
 from appswitch.linux.firewall import nftables
 from appswitch.linux.firewall.nftables import expression
 from appswitch.linux.isolation import other_namespace
-from appswitch.linux.sockets.sockopt import LOOPBACK_INDEX
+from appswitch.linux.sockets.sockopt import DNS_PORT, LOOPBACK_INDEX, SIOCGIFINDEX
 
 _MARK = 0x61737764
-_DNS_PORT = 53
 #: `dup` needs a next hop, which the device ignores. These are the dummy addresses of RFC 7600 and RFC 6666.
 _NEXT_HOPS = {socket.AF_INET: "192.0.0.8", socket.AF_INET6: "100::1"}
 #: The offset of the destination address in the IP header.
@@ -42,7 +41,6 @@ _DESTINATION_OFFSETS = {socket.AF_INET: 16, socket.AF_INET6: 24}
 #: With this MTU, loopback fragments no IPv6 datagram. The rules could not tell to which socket a fragment belongs.
 _LOOPBACK_MTU = 65535 + 40
 _SIOCSIFMTU = 0x8922
-_SIOCGIFINDEX = 0x8933
 _INTERFACE_REQUEST = struct.Struct("16si20x")  # struct ifreq, with a name and a number
 
 # From linux/netfilter/nf_tables.h.
@@ -73,7 +71,7 @@ class UdpDiversion:
             raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
         if self._netfilter is None:
             self._netfilter = self._open(socket.AF_NETLINK, nftables.NETLINK_NETFILTER)
-        index = self._configure(_SIOCGIFINDEX, device)
+        index = self._configure(SIOCGIFINDEX, device)
         rules: dict[int, list[list[bytes]]] = {}
         for address in sorted(addresses):
             family = socket.AF_INET if len(address) == 4 else socket.AF_INET6
@@ -124,7 +122,7 @@ def _exceptions(*, dns: bool) -> list[list[bytes]]:
         [_meta(_META_MARK), _compare(_EQUAL, struct.pack("=I", _MARK))],
     ]
     if not dns:
-        conditions += [_has_bytes(_TRANSPORT_HEADER, offset, _DNS_PORT.to_bytes(2)) for offset in (0, 2)]
+        conditions += [_has_bytes(_TRANSPORT_HEADER, offset, DNS_PORT.to_bytes(2)) for offset in (0, 2)]
     return [[*condition, _verdict(_ACCEPT)] for condition in conditions]
 
 

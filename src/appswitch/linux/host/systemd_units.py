@@ -7,6 +7,7 @@ Transient units and `systemctl set-property` are stored in files, too.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
@@ -53,6 +54,18 @@ def units_in(cgroups: str) -> list[str]:
         if not name.endswith(".slice"):
             break
     return units
+
+
+def service_of(pid: int) -> str:
+    """Return the innermost service of a process, or "". Raises OSError."""
+    with open(f"/proc/{pid}/cgroup") as cgroups:
+        return service_in(cgroups.read())
+
+
+def service_in(cgroups: str) -> str:
+    """Return the innermost service in the text of /proc/PID/cgroup, of either cgroup version, or ""."""
+    services: list[str] = re.findall(r"^(?:0:|\d+:name=systemd):.*/([^/\n]+\.service)(?:/|$)", cgroups, re.MULTILINE)
+    return services[0] if services else ""
 
 
 def files_of(unit: str, directories: Sequence[str]) -> list[str]:

@@ -66,6 +66,25 @@ def path_of(pid: int | str) -> str:
         return next((line[3:].rstrip("\n") for line in groups if line.startswith("0::")), "")
 
 
+def directories_of(pid: int) -> list[str]:
+    """Return the directories of a process's control groups, of both cgroup versions. Raises OSError."""
+    with open(f"/proc/{pid}/cgroup") as membership, open("/proc/mounts") as mounts:
+        return directories_in(membership.read(), mounts.read())
+
+
+def directories_in(membership: str, mounts: str) -> list[str]:
+    """Return the directories of a process's control groups, given its /proc/PID/cgroup and /proc/mounts."""
+    directories = []
+    for line in membership.splitlines():
+        _, controllers, path = line.split(":", 2)
+        for _, directory, kind, options, *_ in map(str.split, mounts.splitlines()):
+            has_controllers = set(controllers.split(",")) <= set(options.split(","))
+            if (kind == "cgroup" and has_controllers) if controllers else kind == "cgroup2":
+                directories.append(directory + path.rstrip("/"))
+                break
+    return directories
+
+
 def enter_own(group: ControlGroup, run_dir: str) -> None:
     """Move this process out of `group` into a new group for the switch of `run_dir`, if that is permitted."""
     for ancestor in group.ancestors():

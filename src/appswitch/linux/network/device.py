@@ -20,9 +20,11 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import features, libc
+from appswitch.linux.isolation.namespace import CLONE_NEWNET
 from appswitch.linux.network import netlink, vnet
 from appswitch.linux.network.ethernet import Interface
 from appswitch.linux.sockets import sockopt
+from appswitch.linux.sockets.sockopt import SIOCGIFFLAGS
 
 MTU = 65535
 """The largest possible MTU, so that no datagram is fragmented on its way to the relay. A container has its engine's."""
@@ -33,11 +35,11 @@ _MIN_MTU = 1280
 TUN, PACKET = "tun", "packet"
 TUN_VNET, PACKET_VNET = _VNET_KINDS = "tun-vnet", "packet-vnet"
 
-_CLONE_NEWNET = 0x40000000
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x400454CA, 0x0001, 0x1000, 0x4000
 _TUNSETOFFLOAD, _TUN_F_CSUM, _TUN_F_USO = 0x400454D0, 0x01, 0x20 | 0x40
 _SIOCETHTOOL, _ETHTOOL_GLINK, _ETHTOOL_STXCSUM = 0x8946, 0x0A, 0x17
-_SIOCGIFFLAGS, _IFF_UP, _IFF_MULTICAST = 0x8913, 0x1, 0x1000
+_IFF_UP = 0x1
+_IFF_MULTICAST = 0x1000
 #: Bytes that may wait for the relay at a container's veth pair. This is about what a TUN device queues.
 _CONTAINER_QUEUE_SIZE = 1 << 20
 _ETH_P_ALL, _SOL_PACKET, _PACKET_VNET_HDR, _PACKET_IGNORE_OUTGOING = 0x0003, 263, 15, 23
@@ -160,11 +162,11 @@ def _open_veth(
     if features.left_out(features.VETH):
         raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
     with libc.closing_fd(os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)) as program_namespace:
-        libc.call("unshare", _CLONE_NEWNET)
+        libc.call("unshare", CLONE_NEWNET)
         try:
             peer_route, packet_socket, peer_index = _create_veth_pair(name, mac, indexes, program_namespace)
         finally:
-            libc.call("setns", program_namespace, _CLONE_NEWNET)
+            libc.call("setns", program_namespace, CLONE_NEWNET)
     with peer_route, packet_socket:
         kind = PACKET_VNET if _enable_vnet_header(packet_socket) else PACKET
         if kind == PACKET:
@@ -244,7 +246,7 @@ def is_up(name: str) -> bool:
 
 def _flags(name: str) -> int:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
-        answer = fcntl.ioctl(any_socket, _SIOCGIFFLAGS, struct.pack("16s24x", os.fsencode(name)))
+        answer = fcntl.ioctl(any_socket, SIOCGIFFLAGS, struct.pack("16s24x", os.fsencode(name)))
     return int(struct.unpack_from("H", answer, 16)[0])
 
 

@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 from appswitch.linux.firewall import tunnel_rules
 from appswitch.linux.network import addresses
+from appswitch.linux.sockets.sockopt import SIOCGIFFLAGS
 
 #: Bytes that WireGuard adds to a packet over IPv6, which is more than over IPv4.
 OVERHEAD = 80
@@ -32,7 +33,9 @@ _TIMEOUT, _HANG_TIMEOUT = 10.0, 4.0
 _RULE_PRIORITY, _RULE_PROTOCOL = 100, "247"
 _PATH_METRIC = "64000"  # of the routes that give single hosts a smaller MTU
 _FALLBACK_METRIC = "65000"  # of the `unreachable` route that applies while the device has none
-_SIOCGIFFLAGS, _SIOCGIFADDR, _SIOCGIFMTU, _UP_AND_RUNNING = 0x8913, 0x8915, 0x8921, 0x1 | 0x40
+_SIOCGIFADDR = 0x8915
+_SIOCGIFMTU = 0x8921
+_UP_AND_RUNNING = 0x1 | 0x40
 
 
 class TunnelError(Exception):
@@ -101,7 +104,7 @@ class WireGuardDevice:
 
     def _is_up(self) -> bool:
         """Return whether the device is up, which it is not if wireguard-go has died. Raises OSError."""
-        return _interface_ioctl(self.name, _SIOCGIFFLAGS, "H") & _UP_AND_RUNNING == _UP_AND_RUNNING
+        return _interface_ioctl(self.name, SIOCGIFFLAGS, "H") & _UP_AND_RUNNING == _UP_AND_RUNNING
 
     def is_routed(self, address: str) -> bool:
         """Return whether the route to the tunnel's range has this host's tunnel `address` as its source."""

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import pidfd, procfs
 
 _MAX_NAMESPACES = 1024
@@ -26,7 +27,7 @@ class _Listing(NamedTuple):
     total: int
 
 
-_listings: dict[int, _Listing] = {}
+_listings = BoundedDict[int, _Listing](_MAX_NAMESPACES, evict_all=True)
 
 
 def of(namespace: int) -> list[int]:
@@ -43,8 +44,6 @@ def of(namespace: int) -> list[int]:
     else:
         new = procfs.processes()
         members, total = [pid for pid in new if _is_in(pid, namespace)], len(new)
-    if len(_listings) >= _MAX_NAMESPACES:
-        _listings.clear()
     _listings[namespace] = _Listing(members, forks, last_pid, total)
     return members
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.text.number import whole
 
 #: Sorted port numbers, or `ALL`.
 HostPorts = tuple[int, ...]
 ALL: HostPorts = (0,)
 MAX_HOST_PORTS = 256
-_DNS_PORT = 53
 
 
 def parse(texts: Iterable[str]) -> HostPorts:
@@ -34,7 +34,7 @@ def _port(word: str) -> int:
         raise ValueError(f"takes TCP ports only, not {word[:80]!r}: send UDP to another address of this machine")
     if (port := whole(word.removesuffix("/tcp"), 1, 65535)) is None:
         raise ValueError(f"takes ports from 1 to 65535, such as 5432, or all or none, not {word[:80]!r}")
-    if port == _DNS_PORT:
+    if port == DNS_PORT:
         raise ValueError(f"cannot take {port}, because the switch answers DNS with this machine's resolvers: remove it")
     return port
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_link_local, is_loopback
 from appswitch.model.apps import app_tags
 from appswitch.model.apps.app_tags import from_different_files, strict_denial
@@ -93,7 +94,7 @@ class Access:
         capabilities: Callable[[str], Collection[str]] = lambda host: CURRENT,
     ) -> None:
         self.policy, self.host, self.user_name, self.capabilities = policy, host, user_name, capabilities
-        self._verdicts: dict[tuple[Party, Party, int, int, bool], Verdict] = {}
+        self._verdicts = BoundedDict[tuple[Party, Party, int, int, bool], Verdict](_MAX_CACHED_VERDICTS, evict_all=True)
 
     @property
     def has_policy(self) -> bool:
@@ -108,8 +109,6 @@ class Access:
     def verdict(self, client: Party, server: Party, port: int, protocol: int, *, routed: bool = False) -> Verdict:
         key = client, server, port, protocol, routed
         if (verdict := self._verdicts.get(key)) is None:
-            if len(self._verdicts) >= _MAX_CACHED_VERDICTS:
-                self._verdicts.clear()
             verdict = self._verdicts[key] = decide(self.policy, *key)
         return verdict
 

@@ -15,6 +15,7 @@ from random import Random
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
 from appswitch.linux.process.procfs import dispositions
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, pack, show, unpack
 from appswitch.model.identity import Identity, Refusal, check_name, check_tags, link_local, vip_behind
 from appswitch.model.options import links
@@ -41,7 +42,6 @@ from appswitch.text.similar import similar_names
 from appswitch.trap import options
 from appswitch.trap.addresses.machine_ports import MachinePorts
 
-_DNS_PORT = 53
 #: The reasons of refusals that `resolve` words differently from `flows`.
 _REASONS = {
     NO_LISTENER: "nothing that it can reach listens there",
@@ -209,7 +209,7 @@ def _resolve_port(
         return routes.connect(caller, address, at_port, access=access, is_live=is_live)[0]
 
     result = _port_row(port)
-    if port == _DNS_PORT:
+    if port == DNS_PORT:
         return result | {"decision": "switch", "rule": "DNS, which the switch answers"}
     decision = decide(destination, port)
     is_refused = isinstance(decision, Refuse) and caller.container is None

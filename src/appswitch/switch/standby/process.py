@@ -168,7 +168,7 @@ class Standby(WorkerLoop):
     def _exit(self) -> NoReturn:
         self._directory.remove()
         # Close first, so that nobody waits for the cgroup's removal.
-        os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)
+        os.closerange(3, max(procfs.descriptors("self")) + 1)
         control_groups.leave_and_remove(self._switch.path)
         os._exit(0)
 

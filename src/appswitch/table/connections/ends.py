@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.storage import reserve
 from appswitch.table.connections.end_index import EndIndex
 from appswitch.table.connections.option_sets import OptionItems, OptionSets, read_sets
@@ -75,7 +76,7 @@ class Ends:
         """Load the file at `path`. When it is full, `live` is called for the cookies of all existing sockets."""
         self._live = live
         self._by_cookie: Final[dict[int, End]] = {}
-        self._of_other_workers: dict[int, End | None] = {}
+        self._of_other_workers = BoundedDict[int, End | None](_INITIAL_SLOTS, evict_all=True)
         self._index: Final = EndIndex(os.path.dirname(path), worker, _RECORD.size)
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._slot_count = max(_INITIAL_SLOTS, os.fstat(self._fd).st_size // _RECORD.size)
@@ -132,8 +133,6 @@ class Ends:
     def find_passed(self, cookie: int) -> End | None:
         """Look up a socket that one of our programs has, and that may have come from another worker's. This caches."""
         if cookie not in self._of_other_workers:
-            if len(self._of_other_workers) >= _INITIAL_SLOTS:
-                self._of_other_workers.clear()
             self._of_other_workers[cookie] = self.find(cookie)
         return self._of_other_workers[cookie]
 

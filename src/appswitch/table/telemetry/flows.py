@@ -16,6 +16,7 @@ import struct
 from collections.abc import Hashable, Iterator
 from typing import NamedTuple
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.clock import now
 from appswitch.linux.storage import reserve
 from appswitch.model.routing.results import Reach
@@ -62,7 +63,7 @@ class Recorder:
         self._names = memory[OTHERS_RING.end :]
         self.totals = self._names.cast("Q")
         self._total_slots = {name: slot for slot, (name, _) in enumerate(_unpack_totals(self._names))}
-        self._entries: dict[Hashable, Entry] = {}
+        self._entries = BoundedDict[Hashable, Entry](OTHERS_RING.records * 2, evict_all=True)
         #: A counter, read by the worker's C extension, that grows whenever all cached entries become invalid.
         self.generation = memoryview(bytearray(8)).cast("Q")
 
@@ -81,8 +82,6 @@ class Recorder:
         """Record a successful connect to the instance `row`. Faster than `add` if the decision `reach` is cached."""
         key = id(reach), id(row), transport
         if (entry := self._entries.get(key)) is None:
-            if len(self._entries) >= OTHERS_RING.records * 2:
-                self._entries.clear()
             entry = self._entries[key] = self.entry_of(program, reach, row, transport)._replace(keep_alive=(reach, row))
         self._write(entry, started_at)
 

@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from appswitch.launch import confine, namespace_setup
-from appswitch.linux.isolation import other_namespace
+from appswitch.linux.isolation import namespace, other_namespace
 from appswitch.linux.network import addresses, ethernet, netlink, routes
 from appswitch.linux.network import netlink_frames as frames
 from appswitch.linux.process.capabilities import SIOCGSKNS
@@ -74,8 +74,8 @@ def ipv6_sysctls(engine_fd: int) -> dict[str, str]:
 
     Docker before 26 disables it on IPv4 networks, so `localhost` is 127.0.0.1 even for a client that tries one address.
     """
-    with other_namespace.of_socket(engine_fd), suppress(FileNotFoundError):
-        if Path("/proc/sys/net/ipv6/conf/lo/disable_ipv6").read_text().strip() == "1":
+    with other_namespace.of_socket(engine_fd):
+        if namespace.sysctl("net.ipv6.conf.lo.disable_ipv6") == "1":
             return {"net.ipv6.conf.all.disable_ipv6": "1"}
     return {}
 
@@ -83,15 +83,6 @@ def ipv6_sysctls(engine_fd: int) -> dict[str, str]:
 def hostname_of(pid: int) -> str:
     with other_namespace.of_process(pid, "uts"):
         return socket.gethostname()
-
-
-def has_default_route(pid: int) -> bool:
-    ipv4_routes = map(str.split, Path(f"/proc/{pid}/net/route").read_text().splitlines())
-    if any(fields[7] == "00000000" for fields in ipv4_routes):  # the netmask
-        return True
-    ipv6_table = Path(f"/proc/{pid}/net/ipv6_route")
-    ipv6_routes = map(str.split, ipv6_table.read_text().splitlines() if ipv6_table.exists() else ())
-    return any(fields[1] == "00" and fields[-1] != "lo" for fields in ipv6_routes)  # the prefix length and the device
 
 
 def set_up(

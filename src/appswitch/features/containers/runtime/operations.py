@@ -47,6 +47,7 @@ from appswitch.features.containers.supervisor import firewall, socket_mirror
 from appswitch.launch import host_files
 from appswitch.launch.namespace_setup import NamespacePlan, SetupError
 from appswitch.linux.isolation import control_groups
+from appswitch.linux.network import proc_net
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers import detours, namespace_changes
 from appswitch.model.containers.container import POD, Container, grantee
@@ -233,7 +234,7 @@ class _RuntimeCall:
         if self._is_host_namespace(f"/proc/{pid}/ns/net"):
             raise Refusal(native.HOST_NETWORK)
         hosts, resolv_conf = (_mounted(config, path) for path in (host_files.HOSTS, host_files.RESOLV_CONF))
-        hostname, leads_outside = network.hostname_of(pid), network.has_default_route(pid)
+        hostname, leads_outside = network.hostname_of(pid), proc_net.has_default_route(pid)
         attachments = networks.describe(notes.facts, pid, network.attachments(engine))
         address = files.engine_address(hosts, hostname) or next((attachment.address for attachment in attachments), "")
         if not leads_outside:

@@ -47,7 +47,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
                 namespace_inode = procfs.network_namespace(os.getpid())
                 _pin_namespace(plan.private_dir)
                 network_files.install(plan.private_dir)
-                libc.call("setns", host.fileno(), filter.CLONE_NEWNET)
+                libc.call("setns", host.fileno(), namespace.CLONE_NEWNET)
             with suppress(FileNotFoundError):
                 host_files.set_owner(plan.private_dir, uid)
             for directory in _RESOLVER_DIRECTORIES:
