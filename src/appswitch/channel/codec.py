@@ -1,7 +1,7 @@
 """Encodes the messages between a switch's processes: one JSON object per SOCK_SEQPACKET packet, with `op` and fields.
 
 A field of type `Fd` is sent as an index into the packet's descriptors. Alternatively, a field named `fds` holds all of
-them and is not in the JSON: released versions send that form. JSON that is too long for a packet is sent in a memfd,
+them and is not in the JSON: up to 0.2.0 it is the only form. JSON that is too long for a packet is sent in a memfd,
 as the last descriptor, and the packet has only `@` and that descriptor's index.
 """
 
@@ -10,14 +10,12 @@ from __future__ import annotations
 import json
 import os
 import socket
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, is_dataclass
-from functools import cache
-from types import UnionType
-from typing import Annotated, Any, ClassVar, Union, dataclass_transform, get_args, get_origin, get_type_hints
+from dataclasses import dataclass
+from typing import Annotated, Any, ClassVar, dataclass_transform
 
 from appswitch.linux.libc import closing_fd
 from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
+from appswitch.text.annotated import fields_of, map_values
 
 #: A file descriptor in a message. The sender keeps its own; the receiver owns a duplicate.
 Fd = Annotated[int, "descriptor"]
@@ -45,7 +43,8 @@ class Message:
 
     def __init_subclass__(cls, op: str) -> None:
         assert op not in _BY_OP, op
-        cls.op, _BY_OP[op] = op, dataclass(cls, eq=False, repr=False)
+        cls.op = op
+        _BY_OP[op] = dataclass(cls, eq=False, repr=False)
 
 
 def encode(message: Message) -> tuple[bytes, list[int]]:
@@ -55,12 +54,14 @@ def encode(message: Message) -> tuple[bytes, list[int]]:
         if kind == Fd:
             fds.append(value)
             return len(fds) - 1
-        if fields := _fields(kind):
-            return {name: _map(fields[name], getattr(value, name), encode_value) for name in fields if name != "fds"}
+        if fields := fields_of(kind):
+            return {
+                name: map_values(fields[name], getattr(value, name), encode_value) for name in fields if name != "fds"
+            }
         return value.hex() if kind is bytes else value
 
     kind: Any = type(message)
-    document = {"op": message.op} | (encode_value(kind, message) if _fields(kind) else {})
+    document = {"op": message.op} | (encode_value(kind, message) if fields_of(kind) else {})
     return json.dumps(document, separators=(",", ":"), ensure_ascii=False).encode(errors="surrogatepass"), fds
 
 
@@ -69,8 +70,8 @@ def decode(data: bytes, fds: list[int]) -> Message:
     unclaimed = dict(enumerate(fds))
 
     def decode_fields(kind: Any, document: dict[str, Any]) -> Any:
-        present = {name: item_type for name, item_type in _fields(kind).items() if name in document}
-        return kind(**{name: _map(item_type, document[name], decode_value) for name, item_type in present.items()})
+        present = {name: hint for name, hint in fields_of(kind).items() if name in document}
+        return kind(**{name: map_values(hint, document[name], decode_value) for name, hint in present.items()})
 
     def decode_value(kind: Any, value: Any) -> Any:
         if kind == Fd:
@@ -79,7 +80,7 @@ def decode(data: bytes, fds: list[int]) -> Message:
             return unclaimed.pop(value)
         if kind in (int, str, bool) and not isinstance(value, kind):
             raise TypeError(f"expected {kind.__name__}, got {type(value).__name__}")
-        if _fields(kind):
+        if fields_of(kind):
             return decode_fields(kind, value)
         return bytes.fromhex(value) if kind is bytes else value
 
@@ -133,23 +134,3 @@ def _read_file(packet: bytes, fds: list[int]) -> bytes:
         raise MissingDescriptors(f"only {len(fds)} descriptors arrived")
     with closing_fd(fds.pop()) as fd:
         return os.pread(fd, os.fstat(fd).st_size, 0)
-
-
-@cache
-def _fields(kind: Any) -> dict[str, Any]:
-    """Return the field types of a dataclass or NamedTuple, or an empty dict for any other type."""
-    hints = get_type_hints(kind, include_extras=True) if is_dataclass(kind) or hasattr(kind, "_fields") else {}
-    return {name: hint for name, hint in hints.items() if get_origin(hint) is not ClassVar}
-
-
-def _map(kind: Any, value: Any, convert: Callable[[Any, Any], Any]) -> Any:
-    """Apply `convert` to a value, or to the contents of an `X | None`, a sequence or a tuple."""
-    origin, args = get_origin(kind), get_args(kind)
-    if origin in (Union, UnionType):
-        return None if value is None else _map(args[0], value, convert)
-    if origin in (list, Sequence):
-        return [_map(args[0], item, convert) for item in value]
-    if origin is tuple:
-        kinds = args[:1] * len(value) if args[-1] is ... else args
-        return tuple(_map(item_type, item, convert) for item_type, item in zip(kinds, value, strict=True))
-    return convert(kind, value)

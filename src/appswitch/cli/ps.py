@@ -77,7 +77,7 @@ def _fetch_listeners(values: Values, text: str) -> list[Row]:
     if values.flag("--connections"):
         raise UsageError("--port and --connections are mutually exclusive")
     rows = ask(values, ListPrograms(port=port))
-    if any("protocol" not in row for row in rows):
+    if any("protocol" not in row for row in rows):  # 0.1.0 ignores the port, and lists its programs
         raise SwitchError("the switch runs an older version without --port: try `appswitch up --upgrade`")
     return listings.programs(rows)
 

@@ -178,7 +178,7 @@ def _confine_and_attach(
         private_dir=os.path.join(os.path.dirname(registration["resolv_conf"]), "stats"),  # the switch's counter files
         source4=source4(registration["addresses"][0]),
         hostname=spec.hostname or "",
-        traps_debuggers=registration.get("traps_debuggers", False),  # older switches would fail the call
+        traps_debuggers=registration.get("traps_debuggers", False),  # up to 0.4.0, the call would fail
         hostname_address=registration.get("hostname_address", ""),
     )
     trace_fds = _open_trace(trace_to, switch.uid)

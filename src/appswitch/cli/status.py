@@ -39,7 +39,7 @@ def main(values: Values) -> int:
 
 
 def _overview_rows(status: Row, show_all: bool) -> Iterator[tuple[str, object]]:
-    """Yield the rows that describe the switch. Older switches omit some keys."""
+    """Yield the rows that describe the switch. Switches up to 0.3.0 omit some keys."""
     yield "version", capabilities.release(status)
     if "core" in status:  # the optional C extension that speeds up the workers
         yield "core", core.describe(status["core"]["reason"])

@@ -26,7 +26,7 @@ def release(status: Mapping[str, Any]) -> str:
 
 
 def from_status(status: Mapping[str, Any]) -> set[str]:
-    """Return the capabilities of the switch that sent `status`. They are inferred for versions that announce none."""
+    """Return the capabilities of the switch that sent `status`. They are inferred up to version 0.2.0."""
     return set(status.get("capabilities", ADDED_IN_0_2 if release(status) == "0.2.0" else ()))
 
 
@@ -34,7 +34,7 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
     """Map each option of a `register` request that not every switch supports to the capability that it needs."""
     options = request["options"]
     needed = {f"--{name.replace('_', '-')}": "health" for name in options if name.startswith("health")}
-    # A Procfile implies --exclusive-ports, and must still start under an older switch. `app up` warns instead.
+    # A Procfile implies --exclusive-ports, and must still start under a switch up to 0.4.0. `app up` warns instead.
     is_part = any(tag.startswith("app.part=") for tag in request.get("tags") or ())
     for used, option, capability in (
         (request["hostname"] is not None, "--hostname", "hostname"),

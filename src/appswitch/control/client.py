@@ -175,7 +175,7 @@ def require(run_dir: RunDir, needed: Mapping[str, str]) -> None:
     try:
         status = request(run_dir, GetCapabilities())["result"]  # cheaper than `status`, which forks
     except Unsupported:
-        from appswitch.control.requests import GetStatus  # only a switch of an old release needs it
+        from appswitch.control.requests import GetStatus  # only a switch up to 0.2.0 needs it
 
         status = request(run_dir, GetStatus())["result"]
     supported = capabilities.from_status(status)

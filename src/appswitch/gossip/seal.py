@@ -13,9 +13,10 @@ from collections.abc import Sequence
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from appswitch import formats
 from appswitch.gossip.refused import Rejected
 
-VERSION = 1
+VERSION = formats.GOSSIP_ENCRYPTION
 NONCE_SIZE = 12
 TAG_SIZE = 16
 #: The bytes that sealing adds.

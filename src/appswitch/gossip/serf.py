@@ -18,6 +18,7 @@ from typing import Any
 
 import msgpack
 
+from appswitch import formats
 from appswitch.gossip.member import unpack_address
 from appswitch.gossip.refused import Rejected
 from appswitch.gossip.seal import KEY_SIZES
@@ -26,7 +27,7 @@ from appswitch.gossip.wire import MSGPACK_ERRORS, Fields, malformed, unpack
 from appswitch.text.packed import scalars
 
 #: The versions of Serf's delegate protocol: minimum, maximum and current.
-VERSIONS = (2, 5, 4)
+VERSIONS = formats.SERF_PROTOCOLS
 #: The type bytes. The unused one is Serf's conflict response.
 LEAVE, JOIN, PUSH_PULL, USER_EVENT, QUERY, RESPONSE, _, KEY_REQUEST, KEY_RESPONSE, RELAY = range(10)
 #: The flags of a query. ACK is also a flag of a response.

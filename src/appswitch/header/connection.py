@@ -1,7 +1,7 @@
 """Writes and verifies the header of a TCP connection between hosts: the client's identity, valid once for one listener.
 
 It is a PROXY header with four custom fields: the proof, which names the target (instance, epoch) and the writer
-(sender, counter, key); the client's tags; its other attributes, which earlier versions neither write nor read; and
+(sender, counter, key); the client's tags; its other attributes, which 0.1.0 neither writes nor reads; and
 last, an HMAC of all preceding bytes. Replays are detected without clocks: the server's host chooses a random epoch when
 it opens the listener, and remembers the counters that it has seen since. An *instance* is one listener of a service,
 and its *row* is its entry in the service table. A `Party` describes the client to the policy.

@@ -28,6 +28,7 @@ import struct
 from collections.abc import Callable
 from typing import NamedTuple
 
+from appswitch import formats
 from appswitch.header.connection import parse_tags, tags_text
 from appswitch.header.keys import MAC_SIZE, KeyRing
 from appswitch.header.party import parse_party, party_bytes
@@ -36,10 +37,11 @@ from appswitch.header.window import Windows
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
 
-VERSION, WITH_PARTY = 1, 2
+VERSION = formats.DATAGRAM
+WITH_PARTY = formats.DATAGRAM_WITH_PARTY
 #: The kinds: client to service; service to client; port unreachable; denied by policy; a query; its response.
 DATA, ANSWER, NOBODY, DENIED, ASK, TELL = range(6)
-#: Flags for DATA and ANSWER. Versions without support for parts drop and count these as malformed.
+#: Flags for DATA and ANSWER.
 FIRST, REST = 0x40, 0x80
 _KINDS = frozenset({*range(6), *(kind | part for kind in (DATA, ANSWER) for part in (FIRST, REST))})
 INCARNATION_SIZE = 8

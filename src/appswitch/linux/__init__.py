@@ -1,10 +1,15 @@
-"""Thin wrappers for the kernel's interfaces, one in each file. They import no other package and make no decisions.
+"""Thin wrappers for the kernel's interfaces, one in each file. They make no decisions, and know nothing of services.
 
-- Inspecting other processes: `seccomp`, `procmem`, `pidfd`, `procfs`, `ptrace`, `epoll`, `capabilities`.
-- A program's network: `namespace`, `device`, `netlink`, `rules`, `landlock`. The host's: `addresses`, `routes`.
-- Sockets: `sockaddr`, `sockopt`, `sock_diag`, `udp_diag`, `ports`.
-- Event loops: `event_loop`, `acceptor`, `timers`, `timerfd`, `signalfd`.
-- Detecting what this system lacks or forbids: `features`, `probe`, `access`.
+This is a catalogue, so look a file up when you meet it. To see how a call is trapped and answered, read
+`syscalls.seccomp`, then `process.procmem` and `process.pidfd`.
+
+- `syscalls/` traps another process's system calls, and `process/` inspects that process.
+- `isolation/` confines a program, `network/` gives it devices and routes, and `firewall/` packet filters.
+- `sockets/` has socket addresses and options, and asks the kernel which sockets exist.
+- `events/` is the event loop, `bpf/` loads BPF programs, and `host/` describes the machine.
+
+`libc` and `arch` make the calls that Python lacks. `features` lists what a kernel may lack. `storage` writes every file
+that must survive a power cut, and `record_log` what must only survive a process. Only this package parses /proc.
 """
 
 import os

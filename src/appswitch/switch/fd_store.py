@@ -27,19 +27,6 @@ import socket
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-#: The format of these documents, and of everything in the run directory that outlives a process: the table, `state/`,
-#: `stats/`, and the connections in listeners' queues. Increment it when the previous version could not read them.
-#: 2: a queued connection may contain one byte of ours (peer/handoff.py).
-#: 3: programs have health checks and publish at gateways; the table has records, marks and a policy.
-#: 4: workers store an epoll for each server (trap/inspection/accepted_sockets.py).
-#: 5: programs have opened ports and links.
-#: 6: programs have generators other than seccomp.
-#: 7: the kernel generator has a map of listeners, and workers store their backstops
-#: (features/kernel/worker/backstop.py). 8: programs have `restart_calls`, and their filters trap ptrace(2).
-FORMAT = 8
-#: The earlier formats that this version can take over.
-EARLIER_FORMATS = (1, 2, 3, 4, 5, 6, 7)
-
 #: Names for the keys above whose spelling does not say what they mean.
 STOPPING_KEY, UPGRADING_KEY, CHILDREN_KEY = "end", "way", "staff"
 

@@ -34,9 +34,9 @@ CAPABILITIES = ""
 CUT = "policy-cut"
 #: Keys of the database. "head" holds [transaction ID, title, default action, line of the default].
 _HEAD, _RULES = b"head", b"rules"
-#: Released versions ignore these. "owners" holds [title, virtual range, entries]. The prefix precedes an address.
+#: Version 0.2.0 ignores these. "owners" holds [title, virtual range, entries]. The prefix precedes an address.
 _OWNERS, _HELD_PREFIX = b"owners", b"owners-held/"
-#: The title of the last policy that was compiled by a version that knows `domain`.
+#: The title of the last policy that was compiled by a version that knows `domain`: 0.4.0 or later.
 _WITH_DOMAINS = b"with-domains"
 
 

@@ -55,7 +55,7 @@ class TableStorage:
         return self._env.open_db(name, create=not self._readonly)
 
     def open_optional(self, name: bytes) -> Any:
-        """Open a database that released versions lack. Return None to a reader until a writer has created it."""
+        """Open a database that some releases lack. Return None to a reader until a writer has created it."""
         try:
             return self.open(name)
         except lmdb.NotFoundError:

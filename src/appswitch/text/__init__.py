@@ -2,4 +2,5 @@
 
 `command_line` parses options; `duration`, `number` and `listen_address` parse their values; `diagnostics`, `names`
 and `documents` format output. `toml_limits` and `packed` bound the memory that parsing untrusted input can take.
+`annotated` checks and converts JSON according to type annotations.
 """

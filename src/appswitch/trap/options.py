@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from appswitch.model.apps.opening import Opening
@@ -13,6 +13,7 @@ from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.options.publication import GatewayPort
 from appswitch.model.service import KERNEL_LISTENER
 from appswitch.model.virtual_ip import DEFAULT_RANGE
+from appswitch.text.annotated import fields_of, from_json, to_json
 
 AUTO, TCP, UNIX = TRANSPORTS = ProgramSpec.transport.choices
 #: Replaces `auto` once a program is known to need TCP: it would die of SIGPIPE, or it aborts connections.
@@ -95,15 +96,7 @@ class ProgramOptions:
 
     def message(self) -> dict[str, Any]:
         """Encode the options for a worker. Fields that a release up to 0.4.0 lacks are omitted at their default."""
-        message = {option.name: getattr(self, option.name) for option in fields(self)} | {
-            "health": self.health and list(self.health),
-            "wait_for": [[name, port, vip.hex()] for name, port, vip in self.wait_for],
-            "expose": [list(item) for item in self.expose],
-            "publish": [list(item) for item in self.publish],
-            "at": list(self.at),
-            "host_port": list(self.host_port),
-            "open": [list(item) for item in self.open],
-        }
+        message = {name: to_json(getattr(self, name)) for name in fields_of(ProgramOptions)}
         if self.generator == SECCOMP:
             del message["generator"]
         if self.restart_calls == NEVER:
@@ -113,17 +106,8 @@ class ProgramOptions:
 
     @classmethod
     def from_message(cls, message: dict[str, Any]) -> ProgramOptions:
-        decoded: dict[str, Any] = {
-            "wait_for": tuple(WaitFor(name, port, bytes.fromhex(vip)) for name, port, vip in message["wait_for"]),
-            "expose": tuple(Exposure(*item) for item in message["expose"]),
-            "publish": tuple(GatewayPort(*item) for item in message.get("publish", ())),
-            "at": tuple(message.get("at", ())),
-            "host_port": tuple(message.get("host_port", ())),
-            "open": tuple(Opening(*item) for item in message.get("open", ())),
-        }
-        if message.get("health"):
-            decoded["health"] = Check(*message["health"])
-        return cls(**(message | decoded))
+        kinds = fields_of(ProgramOptions)
+        return cls(**{name: from_json(kinds.get(name), value) for name, value in message.items()})
 
 
 @dataclass(frozen=True, slots=True)

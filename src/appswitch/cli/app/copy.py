@@ -189,7 +189,7 @@ def _reserve_names(run_dir: RunDir) -> None:
     labels = [*(record.name for record in records), *(row.label for record in records for row in record.parts)]
     names = {label.partition("/")[0] for label in labels}  # "shop" of "shop/api"
     if subdomains := sorted(name for name in names if "." in name):
-        with suppress(client.Unsupported, client.Refused):  # an older switch has no subdomains
+        with suppress(client.Unsupported, client.Refused):  # a switch up to 0.3.0 has no subdomains
             client.request(run_dir, ReserveNames(names=subdomains[:MAX_REMEMBERED]))
 
 

@@ -48,7 +48,7 @@ def prepare_up(values: Values, plan: Plan, run_dir: RunDir) -> None:
         remembered.write(given)
     if not StateDir(run_dir, plan.name, os.environ).has_runner():
         labels = [part.label for part in plan.parts.values()]
-        with suppress(client.Unsupported):  # a released switch remembers no ports
+        with suppress(client.Unsupported):  # a switch up to 0.3.0 remembers no ports
             client.request(run_dir, ForgetPorts(file=plan.digest, parts=labels, ports=list(given or ())))
     if ports := in_use(plan):
         origin = ""

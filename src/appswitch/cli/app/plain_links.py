@@ -30,7 +30,7 @@ def find(request: StartRequest, links: Mapping[str, str]) -> PlainLinks:
         programs = readiness.observe(request.state.run_dir, plan.digest).own_programs(plan.digest) if links else []
     except SwitchError:
         programs = []
-    if all(program.localhost is None for program in programs):  # an older switch has no focus
+    if all(program.localhost is None for program in programs):  # a switch of 0.3.0 has no focus
         return PlainLinks({}, None)
     focused = {port for program in programs for port in program.localhost or ()}
     ports = {link: urlsplit(link).port or 80 for link in links}

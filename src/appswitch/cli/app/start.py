@@ -175,7 +175,7 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
     def on_typed(line: bytes) -> None:
         if session.takes_input:
             session.send("input", text=line.decode("latin-1"))
-        elif line.strip():
+        elif line.strip():  # the runner is of version 0.3.0
             warn(f"an older version started {plan.name}, so it gets no input: run `appswitch app down`, then `up`")
 
     def has_stopped() -> bool:

@@ -1,7 +1,7 @@
 """Evaluates policies against the running programs, for `appswitch policy check`, `apply` and `test`.
 
 The switch only supplies the inventory; the decisions are made here. A `Party` is a client or server as a policy sees
-it. It is `groups_only` if its host runs a version without policies.
+it. It is `groups_only` if its host runs 0.1.0, which has no policies.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from importlib import import_module
 from typing import Any, NamedTuple
 
 import appswitch
-from appswitch import __version__
+from appswitch import __version__, formats
 from appswitch.cli.join import membership_message
 from appswitch.cli.main import print_status, warn
 from appswitch.cli.options import Values
@@ -22,7 +22,6 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetStatus, JoinCluster, ServeMetrics, SyncSettings, UpgradeSwitch
 from appswitch.router.membership import SavedOption, saved_options
 from appswitch.switch import address_range
-from appswitch.switch.fd_store import EARLIER_FORMATS, FORMAT
 from appswitch.switch.settings.effective import actual_socket
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec, SwitchSpec
 
@@ -33,7 +32,7 @@ _MAIN_MODULES = ("assembly", "switch.daemon", "router.router", "relay.relay", "t
 class RunningSwitch(NamedTuple):
     """The settings of a running switch: its effective `values` by key, and the `options` that it has saved.
 
-    `old_release` and `started` (Unix time) are set only for an old switch, which reveals just some of its settings.
+    `old_release` and `started` (Unix time) are set only for a switch up to 0.2.0, which reveals just some settings.
     """
 
     run_dir: RunDir
@@ -244,7 +243,7 @@ def _upgrade(run_dir: RunDir) -> str:
     request = UpgradeSwitch(
         python=sys.executable,
         path=os.path.dirname(os.path.dirname(os.path.abspath(appswitch.__file__))),
-        formats=[FORMAT, *EARLIER_FORMATS],
+        formats=[formats.STATE, *formats.EARLIER_STATES],
         version=__version__,
     )
     if (connection := client.connect(run_dir, uid=os.geteuid())) is None:

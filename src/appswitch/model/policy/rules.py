@@ -58,7 +58,7 @@ class Selector(NamedTuple):
         )
 
     def stored_fields(self) -> tuple[object, ...]:
-        """Return the fields to store. Without `domains`, they are those that released versions read."""
+        """Return the fields to store. Without `domains`, they are those that versions up to 0.3.0 read."""
         return self[:] if self.domains else self[:-1]
 
 

@@ -149,7 +149,7 @@ def _built_in(server: Party) -> Party:
 
 
 def remote_client(reported: Party | None, source: bytes, tags: Tags, vip: bytes) -> Party:
-    """Return the client of a header or datagram that arrived for `vip`. Older versions send no `reported` party."""
+    """Return the client of a header or datagram that arrived for `vip`. Version 0.1.0 sends no `reported` party."""
     if reported is not None:
         if source == reported.address or reported.outside or reported.address is None:
             return reported

@@ -14,11 +14,10 @@ from contextlib import suppress
 from types import MappingProxyType
 from typing import NamedTuple
 
+from appswitch import formats
 from appswitch.control.errors import SwitchError
 from appswitch.linux.storage import write_atomically
 from appswitch.model.policy.versions import MAX_ANCESTORS, Version, conflicts, id_of, newest, overruled
-
-_FORMAT = 1
 
 
 class History(NamedTuple):
@@ -68,7 +67,7 @@ def load(path: str) -> History:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
                 raise SwitchError(f"{path}, which keeps the policy, belongs to another user: {remedy}")
             document = json.load(file)
-        if document["format"] != _FORMAT:
+        if document["format"] != formats.POLICY_FILE:
             raise SwitchError(f"{path} keeps the policy of a later version of AppSwitch: use that version")
         proofs = {id_: b64decode(proof) for id_, proof in dict(document.get("proofs", {})).items()}
         return History(str(document["cluster"]), {}, proofs).merged(
@@ -85,7 +84,7 @@ def load(path: str) -> History:
 def save(path: str, history: History) -> None:
     """Write the history atomically and durably. Raises OSError on failure."""
     versions = [b64encode(packed).decode() for packed in history.packed.values()]
-    document: dict[str, object] = {"format": _FORMAT, "cluster": history.cluster, "versions": versions}
+    document: dict[str, object] = {"format": formats.POLICY_FILE, "cluster": history.cluster, "versions": versions}
     if history.proofs:
         document["proofs"] = {id_: b64encode(proof).decode() for id_, proof in history.proofs.items()}
     write_atomically(path, json.dumps(document).encode())

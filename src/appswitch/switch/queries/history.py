@@ -16,7 +16,6 @@ from typing import Any
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import HistoryQuery, ListEvents, ListFlows
-from appswitch.control.validation import schema_of
 from appswitch.linux.events import clock
 from appswitch.model.apps.app_tags import aliases
 from appswitch.model.service import PROTOCOLS
@@ -29,6 +28,7 @@ from appswitch.table.telemetry import dns_names
 from appswitch.table.telemetry import events as event_file
 from appswitch.table.telemetry import flows as flow_files
 from appswitch.table.telemetry.history import Reading
+from appswitch.text.annotated import schema_of
 
 _TEXT, _NUMBER = str | None, int | None
 #: The keys that another host's rows must have besides "time", with their types.

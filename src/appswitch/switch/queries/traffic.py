@@ -40,7 +40,7 @@ def traffic(view: View, table: Table, request: GetTraffic) -> Row:
 
     def add_result(_: str, result: Any) -> None:
         for group, keys in _GROUP_KEYS.items():
-            # `details` has the fields that older versions do not send.
+            # `details` has the fields that version 0.2.0 does not send.
             details = result["details"][group] if "details" in result else [{}] * len(result[group])
             for (names, packed), detail in zip(result[group], details, strict=True):
                 if len(names) != len(keys) or not all(isinstance(name, str | None) for name in names):

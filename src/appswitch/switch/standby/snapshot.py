@@ -14,13 +14,14 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from pathlib import Path
 
+from appswitch import formats
 from appswitch.control import wire
 from appswitch.control.paths import RunDir
 from appswitch.linux.sockets.fd_passing import MAX_FDS, receive_with_fds, send_with_fds
 from appswitch.model.marks import CHECK, DRAIN, GATEWAY4, GATEWAY6, Mark
 from appswitch.model.service import TCP
 from appswitch.switch import published_ports
-from appswitch.switch.fd_store import EARLIER_FORMATS, FORMAT, FdStore, StoredItem, descriptors, with_prefix
+from appswitch.switch.fd_store import FdStore, StoredItem, descriptors, with_prefix
 from appswitch.switch.registry import ProgramEntry, entries_of
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import read_ends
@@ -109,7 +110,7 @@ class Snapshot:
             json.dump({key: [item.document, len(item.fds)] for key, item in self.items.items()}, file)
             file.seek(0)
             fds = [file.fileno(), *descriptors(self.items)]
-            sock.send(json.dumps({"format": FORMAT, "fds": len(fds)}).encode(), socket.MSG_NOSIGNAL)
+            sock.send(json.dumps({"format": formats.STATE, "fds": len(fds)}).encode(), socket.MSG_NOSIGNAL)
             for start in range(0, len(fds), MAX_FDS):
                 send_with_fds(sock, b".", fds[start : start + MAX_FDS])
 
@@ -119,7 +120,7 @@ class Snapshot:
         if not (data := sock.recv(4096)):
             raise wire.PeerClosed("the standby process closed the connection")
         header = json.loads(data)
-        if header["format"] not in (FORMAT, *EARLIER_FORMATS):
+        if header["format"] not in (formats.STATE, *formats.EARLIER_STATES):
             raise ValueError("a newer version of AppSwitch left them")
         fds: list[int] = []
         try:

@@ -9,10 +9,9 @@ from __future__ import annotations
 import logging
 from functools import partial
 
-from appswitch import __version__
+from appswitch import __version__, formats
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import UpgradeSwitch
-from appswitch.switch.fd_store import FORMAT
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.shutdown import Shutdown
@@ -28,7 +27,7 @@ class Upgrader:
     def handle(self, client: ControlClient, request: UpgradeSwitch) -> None:
         """Start the upgrade to the client's version. Raises SwitchError if it is not allowed or not possible."""
         self._shutdown.check_owner(client, "upgrade it")
-        if FORMAT not in request.formats:
+        if formats.STATE not in request.formats:
             raise SwitchError(
                 f"what runs under version {__version__} cannot be taken over by version {request.version}: "
                 "stop the programs, then restart the switch"

@@ -18,7 +18,7 @@ from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 MAX_KEY_SIZE, MAX_VALUE_SIZE = 200, 65_000
 #: A kind of record, which says that the switch is going down while programs run, and the next one will adopt them.
 STANDBY = "standby"
-#: A kind of record, which says that the host takes no new connections. Released versions write none.
+#: A kind of record, which says that the host takes no new connections. Versions up to 0.2.0 write none.
 DRAINED = "drained"
 _KIND = re.compile(r"[a-z_-]{1,32}")
 

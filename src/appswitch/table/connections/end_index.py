@@ -32,7 +32,7 @@ class EndIndex:
         reserve(f"{directory}/{FILE_NAME}", SIZE)
         with open(f"{directory}/{FILE_NAME}", "r+b") as file:
             self.words: Final = memoryview(mmap.mmap(file.fileno(), SIZE)).cast("Q")
-        #: The locations by cookie when the files were last read. Released versions left files without entries.
+        #: The locations by cookie when the files were last read. Versions up to 0.3.0 kept no index.
         self._scanned: dict[int, int] | None = None
 
     def add(self, cookie: int, slot: int) -> None:

@@ -97,7 +97,7 @@ class EngineNamespaceTable:
         ]
 
     def reindex(self) -> None:
-        """Index the records that a released version has stored without knowing their kind."""
+        """Index the records that version 0.2.0 has stored without knowing their kind."""
         records = self._records.of_kind(KIND)
         with self._storage.transaction() as txn:
             for host, key, value in records:

@@ -30,6 +30,7 @@ from appswitch.linux.sockets.view import View, release, view
 from appswitch.model.address import pack
 from appswitch.model.options.exposure import (
     LISTEN_WARNING_DELAY,
+    Exposure,
     PublishedSocket,
     unserved_port_warning,
 )
@@ -40,7 +41,6 @@ from appswitch.peer.tcp import reset, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.inbound.ingress_delivery import deliver
 from appswitch.trap.network import HOST_NETWORK, ProgramNetwork
-from appswitch.trap.options import ProgramOptions
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
@@ -313,5 +313,5 @@ def _publishes(worker: Worker, number: int, published: PublishedPort) -> bool:
         exposures = program.options.expose
     else:
         record = worker.table.program(number)
-        exposures = ProgramOptions.from_message(record["options"]).expose if record is not None else ()
+        exposures = tuple(Exposure(*item) for item in record["options"]["expose"]) if record is not None else ()
     return any(published.endpoint in exposure.places() for exposure in exposures)

@@ -22,6 +22,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from appswitch import formats
 from appswitch.control import client, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -61,7 +62,7 @@ from appswitch.text import duration
 log = logging.getLogger("appswitch.supervisor")
 
 #: The version of the protocol with the two programs in native/container.
-VERSION = 1
+VERSION = formats.CONTAINER_RUNTIME
 _NOTES_FILE = "appswitch.json"
 #: Seconds between checks whether a container is drained, and extra seconds allowed beyond its drain time.
 _DRAIN_POLL_INTERVAL, _DRAIN_GRACE = 0.05, 2.0

@@ -6,12 +6,11 @@ import json
 import os
 from typing import NamedTuple
 
+from appswitch import formats
 from appswitch.control.errors import SwitchError
 from appswitch.linux import storage
 from appswitch.model.secure.reservation import Reservation
 from appswitch.router.membership import sibling_path
-
-_FORMAT = 1
 
 
 class SavedReservations(NamedTuple):
@@ -39,7 +38,7 @@ def load(path: str, label: str) -> SavedReservations | None:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
                 raise SwitchError(f"{subject} belongs to another user: {remedy}")
             document = json.load(file)
-        if document["format"] != _FORMAT:
+        if document["format"] != formats.RESERVATIONS_FILE:
             raise SwitchError(f"{path} is from a later version of AppSwitch: use that version")
         if document["label"] != label:
             return None
@@ -59,7 +58,7 @@ def load(path: str, label: str) -> SavedReservations | None:
 def save(path: str, label: str, saved: SavedReservations) -> None:
     """Replace the file atomically. Raises OSError."""
     document = {
-        "format": _FORMAT,
+        "format": formats.RESERVATIONS_FILE,
         "label": label,
         "reserved": [[*reservation.row(), epoch] for reservation, epoch in saved.reserved.items()],
         "released": [reservation.row() for reservation in saved.released],

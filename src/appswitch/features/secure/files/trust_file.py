@@ -15,14 +15,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from appswitch import formats
 from appswitch.control.errors import SwitchError
 from appswitch.linux import storage
 from appswitch.model.secure import tunnel
 from appswitch.router.membership import sibling_path
 
 log = logging.getLogger("appswitch.supervisor")
-
-_FORMATS = (1, 2)
 
 
 @dataclass(repr=False)
@@ -71,7 +70,7 @@ def load(membership_path: str) -> TrustState | None:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
                 raise SwitchError(f"{path}, which has this host's keys, belongs to another user: {remedy}")
             document = json.load(file)
-        if document["format"] not in _FORMATS:
+        if document["format"] not in formats.TRUST_FILES:
             raise SwitchError(f"{path} is from a later version of AppSwitch: use that version")
         keys = (b64decode(document[key]) for key in ("secret", "tunnel_secret", "authority", "authority_secret"))
         secret, tunnel_secret, authority, authority_secret = keys

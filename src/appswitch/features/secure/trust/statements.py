@@ -21,13 +21,14 @@ from typing import NamedTuple
 
 import msgpack
 
+from appswitch import formats
 from appswitch.features.secure.trust.certificates import CertifiedHost
 from appswitch.features.secure.trust.signing import SIGNATURE_SIZE, STATEMENT, Signer, is_signed
 from appswitch.model.secure import tunnel
 
 CERTIFICATE, ENDPOINT, REMOVAL, STAGE, CHECKPOINT, REVOCATION, PROPOSAL = b"c", b"e", b"r", b"s", b"k", b"t", b"n"
 #: This version's level.
-LEVEL = 2
+LEVEL = formats.STATEMENT_LEVEL
 _ID_SIZE = 12
 
 

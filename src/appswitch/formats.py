@@ -1,0 +1,98 @@
+"""Lists everything that AppSwitch stores or sends, and defines the version numbers of the formats that have one.
+
+Processes of different releases meet in three ways: `up --upgrade` takes over the state of any earlier release, a
+command may talk to an older switch, and the hosts of a cluster are upgraded one at a time. A format without a number
+may therefore only gain fields or kinds that older readers ignore. Whatever they would misread needs a new number here,
+or a capability (model/capabilities.py).
+
+Each line has the format, the first release that wrote it, its version constant if it has one, and its reader.
+
+Files that outlive a switch:
+
+    cluster.json             0.1.0                       router/membership.py
+    policy.json              0.2.0   POLICY_FILE         switch/policy/history.py
+    trust.json               0.3.0   TRUST_FILES         features/secure/files/trust_file.py
+    reservations.json        0.4.0   RESERVATIONS_FILE   features/secure/files/reservation_file.py
+    unserved programs        0.2.0                       switch/unserved_programs.py
+    an application's state   0.3.0                       features/apps/state.py
+
+The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
+
+    the keeper's documents   0.1.0   switch/fd_store.py, switch/registry.py
+    the standby's snapshot   0.3.0   switch/standby/snapshot.py
+    service table            0.1.0   table/store.py, table/codec.py
+    grants                   0.4.0   table/outside/grants.py
+    counters                 0.1.0   table/telemetry/counters.py
+    flows and events         0.2.0   table/telemetry/history.py
+    ends of connections      0.1.0   table/connections/ends.py
+    their index              0.4.0   table/connections/end_index.py
+    their socket options     0.4.0   table/connections/option_sets.py
+    a worker's open calls    0.1.0   trap/recovery/pending_installs.py
+    round-robin positions    0.3.0   trap/decisions.py
+    touched socket options   0.4.0   trap/recovery/touched_log.py
+    the relay's pins         0.3.0   relay/recovery/pins.py
+    the relay's journal      0.4.0   relay/recovery/journal.py
+    open DNS queries         0.4.0   relay/recovery/open_queries.py
+    BPF maps                 0.3.0   features/kernel/layout.py
+
+Between the processes of one host:
+
+    control protocol         0.1.0                       control/wire.py, control/requests.py
+    HTTP API                 0.2.0                       switch/api/documents.py
+    channel messages         0.1.0                       channel/codec.py, channel/messages.py
+    worker and relay         0.2.0                       model/cluster/relay_messages.py
+    worker and tracer        0.3.0                       channel/tracer_protocol.py
+    worker and signal tracer after 0.4.0                 channel/signal_tracer_protocol.py
+    notices for a runner     0.4.0                       channel/notices.py
+    container runtime        0.2.0   CONTAINER_RUNTIME   features/containers/runtime/operations.py
+
+Between hosts:
+
+    join token               0.1.0                       cluster/token.py
+    gossip                   0.1.0   GOSSIP_ENCRYPTION   gossip/wire.py, gossip/seal.py
+    Serf's messages          0.1.0   SERF_PROTOCOLS      gossip/serf.py
+    replicated rows          0.1.0                       cluster/wire.py
+    connection header        0.1.0                       header/connection.py
+    datagram header          0.1.0   DATAGRAM            header/datagram.py
+    egress handshake         0.2.0                       header/egress.py
+    signed statements        0.3.0   STATEMENT_LEVEL     features/secure/trust/statements.py
+
+Two formats without a number have changed. Since 0.2.0, the connection header has the client's `Party`. Since 0.4.0,
+the cluster.json of a secure member has `secure_seeds` in place of `seeds`, so that versions up to 0.2.0 refuse it.
+"""
+
+#: Written by all releases since 0.2.0.
+POLICY_FILE = 1
+#: 0.3.0 writes 1. Later releases write 2 once the file has something that 0.3.0 would misread.
+TRUST_FILES = (1, 2)
+#: Written since 0.4.0.
+RESERVATIONS_FILE = 1
+
+#: The format of the keeper's documents, and of everything in the run directory that outlives a process: the table,
+#: `state/`, `stats/`, and the connections in listeners' queues. Increment it when the previous version could not read
+#: them.
+#: 1 (0.1.0): the first.
+#: 2: a queued connection may contain one byte of ours (peer/handoff.py).
+#: 3 (0.2.0): programs have health checks and publish at gateways; the table has records, marks and a policy.
+#: 4: workers store an epoll for each server.
+#: 5: programs have opened ports and links.
+#: 6 (0.3.0): programs have generators other than seccomp.
+#: 7 (0.4.0): the kernel generator has a map of listeners, and workers store their backstops.
+#: 8: programs have `restart_calls`, and their filters trap ptrace(2).
+STATE = 8
+#: The earlier formats that this version can take over.
+EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7)
+
+#: The protocol with the two programs in native/container, unchanged since 0.2.0. runc.c has the same number.
+CONTAINER_RUNTIME = 1
+
+#: memberlist's encryption version, in all releases.
+GOSSIP_ENCRYPTION = 1
+#: The versions of Serf's delegate protocol, in all releases: minimum, maximum and current.
+SERF_PROTOCOLS = (2, 5, 4)
+#: All releases read and write this header.
+DATAGRAM = 1
+#: Since 0.2.0, for hosts that support policies: the header also has the client's `Party`.
+DATAGRAM_WITH_PARTY = 2
+#: 0.3.0 has level 1. Level 2, since 0.4.0, adds checkpoints, revocations and proposals.
+STATEMENT_LEVEL = 2
