@@ -10,7 +10,7 @@ from collections.abc import Callable
 from glob import glob
 from typing import Any
 
-import appswitch.late_import  # noqa: F401 (must come first)
+import appswitch.installation.released  # noqa: F401 (must come first)
 from appswitch.gateway import limits
 from appswitch.gateway.limits import Direction
 from appswitch.header.refused import HeaderRefused

@@ -22,7 +22,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
-import appswitch.late_import  # noqa: F401 (must come first)
 from appswitch import __version__
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message

@@ -38,7 +38,7 @@ def test_nothing_is_started_or_imported_before_the_first_client(appswitch_comman
     with closing(Switch(PLAIN, appswitch_command, {"PYTHONPROFILEIMPORTTIME": "1"})) as switch:
         log = switch.run_dir / "switch.log"
         imported = switch.control("up", status=0).stderr + log.read_text()
-        assert "supervisor.api_sockets" in imported
+        assert ".api_sockets" in imported
         assert "appswitch.switch.api" not in imported
         assert "api" not in roles(switch)
         assert (switch.run_dir / "api.sock").stat().st_mode & 0o777 == 0o600

@@ -158,7 +158,15 @@ def _files(pid: int) -> list[str]:
 
 
 def _counts(pids: dict[str, int]) -> dict[str, int]:
-    return {role: len(_files(pids[role])) for role in _HOLDERS}
+    return {role: _count(_files(pids[role])) for role in _HOLDERS}
+
+
+def _count(files: list[str]) -> int:
+    """Count descriptors, except one for each pinned extension.
+
+    A keeper holds open the extensions that it has not loaded, and `up` has loaded more of them than an executed keeper.
+    """
+    return len(files) - len({file for file in files if file.endswith(".so")})
 
 
 def _descriptors_when_idle(switch: Switch) -> dict[str, int]:

@@ -59,7 +59,7 @@ def test_first_api_request_is_answered(new_switch, versions, python):
 
 
 @one_mode
-@pytest.mark.parametrize("versions", ["0.3.0", "0.4.0"], indirect=True)
+@pytest.mark.parametrize("versions", ["0.1.0", "0.3.0", "0.4.0"], indirect=True)
 def test_router_is_restarted(new_switch, versions):
     switch = new_switch()
     use(switch, versions.released)
@@ -89,6 +89,7 @@ def test_kernel_generator_is_refused_until_the_upgrade(hosts, versions, kernel_o
     using.await_reached(using.client(kernel_on, host), "web")
 
 
+@pytest.mark.parametrize("versions", ["0.3.0", "0.4.0"], indirect=True)
 def test_secure_member_answers_trust(hosts, versions):
     [host] = hosts(1)
     use(host, versions.released)
@@ -99,6 +100,7 @@ def test_secure_member_answers_trust(hosts, versions):
     await_upgrade(host, "router")
 
 
+@pytest.mark.parametrize("versions", ["0.3.0", "0.4.0"], indirect=True)
 def test_secure_member_applies_a_policy_and_removes_its_tunnel(hosts, versions, tmp_path):
     [host] = hosts(1)
     use(host, versions.released)

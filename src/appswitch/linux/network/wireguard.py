@@ -250,7 +250,7 @@ class WireGuardDevice:
     def remove(self) -> None:
         """Delete the device with its route and rules. wireguard-go exits when its device is gone."""
         has_rules = False
-        with suppress(TunnelError):  # not by netlink: a switch of 0.3.0 calls this with its own version of that module
+        with suppress(TunnelError):  # the table may not exist
             has_rules = bool(_run("nft", "list", "table", "ip", self.name))
         if not (self.exists or has_rules):
             return
@@ -266,10 +266,6 @@ class WireGuardDevice:
 
     def _configure(self, text: str) -> None:
         _run("wg", "addconf", self.name, "/proc/self/fd/0", text=text)
-
-
-#: A running switch of 0.3.0 imports this name when it stops, possibly after this version was installed.
-Device = WireGuardDevice
 
 
 def _interface_ioctl(interface: str, request: int, result_format: str) -> int:

@@ -18,7 +18,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-import appswitch.late_import  # noqa: F401 (must come first)
+import appswitch.installation.released  # noqa: F401 (must come first)
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir

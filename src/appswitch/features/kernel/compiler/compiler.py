@@ -17,7 +17,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NoReturn
 
-import appswitch.late_import  # noqa: F401 (must come first)
 from appswitch.channel import codec, messages
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.compiler.clients import RouteMaps

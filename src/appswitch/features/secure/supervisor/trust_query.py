@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Any
 
-import appswitch.late_import  # noqa: F401 (must come first)
 from appswitch.cluster import member_list
 from appswitch.control.paths import RunDir
 from appswitch.features.secure.files import trust_file
