@@ -78,16 +78,3 @@ class TrafficLoad:
             if remaining <= 0:
                 return microseconds
         return None
-
-    def document(self) -> dict[str, Any]:
-        return {
-            "connects": self.connects,
-            "connects_per_s": round(self.connects_per_s, 3),
-            "refusals": self.refusals,
-            "refusals_per_s": round(self.refusals_per_s, 3),
-            "reason": self.reason,
-            "open": self.open,
-            "setup_median_us": self.quantile(0.5),
-            "setup_p99_us": self.quantile(0.99),
-            **self.details(),
-        }

@@ -64,25 +64,30 @@ class Status(TypedDict):
     fenced: Annotated[list[dict[str, Any]], "Programs that stalled a worker, and now have their own."]
 
 
-class Program(TypedDict):
-    """A process that `appswitch run` started, with all its children."""
+class ProgramBase(TypedDict):
+    """The keys of a program that need no formatting."""
 
     id: Annotated[int | None, "Null when it has outlived its switch."]
     pid: int
     uid: int
-    user: str
     name: str | None
     part: Part
     vip: str
     tags: Tags
     engine_tags: EngineTags
-    command: str
     since: Time
     services: Annotated[list[int], "Its ports."]
     fenced: Annotated[str | None, "Why it has a worker of its own, if it has one."]
     generator: Annotated[str | None, "How its calls are trapped: seccomp, ptrace or kernel."]
     problem: NotRequired[str]
     options: NotRequired[Annotated[dict[str, Any], "As given to `run`; only in an inspection."]]
+
+
+class Program(ProgramBase):
+    """A process that `appswitch run` started, with all its children."""
+
+    user: str
+    command: str
 
 
 class Service(TypedDict):
@@ -112,34 +117,44 @@ class Service(TypedDict):
     published: Annotated[list[str], "Ports of this host that lead to it, as ip:port or as the URL of `run --open`."]
 
 
-class Connection(TypedDict):
-    """One end of an open connection."""
+class ConnectionBase(TypedDict):
+    """The keys of a connection that its own end determines."""
 
     program: ProgramId
     name: str
     part: Part
     local: str
     peer: str
-    peer_part: Annotated[str | None, "The part at the other end, as shop/api, if this host can identify it."]
     side: Annotated[str, "client or server."]
     transport: str
 
 
-class PortOwner(TypedDict):
-    """A process that listens at a port."""
+class Connection(ConnectionBase):
+    """One end of an open connection."""
+
+    peer_part: Annotated[str | None, "The part at the other end, as shop/api, if this host can identify it."]
+
+
+class PortOwnerBase(TypedDict):
+    """The keys of a port's owner that need no formatting."""
 
     port: int
     protocol: str
     pid: int
-    command: str
     program: ProgramId
     uid: int
-    user: str
     name: str | None
     part: Part
     vip: str
     bound: str
     published: list[str]
+
+
+class PortOwner(PortOwnerBase):
+    """A process that listens at a port."""
+
+    command: str
+    user: str
 
 
 class Denial(TypedDict):
@@ -158,7 +173,18 @@ class Denial(TypedDict):
     dns_name: Annotated[str | None, "The name of an outside destination. A denied DNS query has port 0."]
 
 
-class Member(TypedDict):
+class MemberPolicy(TypedDict):
+    """The keys of a member that describe its policy."""
+
+    policy: Annotated[str | None, "The id of the policy in force there."]
+    policy_error: Annotated[dict[str, str] | None, "The id of a policy that it cannot read or save, and why."]
+    policy_cut: Annotated[
+        dict[str, Any] | None, "The result of `policy apply --cut`: id, connections `ended`, `unjudged` ones left open."
+    ]
+    groups_only: Annotated[bool, "Its version does not support policies."]
+
+
+class Member(MemberPolicy):
     """A host of the cluster."""
 
     name: str
@@ -174,17 +200,11 @@ class Member(TypedDict):
     version: str | None
     kind: Annotated[str, "switch or serf."]
     tags: dict[str, str]
-    policy: Annotated[str | None, "The id of the policy in force there."]
-    policy_error: Annotated[dict[str, str] | None, "The id of a policy that it cannot read or save, and why."]
-    policy_cut: Annotated[
-        dict[str, Any] | None, "The result of `policy apply --cut`: id, connections `ended`, `unjudged` ones left open."
-    ]
-    groups_only: Annotated[bool, "Its version does not support policies."]
     gateway: Annotated[list[str], "Its roles: ingress, egress."]
 
 
-class Inspection(TypedDict):
-    """The details of one service or program."""
+class InspectionBase(TypedDict):
+    """The keys of an inspection that need no formatting."""
 
     name: str | None
     part: Part
@@ -192,10 +212,15 @@ class Inspection(TypedDict):
     owners: Annotated[list[int], "The uids of its programs."]
     tags: Tags
     engine_tags: EngineTags
-    programs: list[Program]
     services: list[Service]
     connections: list[Connection]
     denials: list[Denial]
+
+
+class Inspection(InspectionBase):
+    """The details of one service or program."""
+
+    programs: list[Program]
 
 
 class ResolvedPort(TypedDict):

@@ -13,6 +13,7 @@ from appswitch.model.policy.versions import (
     id_of,
     should_offer,
 )
+from appswitch.switch.api import documents
 from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.switch.policy.history import History
 from appswitch.table.store import Table
@@ -68,7 +69,7 @@ def publish(
     put_head(table, head)
 
 
-def member_fields(table: Table, host: str) -> dict[str, object]:
+def member_fields(table: Table, host: str) -> documents.MemberPolicy:
     """Return the policy fields of a row of `appswitch members`. An empty `host` means this host."""
     is_known = table.relay(host) is not None  # nothing is known of a host that is down or runs no switch
     head = head_of(table, host)

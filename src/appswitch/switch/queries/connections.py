@@ -20,13 +20,14 @@ from appswitch.model.address import pack, show
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import Identity
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.switch.queries.view import Row, View, for_each_diag_socket
+from appswitch.switch.api import documents
+from appswitch.switch.queries.view import View, for_each_diag_socket
 from appswitch.table import redirects
 from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, KINDS, UNIX, End, read_ends
 from appswitch.table.store import Table
 
 
-def connections(view: View) -> list[Row]:
+def connections(view: View) -> list[documents.ConnectionBase]:
     files = sorted(name for name in os.listdir(view.run_dir.state) if name.startswith("ends-"))
     ends = [end for name in files for end in read_ends(f"{view.run_dir.state}/{name}")]
     kernel_ends = kernel_sockets.connections(view.run_dir.table)
@@ -38,7 +39,9 @@ def connections(view: View) -> list[Row]:
     return sorted(rows, key=lambda row: row["program"])
 
 
-def live_connections(ends: list[End], labels: dict[int, str], live_cookies: Callable[[int], set[int]]) -> list[Row]:
+def live_connections(
+    ends: list[End], labels: dict[int, str], live_cookies: Callable[[int], set[int]]
+) -> list[documents.ConnectionBase]:
     """Return rows for the ends whose sockets still exist. `live_cookies` returns the existing sockets of a kind."""
     cookies = {kind: live_cookies(kind) for kind in {end.kind for end in ends}}
     return [
@@ -48,7 +51,7 @@ def live_connections(ends: list[End], labels: dict[int, str], live_cookies: Call
     ]
 
 
-def _row(end: End, label: str, transport: str) -> Row:
+def _row(end: End, label: str, transport: str) -> documents.ConnectionBase:
     name, part = app_tags.split(label)
     return {
         "program": end.program,
@@ -83,9 +86,10 @@ def virtual_endpoint(table: Table, program: Identity, endpoint: str) -> tuple[by
     return redirect.vip if redirect else vip, int(port)
 
 
-def connections_with_peer_parts(view: View, table: Table) -> list[Row]:
+def connections_with_peer_parts(view: View, table: Table) -> list[documents.Connection]:
     """Add `peer_part`: the part with the opposite end if that is local, else the port's only listener, else None."""
-    ends, identities = connections(view), {entry.number: entry.identity for entry in view.entries}
+    ends = connections(view)
+    identities = {entry.number: entry.identity for entry in view.entries}
     server_at = cache(lambda program, endpoint: virtual_endpoint(table, identities[program], endpoint))
 
     @cache
@@ -93,7 +97,7 @@ def connections_with_peer_parts(view: View, table: Table) -> list[Row]:
         listeners, _ = table.lookup(vip, port)
         return {row.label for row in listeners}
 
-    def connection_key(end: Row) -> tuple[tuple[bytes, int], str]:
+    def connection_key(end: documents.ConnectionBase) -> tuple[tuple[bytes, int], str]:
         """Return a key that both ends share. It uses the virtual IP, because each application has its own loopback."""
         client, server = (end["peer"], end["local"]) if end["side"] == "server" else (end["local"], end["peer"])
         return server_at(end["program"], server), client
@@ -102,10 +106,11 @@ def connections_with_peer_parts(view: View, table: Table) -> list[Row]:
     for end in ends:
         owners[connection_key(end), end["side"] == "client"].add(app_tags.row_label(end))
 
-    def peer_part(end: Row) -> str | None:
-        key, is_client = connection_key(end), end["side"] == "client"
+    def peer_part(end: documents.ConnectionBase) -> str | None:
+        key = connection_key(end)
+        is_client = end["side"] == "client"
         labels = owners.get((key, not is_client)) or (listener_labels(*key[0]) if is_client else set())
         label = next(iter(labels)) if len(labels) == 1 else None
         return label if label and app_tags.split(label)[1] else None
 
-    return [end | {"peer_part": peer_part(end)} for end in ends]
+    return [{**end, "peer_part": peer_part(end)} for end in ends]

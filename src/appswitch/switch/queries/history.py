@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from operator import itemgetter
-from typing import Any
+from typing import Any, get_type_hints
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import HistoryQuery, ListEvents, ListFlows
@@ -21,6 +21,7 @@ from appswitch.model.apps.app_tags import aliases
 from appswitch.model.service import PROTOCOLS
 from appswitch.model.telemetry.event import KINDS, Event
 from appswitch.model.telemetry.flow import ALLOWED, DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, Flow, matches
+from appswitch.switch.api import documents
 from appswitch.switch.queries.fan_out import gather
 from appswitch.switch.queries.view import Row, View, iso
 from appswitch.table.store import Table
@@ -30,16 +31,10 @@ from appswitch.table.telemetry import flows as flow_files
 from appswitch.table.telemetry.history import Reading
 from appswitch.text.annotated import schema_of
 
-_TEXT, _NUMBER = str | None, int | None
-#: The keys that another host's rows must have besides "time", with their types.
-_ROW_TYPES: dict[str, dict[str, Any]] = {
-    "flows": {"client": str, "program": _NUMBER, "client_host": _TEXT, "service": _TEXT, "destination": str}
-    | {"port": int, "protocol": str, "instance": _NUMBER, "host": _TEXT, "transport": _TEXT, "verdict": str}
-    | {"rule": _TEXT, "setup_us": _NUMBER, "dns_name": _TEXT},
-    "events": {"host": _TEXT, "kind": str, "action": str, "name": str, "detail": str},
-}
 #: Defaults for the keys that hosts of version 0.2.0 do not send.
 _DEFAULTS = {"dns_name": None}
+#: The document that each row of a listing is.
+_DOCUMENTS = {"flows": documents.Flow, "events": documents.Event}
 
 
 def flows(view: View, table: Table, query: ListFlows) -> Row:
@@ -128,7 +123,9 @@ def _merge_hosts(
     """Merge the results of all queried hosts. If another host is asking (`query.part`), return only the local one."""
     if query.part:
         return read_local(query)
-    cursor, row_types, asked_at = _decode_cursor(query.cursor), _ROW_TYPES[listing], time.time()
+    cursor = _decode_cursor(query.cursor)
+    row_types = _row_types(listing)
+    asked_at = time.time()
     rows: list[Row] = []
     warnings: list[str] = []
     lost = 0
@@ -156,6 +153,12 @@ def _merge_hosts(
         "lost": lost + surplus if query.cursor else 0,
         "warnings": warnings + problems,
     }
+
+
+def _row_types(listing: str) -> dict[str, Any]:
+    """Return the keys that each host's rows must have besides "time", with their types. Optional ones come last."""
+    types = get_type_hints(_DOCUMENTS[listing])
+    return {key: types[key] for key in sorted(types, key=lambda key: key in _DEFAULTS) if key != "time"}
 
 
 def _decode_cursor(text: str | None) -> dict[str, dict[str, int]]:

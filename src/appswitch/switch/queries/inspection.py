@@ -8,7 +8,9 @@ from appswitch.model.containers import detours
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.options import allow_list
 from appswitch.switch import short_names
+from appswitch.switch.api import documents
 from appswitch.switch.queries.resolution import known_names, unknown_name_error
+from appswitch.switch.queries.rows import InspectedProgramRow, InspectionRow, ProgramRow
 from appswitch.switch.queries.view import Row, format_endpoint
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.store import Table
@@ -18,8 +20,8 @@ _MAX_DENIALS = 20
 
 
 def select(
-    text: str, entries: list[ProgramEntry], services: list[Row], table: Table, own_host: str | None
-) -> tuple[list[ProgramEntry], list[Row]]:
+    text: str, entries: list[ProgramEntry], services: list[documents.Service], table: Table, own_host: str | None
+) -> tuple[list[ProgramEntry], list[documents.Service]]:
     """Return the local programs and the cluster's services that `text` refers to. Raises SwitchError if there are none.
 
     `text` is a name, virtual IP, program id, pid or instance number. `own_host` is this host's name in its cluster.
@@ -60,13 +62,14 @@ def select(
 def compose(
     table: Table,
     entries: list[ProgramEntry],
-    programs: list[Row],
-    services: list[Row],
-    connections: list[Row],
-    denials: list[Row],
-) -> Row:
+    programs: list[ProgramRow],
+    services: list[documents.Service],
+    connections: list[documents.Connection],
+    denials: list[documents.Denial],
+) -> InspectionRow:
     """Return the document for the selected programs and services, with their connections and denials."""
-    rows, numbers = [*programs, *services], {entry.number for entry in entries}
+    rows: list[ProgramRow | documents.Service] = [*programs, *services]
+    numbers = {entry.number for entry in entries}
     name = rows[0]["name"]
     # These are the names under which the services appear in denials.
     labels = {name} if name else {format_endpoint(row["vip"], row["port"]) for row in services}
@@ -78,23 +81,24 @@ def compose(
         "owners": sorted({row["uid"] for row in rows}),
         "tags": sorted({tag for row in rows for tag in row["tags"]}),
         "engine_tags": sorted({tag for row in rows for tag in row["engine_tags"]}),
-        "programs": [
-            row
-            | {"options": _options_as_given(entry), "interrupted_call": entry.interrupted_call}
-            | _path(table, entry)
-            for row, entry in zip(programs, entries, strict=True)
-        ],
+        "programs": [_inspected(table, row, entry) for row, entry in zip(programs, entries, strict=True)],
         "services": services,
         "connections": [row for row in connections if row["program"] in numbers],
         "denials": [row for row in denials if row["program"] in numbers or row["service"] in labels][-_MAX_DENIALS:],
     }
 
 
-def _path(table: Table, entry: ProgramEntry) -> Row:
-    """Return which path a container takes, and why. Both are None for any other program."""
+def _inspected(table: Table, row: ProgramRow, entry: ProgramEntry) -> InspectedProgramRow:
+    """Add a program's options to its row and, for a container, which path it takes and why."""
     engine_namespace = table.engine_namespaces.of(entry.container)
     path, reason = (None, None) if engine_namespace is None else detours.describe(engine_namespace)
-    return {"path": path, "path_reason": reason}
+    return {
+        **row,
+        "options": _options_as_given(entry),
+        "interrupted_call": entry.interrupted_call,
+        "path": path,
+        "path_reason": reason,
+    }
 
 
 def _options_as_given(entry: ProgramEntry) -> Row:

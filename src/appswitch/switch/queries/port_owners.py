@@ -13,11 +13,12 @@ from appswitch.model.apps.opening import Url
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.switch import published_ports
-from appswitch.switch.queries.view import Row, View, for_each_diag_socket
+from appswitch.switch.queries.rows import PortOwnerRow
+from appswitch.switch.queries.view import View, for_each_diag_socket
 from appswitch.switch.registry import ProgramEntry
 
 
-def at_port(view: View, services: list[Service], port: int, labels: dict[str, str]) -> list[Row]:
+def at_port(view: View, services: list[Service], port: int, labels: dict[str, str]) -> list[PortOwnerRow]:
     """Return a row for each process that listens on `port`, or whose service is published on that port of the host."""
     matching = _select(services, view.entries, port, labels)
     with sock_diag.open_socket() as netlink:

@@ -16,6 +16,7 @@ from appswitch.model.service import Service
 from appswitch.router.membership import NO_ADDRESS_PROBLEM
 from appswitch.switch import published_ports
 from appswitch.switch.policy import health, owners
+from appswitch.switch.queries.rows import StatusRow
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.containers import blocked_hosts
 from appswitch.table.store import Table
@@ -23,7 +24,7 @@ from appswitch.table.store import Table
 _MAX_NAMES_LISTED = 3
 
 
-def problems(view: View, table: Table, rows: list[Service], status: Row) -> list[str]:
+def problems(view: View, table: Table, rows: list[Service], status: StatusRow) -> list[str]:
     """Return the messages. `rows` are this host's services, and `status` is the rest of the status document."""
     members = table.members()
     host_states = {

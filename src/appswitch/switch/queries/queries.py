@@ -10,6 +10,7 @@ import os
 import time
 from collections.abc import Iterable
 from dataclasses import replace
+from typing import TypedDict
 
 from appswitch import __version__
 from appswitch.cluster import member_list
@@ -28,13 +29,15 @@ from appswitch.model.identity import Tags
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.model.states import DENIED, UP
 from appswitch.switch import logfile, published_ports, unserved_programs
+from appswitch.switch.api import documents
 from appswitch.switch.policy import exchange
 from appswitch.switch.policy import health as policy_health
 from appswitch.switch.queries import inspection, port_owners, resolution
 from appswitch.switch.queries.connections import connections_with_peer_parts
 from appswitch.switch.queries.gateways import GatewayListing
 from appswitch.switch.queries.problems import problems
-from appswitch.switch.queries.view import Row, View, format_endpoint, iso
+from appswitch.switch.queries.rows import InspectionRow, MemberRow, PortOwnerRow, ProgramRow, ResolutionRow, StatusRow
+from appswitch.switch.queries.view import View, format_endpoint, iso
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.cluster.trust import PROBLEMS as TRUST_PROBLEMS
 from appswitch.table.store import Table
@@ -43,11 +46,21 @@ from appswitch.trap import core
 from appswitch.trap.inspection import sigpipe
 
 
-def status(view: View, table: Table) -> Row:
+class _State(TypedDict):
+    state: str
+    state_reason: str | None
+
+
+class _TagLists(TypedDict):
+    tags: list[str]
+    engine_tags: list[str]
+
+
+def status(view: View, table: Table) -> StatusRow:
     stats = view.run_dir.stats
     total = summed(counters.read(f"{stats}/{name}") for name in sorted(os.listdir(stats)))
     rows = live_services(table)
-    document = {
+    document: StatusRow = {
         "version": __version__,
         "capabilities": list(capabilities.CURRENT),
         "core": core.document(),
@@ -90,8 +103,10 @@ def status(view: View, table: Table) -> Row:
             if entry.fenced
         ],
         "trust_problems": table.records.get(TRUST_PROBLEMS, "") or [],
+        "problems": list(view.problems),
     }
-    return document | {"problems": [*view.problems, *problems(view, table, rows, document)]}
+    document["problems"] += problems(view, table, rows, document)
+    return document
 
 
 def summed(counts: Iterable[dict[str, int]]) -> dict[str, int]:
@@ -111,15 +126,16 @@ def live_services(table: Table) -> list[Service]:
     return [row for row in rows if row.proto == UDP or listeners.get(row.cookie)]
 
 
-def services(view: View, table: Table) -> list[Row]:
-    now, own_host = time.time(), view.host
+def services(view: View, table: Table) -> list[documents.Service]:
+    now = time.time()
+    own_host = view.host
     rows = live_services(table) + [row for row in table.all_services() if row.remote]
     rows.sort(key=lambda row: (row.vip, row.port, row.proto, row.since, row.host, row.instance))
     gateways = GatewayListing(table, own_host)
     entries = {entry.number: entry for entry in view.entries}
     claims = RowCheck(table.policy.owners(), table.policy.claimant)
 
-    def state(row: Service) -> Row:
+    def state(row: Service) -> _State:
         if claims.owners and not row.remote and (denial := claims.service(row)):
             return {"state": DENIED, "state_reason": denial}
         return {"state": row.state, "state_reason": None if row.state == UP else table.marks.reason(row)}
@@ -154,11 +170,11 @@ def services(view: View, table: Table) -> list[Row]:
     ]
 
 
-def resolve(view: View, table: Table, request: ResolveTarget) -> Row:
+def resolve(view: View, table: Table, request: ResolveTarget) -> ResolutionRow:
     return resolution.resolution(view, table, live_services(table), request)
 
 
-def inspect(view: View, table: Table, request: Inspect) -> Row:
+def inspect(view: View, table: Table, request: Inspect) -> InspectionRow:
     """Return the rows of all listings that concern one target."""
     entries, rows = inspection.select(request.target, view.entries, services(view, table), table, view.host)
     selected_view = replace(view, entries=entries)
@@ -169,12 +185,13 @@ def inspect(view: View, table: Table, request: Inspect) -> Row:
     )
 
 
-def members(view: View, table: Table) -> list[Row]:
+def members(view: View, table: Table) -> list[MemberRow]:
     if not (records := table.members()):
         return []
     service_counts = table.counts()
     gateways = GatewayListing(table, view.host)
-    own_count, drained = len(live_services(table)), table.drained_hosts()
+    own_count = len(live_services(table))
+    drained = table.drained_hosts()
     return [
         {
             "name": name,
@@ -200,7 +217,9 @@ def members(view: View, table: Table) -> list[Row]:
     ]
 
 
-def ps(view: View, table: Table, request: ListPrograms) -> list[Row]:
+def ps(
+    view: View, table: Table, request: ListPrograms
+) -> list[ProgramRow] | list[documents.Connection] | list[PortOwnerRow]:
     """Return this host's programs or, if the request asks for that, their connections or the listeners on a port."""
     if request.connections:
         return connections_with_peer_parts(view, table)
@@ -211,7 +230,7 @@ def ps(view: View, table: Table, request: ListPrograms) -> list[Row]:
     for row, entry in zip(program_rows, view.entries, strict=True):
         if problem := published_ports.problem(entry, rows, time.time()):
             row["problem"] = problem
-    return program_rows + [
+    unserved: list[ProgramRow] = [
         {
             "id": None,
             "pid": row["pid"],
@@ -230,9 +249,10 @@ def ps(view: View, table: Table, request: ListPrograms) -> list[Row]:
         }
         for row in unserved_programs.running(view.run_dir)
     ]
+    return program_rows + unserved
 
 
-def programs(view: View, rows: list[Service]) -> list[Row]:
+def programs(view: View, rows: list[Service]) -> list[ProgramRow]:
     """Return a row for each program of the view. `rows` are this host's services."""
     ports: dict[int, set[int]] = {}
     for row in rows:
@@ -245,7 +265,8 @@ def programs(view: View, rows: list[Service]) -> list[Row]:
             "name": entry.identity.name,
             "part": entry.identity.part,
             "vip": unpack(entry.identity.vip),
-            **_tag_fields(entry.identity.tags),
+            "tags": (tags := _tag_fields(entry.identity.tags))["tags"],
+            "engine_tags": tags["engine_tags"],
             "command": list(entry.argv),
             "since": iso(entry.since),
             "services": sorted(ports.get(entry.number, ())),
@@ -267,11 +288,17 @@ def _live_pid(entry: ProgramEntry) -> int:
     return next((pid for pid in procfs.processes() if program_cgroup.namespace_of(pid) == network_namespace), entry.pid)
 
 
-def denials(_: View, table: Table) -> list[Row]:
+def denials(_: View, table: Table) -> list[documents.Denial]:
     return [
         {
             "time": iso(row["time"]),
-            **{key: row[key] for key in ("client", "service", "destination", "port", "rule", "program", "tags")},
+            "client": row["client"],
+            "service": row["service"],
+            "destination": row["destination"],
+            "port": row["port"],
+            "rule": row["rule"],
+            "program": row["program"],
+            "tags": row["tags"],
             "count": row.get("count", 1),
             "first": iso(row.get("first", row["time"])),
             "dns_name": row.get("name"),
@@ -280,7 +307,7 @@ def denials(_: View, table: Table) -> list[Row]:
     ]
 
 
-def _tag_fields(tags: Tags) -> Row:
+def _tag_fields(tags: Tags) -> _TagLists:
     """Format tags, listing those that name a container's networks separately as `engine_tags`."""
     keys = (engine_tags.ACCESS, engine_tags.NETWORK) if engine_tags.values(tags, engine_tags.ACCESS) else ()
     return {

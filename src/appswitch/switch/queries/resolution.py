@@ -11,6 +11,7 @@ import signal
 from collections.abc import Iterable
 from contextlib import suppress
 from random import Random
+from typing import TypedDict
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
@@ -30,8 +31,10 @@ from appswitch.model.telemetry.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.handoff import Buffers
 from appswitch.switch import short_names
+from appswitch.switch.api import documents
 from appswitch.switch.policy import users
 from appswitch.switch.queries import outside_resolution
+from appswitch.switch.queries.rows import ResolutionRow
 from appswitch.switch.queries.view import Row, View, format_endpoint
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import instances, redirects
@@ -50,20 +53,40 @@ _REASONS = {
 }
 
 
-def resolution(view: View, table: Table, live: list[Service], request: ResolveTarget) -> Row:
+class _Outcome(TypedDict, total=False):
+    """The keys of a port's row that a decision sets."""
+
+    decision: str
+    rule: str
+    line: int | None
+    audit: bool
+    error: str | None
+    balance: str | None
+    instances: list[Row]
+
+
+def resolution(view: View, table: Table, live: list[Service], request: ResolveTarget) -> ResolutionRow:
     """Return the decision for each port of the target. `live` are the open local services. Raises if it is invalid."""
     wanted = None if request.as_ is None else short_names.full_name(table, request.as_)
     client, entry = _find_client(view.entries, wanted, request)
     try:
         name, vip, port, reservation = _parse_target(table, view.entries, request.target, client, entry)
     except (SwitchError, Refusal):
-        caller, access = _caller(client, entry), _access(table)
+        caller = _caller(client, entry)
+        access = _access(table)
         if (target := outside_resolution.parse_target(request.target, caller, access)) is None:
             raise
         decisions = outside_resolution.decisions(_routes(view, table), caller, access, *target)
-        rows = [_port_row(number) | _describe(view, decision, client, entry) for number, decision in decisions]
-        result = {"name": target[0], "reserved_for": None, "vip": None}
-        return result | {"client": _client_row(client, entry), "ports": rows}
+        rows: list[documents.ResolvedPort] = [
+            {**_port_row(number), **_describe(view, decision, client, entry)} for number, decision in decisions
+        ]
+        return {
+            "name": target[0],
+            "reserved_for": None,
+            "vip": None,
+            "client": _client_row(client, entry),
+            "ports": rows,
+        }
     address = vip if name is None else instances.address_of(table, name, vip)
     if (instance := redirects.to_instance(table, address)) is not None:
         vip = instance.vip
@@ -76,7 +99,7 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
     cookies = {row.cookie for row in live}
     addresses = [LOOPBACK4, LOOPBACK6] if name == "localhost" else [address]
 
-    def resolve_port(number: int) -> Row:
+    def resolve_port(number: int) -> documents.ResolvedPort:
         """Return the most useful answer, because a client tries each address of a name."""
         answers = [_resolve_port(view, table, cookies, client, entry, address, number) for address in addresses]
         return min(answers, key=lambda row: (row["error"] is not None, row["rule"] == _REASONS[NO_LISTENER]))
@@ -84,10 +107,13 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
     rows = list(map(resolve_port, ports))
     if reservation is not None and vip == NOWHERE:
         refusal = _describe(view, Refuse(refusal_reason(reservation.host), errno.ENETUNREACH), client, entry)
-        rows = [row | refusal for row in rows]
+        rows = [{**row, **refusal} for row in rows]
     return {
-        "name": name or ", ".join(table.names_of(vip_behind(vip)) or ()) or (reservation and reservation.name) or None,
-        "reserved_for": reservation and reservation.host,
+        "name": name
+        or ", ".join(table.names_of(vip_behind(vip)) or ())
+        or (reservation.name if reservation else None)
+        or None,
+        "reserved_for": reservation.host if reservation else None,
         "vip": unpack(vip),
         "client": _client_row(client, entry),
         "ports": rows,
@@ -104,10 +130,18 @@ def _client_row(client: Identity, entry: ProgramEntry | None) -> Row:
     }
 
 
-def _port_row(port: int) -> Row:
+def _port_row(port: int) -> documents.ResolvedPort:
     """Return a port's row without a decision."""
-    row: Row = {"port": port, "decision": "", "rule": "", "error": None, "balance": None, "instances": []}
-    return row | {"line": None, "audit": False}
+    return {
+        "port": port,
+        "decision": "",
+        "rule": "",
+        "error": None,
+        "balance": None,
+        "instances": [],
+        "line": None,
+        "audit": False,
+    }
 
 
 def _caller(client: Identity, entry: ProgramEntry | None) -> Caller:
@@ -197,9 +231,11 @@ def _resolve_port(
     entry: ProgramEntry | None,
     destination: bytes,
     port: int,
-) -> Row:
+) -> documents.ResolvedPort:
     """Return the row for one port. `live` has the cookies of the local listeners that are still open."""
-    caller, routes, access = _caller(client, entry), _routes(view, table), _access(table)
+    caller = _caller(client, entry)
+    routes = _routes(view, table)
+    access = _access(table)
 
     def is_live(row: Service) -> bool:
         """Skip a listener that its program has closed, as a worker does after its first attempt."""
@@ -216,12 +252,12 @@ def _resolve_port(
     if is_refused and (to := MachinePorts(table).lookup(client, destination, port)):
         route = host_loopback.decide(caller, entry.options.host_port if entry else (), to, access)
         if route is not None:
-            return result | _describe_host_route(view, route.decision, to, client)
+            return {**result, **_describe_host_route(view, route.decision, to, client)}
     if not isinstance(decision, cluster_ip.Translate):
-        return result | _describe(view, decision, client, entry)
+        return {**result, **_describe(view, decision, client, entry)}
     service = decision.service
     choice = next(cluster_ip.choices(decision, (destination, port), first=0, decide=decide))
-    result |= _describe(view, choice.decision, client, entry)
+    result = {**result, **_describe(view, choice.decision, client, entry)}
     if decision.by_proxy and (choice.address, choice.port) == (destination, port):
         return result
     if not service.endpoints:
@@ -229,7 +265,7 @@ def _resolve_port(
     return result | {"rule": f"{service.name}, at its endpoint {show(choice.address, choice.port)}: {result['rule']}"}
 
 
-def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEntry | None) -> Row:
+def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEntry | None) -> _Outcome:
     """Return the keys of a port's row that state the decision."""
     if isinstance(decision, Refuse):
         rule = _REASONS.get(decision.reason, decision.reason)
@@ -266,7 +302,7 @@ def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEn
     return {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": is_audited}
 
 
-def _describe_host_route(view: View, decision: Decision, to: host_loopback.MachinePort, client: Identity) -> Row:
+def _describe_host_route(view: View, decision: Decision, to: host_loopback.MachinePort, client: Identity) -> _Outcome:
     """Like `_describe`, for a port of localhost at which the client's own virtual IP has no listener."""
     row = _describe(view, decision, client, None)
     if not isinstance(decision, Direct):

@@ -18,6 +18,7 @@ from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.telemetry.flow import DENIED, PASSED, Flow
 from appswitch.model.telemetry.traffic import TrafficLoad
+from appswitch.switch.api import documents
 from appswitch.switch.queries.connections import connections_with_peer_parts, virtual_endpoint
 from appswitch.switch.queries.fan_out import gather
 from appswitch.switch.queries.view import Row, View
@@ -29,11 +30,11 @@ _DEFAULT_WINDOW_SECONDS = 10
 _GROUP_KEYS = {"links": ("client", "client_host", "service"), "services": ("name", "host")}
 #: The bounds of the histogram's buckets, as powers of two in microseconds: 16 µs, 64 µs, … 4 s.
 _BUCKET_EXPONENTS = range(4, 23, 2)
-_Sums = dict[str, defaultdict[tuple[str | None, ...], TrafficLoad]]
+_Sums = dict[str, defaultdict[tuple[Any, ...], TrafficLoad]]
 
 
-def traffic(view: View, table: Table, request: GetTraffic) -> Row:
-    """Return the load of each link and service, summed over the queried hosts."""
+def traffic(view: View, table: Table, request: GetTraffic) -> documents.Traffic | Row:
+    """Return the load of each link and service, summed over the queried hosts. Another host gets a packed `Row`."""
     if request.part:  # another host is asking, and does the summing
         return _local_result(view, table, request)
     sums: _Sums = {group: defaultdict(TrafficLoad) for group in _GROUP_KEYS}
@@ -48,19 +49,38 @@ def traffic(view: View, table: Table, request: GetTraffic) -> Row:
                 sums[group][tuple(names)].add(TrafficLoad.from_packed(packed).with_details(detail))
 
     warnings = gather(view, table, lambda _: request, lambda _: _local_result(view, table, request), add_result)
-    document: Row = {"warnings": warnings}
     states: defaultdict[tuple[str, str | None], Counter[str]] = defaultdict(Counter)
     for instance in table.all_services():
         states[instance.label or unpack(instance.vip), instance.host or view.host][instance.state] += 1
     for service in states:
         sums["services"].setdefault(service, TrafficLoad())
-    for group, keys in _GROUP_KEYS.items():
-        loads = sums[group]
-        document[group] = [dict(zip(keys, key, strict=True)) | loads[key].document() for key in sorted(loads, key=str)]
-    for row in document["services"]:
-        counts = states[row["name"], row["host"]]
-        row |= {"instances": counts.total(), "states": dict(counts)}
-    return document
+    links: list[documents.Link] = []
+    for client, client_host, name in sorted(sums["links"], key=str):
+        load = _load_document(sums["links"][client, client_host, name])
+        links.append({"client": client, "client_host": client_host, "service": name, **load})
+    services: list[documents.ServiceLoad] = []
+    for name, host in sorted(sums["services"], key=str):
+        load = _load_document(sums["services"][name, host])
+        counts = states[name, host]
+        services.append({"name": name, "host": host, **load, "instances": counts.total(), "states": dict(counts)})
+    return {"warnings": warnings, "links": links, "services": services}
+
+
+def _load_document(load: TrafficLoad) -> documents.Load:
+    return {
+        "connects": load.connects,
+        "connects_per_s": round(load.connects_per_s, 3),
+        "refusals": load.refusals,
+        "refusals_per_s": round(load.refusals_per_s, 3),
+        "reason": load.reason,
+        "open": load.open,
+        "setup_median_us": load.quantile(0.5),
+        "setup_p99_us": load.quantile(0.99),
+        "denied": load.denied,
+        "unresolved": load.unresolved,
+        "refused_port": load.refused_port,
+        "dns_name": load.dns_name,
+    }
 
 
 def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
