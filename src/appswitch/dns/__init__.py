@@ -1,7 +1,11 @@
-"""The DNS server for programs. The relay process calls it with each query, and with read access to the service table.
+"""Implements DNS itself: messages, answers for the names of programs, and forwarding to other servers.
 
-`answers` answers for the names of programs, with `ports` for SRV queries. Other queries go to the host's resolvers:
-`forward` has the sockets, `inquiries` decides which server to ask and when, and `upstream` converts and caches the
-messages. `message` is the wire format. `engine_first` lets a container engine's DNS take precedence, and `lookups`
-finds failed lookups. `resolv_conf` reads the host's resolv.conf, and writes the one that programs see.
+The relay calls this package for each query, in the order that `relay/dns/queries.py` lists. Start with `decide` in
+`answers.py`, which answers a query from the service table's names, with `ports.py` for SRV queries.
+
+Other queries go to the host's resolvers. `forward.py` has the sockets, `inquiries.py` decides which server to ask and
+when, and `upstream.py` converts and caches the messages.
+
+`message.py` is the wire format, and `addresses.py` reads the addresses in an answer. `lookups.py` finds failed lookups.
+`resolv_conf.py` reads the host's resolv.conf, and writes the one that programs see.
 """

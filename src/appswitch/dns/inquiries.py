@@ -19,6 +19,7 @@ from appswitch.dns import message as dns
 from appswitch.dns import upstream
 from appswitch.dns.resolv_conf import ResolvConf, Server
 from appswitch.dns.upstream import Cache
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timers
 
 MAX_WAITING = 1024  # waiting clients in total
@@ -119,7 +120,8 @@ class Inquiries:
         self._attempts: dict[int, _Attempt] = {}
         self._owners: Counter[Hashable] = Counter()
         self._waiting = 0
-        self._silent_until: dict[Server, float] = {}
+        # This is bounded, because a container may address any number of servers.
+        self._silent_until = BoundedDict[Server, float](MAX_WAITING, evict_all=True)
         self._timers, self._on_timeout = timers, on_timeout
         self._numbers = itertools.count()
         self._started_count = 0
@@ -261,8 +263,6 @@ class Inquiries:
         self, inquiry: _Inquiry, answer: upstream.UpstreamAnswer | None, now: float, server: Server | None = None
     ) -> list[Effect]:
         """Give the clients the answer of `server`. Without one, give them an earlier error response, or SERVFAIL."""
-        if len(self._silent_until) > MAX_WAITING:  # a container may address any number of servers
-            self._silent_until.clear()
         for attempt in inquiry.pending.values():
             is_overdue = now - attempt.sent_at >= inquiry.retry_interval * 0.9  # it had nearly its whole turn
             # The server that answered is not penalized, because an earlier query to it may just have been lost.

@@ -10,6 +10,8 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
+from appswitch.limits.bounded_dict import BoundedDict
+
 #: Seconds to wait for a further query: normally, and after the name without a search domain, which is tried last.
 IDLE_TIMEOUT, FINAL_IDLE_TIMEOUT = 1.0, 0.02
 #: Seconds after which a failure is reported even if queries keep coming, or one is never answered.
@@ -57,13 +59,11 @@ class Lookups(Generic[Client]):
     """The lookups in progress. It holds at most MAX_GROUPS groups, and drops the oldest for a new one."""
 
     def __init__(self) -> None:
-        self.groups: dict[tuple[Client, str], QueryGroup] = {}
+        self.groups = BoundedDict[tuple[Client, str], QueryGroup](MAX_GROUPS)
 
     def on_query(self, client: Client, name: str, suffix: str | None, now: float) -> QueryGroup:
         key = client, name.partition(".")[0]
         if (group := self.groups.get(key)) is None:
-            if len(self.groups) >= MAX_GROUPS:
-                del self.groups[next(iter(self.groups))]
             group = self.groups[key] = QueryGroup(suffix, now)
         group.queries += 1
         group.in_flight += 1

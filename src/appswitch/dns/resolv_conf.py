@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from appswitch.linux import libc
+from appswitch.linux.sockets.sockopt import DNS_PORT
 
 HOST_PATH = "/etc/resolv.conf"
 MAX_SERVERS = 3  # MAXNS of <resolv.h>
@@ -42,7 +43,7 @@ def parse_server(text: str) -> Server:
     if parts is None:
         raise ValueError("a DNS server's address is empty")
     host = parts["six"] or parts["four"] or parts["bare"]
-    port = int(parts["port6"] or parts["port4"] or 53)
+    port = int(parts["port6"] or parts["port4"] or DNS_PORT)
     try:
         if port > 65535:
             raise OverflowError("no such port")

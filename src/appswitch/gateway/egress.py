@@ -24,6 +24,7 @@ from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import egress, proxy2
 from appswitch.header.connection import EPOCH_SIZE, Header, verify
 from appswitch.header.refused import MalformedHeader, Stale, Truncated
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.model.address import unpack
 from appswitch.model.service import TCP, PeerEndpoint
@@ -59,7 +60,7 @@ class Egress:
         self._windows: PersistentWindows | None = None
         self._acceptor: Acceptor | None = None
         #: Maps each destination to the time until which it counts as reachable. Used for non-blocking clients.
-        self._reachable_until: dict[_Address, float] = {}
+        self._reachable_until = BoundedDict[_Address, float](_MAX_REACHABLE, evict_all=True)
 
     def reconcile(self) -> None:
         """Open or replace the listener to match this host's current address and port range, and update `endpoint`."""
@@ -166,8 +167,6 @@ class Egress:
     def _record_result(self, address: _Address, code: int) -> None:
         """Update the cache of reachable destinations with the errno of a connect, which is 0 for success."""
         self._reachable_until.pop(address, None)
-        if len(self._reachable_until) >= _MAX_REACHABLE:
-            self._reachable_until.clear()
         if not code:
             self._reachable_until[address] = time.monotonic() + REACHABLE_TTL
 

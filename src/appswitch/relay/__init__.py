@@ -1,7 +1,14 @@
 """The relay: the process at the other end of every program's network device. It forwards UDP and answers DNS.
 
-`relay.py` reads the devices. `datagrams.py` routes each conversation (one pair of addresses and ports) once, and
-`conntrack.py` remembers the route. It leads to a program on this host (`local.py`), to another host's relay
-(`remote_conversations.py`), or outside (`egress_conversations.py`). Later datagrams take `fast_path.py`, or stay in the
-kernel (`offload/`). `dns_queries.py` handles DNS. Everything runs in one thread, which must never block.
+No UDP call is trapped. A program's datagram leaves by its device, and `relay.py` reads it there. Start with
+`Relay._on_packet`, which checks the packet's source and passes it to `dns/` if it is a query, or else to `udp/`. Each
+of those two packages tells the rest of the way. Everything runs in one thread, which must never block.
+
+A UDP conversation leads to a program of this host, to another host's relay (`other_hosts/`), or outside (`egress/`).
+`offload/` has the kernel carry on what was decided, `packets/` has the formats, and `recovery/` lets the next relay
+process continue.
+
+`program.py` is the relay's record of a program. An exec or a pod's next container is a further program in the same
+network namespace, and the relay serves that namespace as its oldest program (`shared_devices.py`). What else
+containers need attaches through `extension.py`.
 """

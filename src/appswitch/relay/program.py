@@ -52,10 +52,13 @@ class RelayProgram:
 
     def __init__(self, message: messages.AttachDevice) -> None:
         """Take over the message's descriptors. If it is invalid, close them and raise ValueError or OSError."""
-        self.id, self.name = message.number, message.name or str(message.number)
+        self.id = message.number
+        self.name = message.name or str(message.number)
         #: Its device's descriptor (-1 once closed), and which kind of device that is, such as "tun".
-        self.fd, self.kind = message.device, message.kind
-        self.identity, self.container = message.identity, message.container
+        self.fd = message.device
+        self.kind = message.kind
+        self.identity = message.identity
+        self.container = message.container
         #: Whether it is a container that sees its engine address as its own, and uses its engine's resolv.conf.
         self.engine_first = self.container is not None and self.container.engine_first
         self.has_engine_names = self.container is not None and self.container.has_engine_names
@@ -63,14 +66,19 @@ class RelayProgram:
         #: The kernel's id (cookie) of its engine namespace, or 0 if it is not a container.
         self.namespace_id = 0 if self.container is None else self.container.engine_namespace
         #: For DNS: the future address of each name that it waits for, and the real name of each of its aliases.
-        self.expected_names, self.aliases = dict(message.expected), dict(message.links)
+        self.expected_names = dict(message.expected)
+        self.aliases = dict(message.links)
         #: How it reaches the outside (`--egress`).
-        self.egress, self.by_gateway = message.egress, message.egress == "gateway"
+        self.egress = message.egress
+        self.by_gateway = message.egress == "gateway"
         self.restriction = granting.restriction(message.egress_allow, message.egress_audit)
         self.grantee = grantee(self.id, self.container)
-        self.balance, self.weight, self.since = message.balance, message.weight, message.since
+        self.balance = message.balance
+        self.weight = message.weight
+        self.since = message.since
         #: The longest packet that its device receives whole, and the fragments of those that it is sending.
-        self.mtu, self.fragments = device.MTU, fragments.Reassembler()
+        self.mtu = device.MTU
+        self.fragments = fragments.Reassembler()
         #: The kernel's ids of the UDP sockets that it bound to an explicit port.
         self.explicit_cookies: set[int] = set()
         #: Whether its health check is failing.
@@ -114,7 +122,8 @@ class RelayProgram:
         #: match the creator of a socket.
         self.user_at: Callable[[int], credentials.Credentials | None] | None = None
         #: For a container, the MAC address of its device, and those of its further devices by their packed addresses.
-        self.mac, self.further_macs = b"", dict[bytes, bytes]()
+        self.mac = b""
+        self.further_macs = dict[bytes, bytes]()
         self.set_attachments(() if self.container is None else self.container.attachments)
 
     @property
@@ -138,7 +147,8 @@ class RelayProgram:
         self.broadcast_addresses = {each.broadcast_address.packed for each in subnets if each.num_addresses > 2}
         if self.engine_first and self.diag is not None and device.LINK_HEADER_SIZE[self.kind]:
             with suppress(OSError), self.own_network():  # it may have ended
-                relay_device, interfaces = socket.if_nametoindex(DEVICE), ethernet.interfaces()
+                relay_device = socket.if_nametoindex(DEVICE)
+                interfaces = ethernet.interfaces()
                 own = ((each.mac, each.mtu) for each in interfaces if each.ifindex == relay_device)
                 self.mac, self.mtu = next(own, (b"", device.MTU))
                 further = (each for each in interfaces if each.ifindex != relay_device and each.mac)
@@ -285,7 +295,8 @@ class RelayProgram:
         """
         assert self.identity is not None
         assert other.identity is not None
-        ours, theirs = self.container, other.container
+        ours = self.container
+        theirs = other.container
         if self.namespace_id == other.namespace_id:
             return True
         if has_rules(self.identity.tags, other.identity.tags):

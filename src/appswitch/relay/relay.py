@@ -25,6 +25,7 @@ from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.network import device, vnet
 from appswitch.linux.network.vnet import FINISHED
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import show, unpack
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.queries import DnsQueries
@@ -41,7 +42,6 @@ from appswitch.relay.udp.fast_path import NEW_CONVERSATION_COST
 from appswitch.relay.udp.stack import UdpStack
 from appswitch.table.store import Table
 
-DNS_PORT = 53
 PACKET_BUDGET = 64  # per device and iteration of the loop, so that no program can starve the others
 _MAX_FINAL_READS = 1024  # of the device of a program that has ended; more than a device queues
 #: Seconds for which such a program stays attached at most, and between two checks whether it must.

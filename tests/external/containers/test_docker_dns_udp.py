@@ -150,7 +150,7 @@ def test_a_dns_server_in_a_container(docker: Machine) -> None:
     wait_until(lambda: probe(docker, "db-1", "dig x.test 127.0.0.1") == ["127.0.0.1"], docker.logs)
 
 
-def test_loopback_and_the_own_address_belong_to_the_sandbox(docker: Machine) -> None:
+def test_loopback_and_the_own_address_belong_to_the_engine_namespace(docker: Machine) -> None:
     own = "ask udp 127.0.0.1 8", f"ask udp {DB} 9"
     wait_until(lambda: hosts(probe(docker, "db-1", *own)) == ["127.0.0.1", DB], docker.logs)
     assert probe(docker, "db-2", own[0]) == ["ECONNREFUSED"]

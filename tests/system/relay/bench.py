@@ -52,11 +52,13 @@ class Bench:
         )
         self.numbers = itertools.count(1)
 
-    def attach(self, vip: str, kind: str = "tun", identity: Identity | None = None) -> socket.socket:
+    def attach(self, vip: str, kind: str = "tun", identity: Identity | None = None, **fields: object) -> socket.socket:
         ours, device_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         identity = identity or Identity(None, pack(vip), (), 0)
         with device_end:
-            message = messages.AttachDevice(next(self.numbers), kind, [vip], device_end.fileno(), identity=identity)
+            message = messages.AttachDevice(
+                next(self.numbers), kind, [vip], device_end.fileno(), identity=identity, **fields
+            )
             codec.send(self.control, message)
             self.turn()
         ours.settimeout(DEADLINE)

@@ -12,6 +12,7 @@ from appswitch.channel import codec, messages
 from appswitch.header.datagram import ANSWER, DATA, Datagram
 from appswitch.linux.network import device
 from appswitch.model.address import pack
+from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.packets import packets
@@ -100,6 +101,15 @@ def test_conversations_are_bounded(bench: Bench) -> None:
         bench.turn()
     assert bench.relay._udp is not None
     assert len(bench.relay._udp.flows) <= MAX_FLOWS_PER_OWNER
+
+
+def test_a_relay_without_its_extension_refuses_a_container_and_serves_the_others(bench: Bench) -> None:
+    with bench.attach(C, container=Container("id", "", "", None)) as refused:
+        assert refused.recv(100) == b""
+    with bench.attach(A) as client, bench.attach(B) as server:
+        client.send(datagram(A, 1000, B, 2000))
+        bench.turn()
+        assert server.recv(100)
 
 
 def test_no_descriptors_are_left_when_programs_have_gone(bench: Bench) -> None:

@@ -14,6 +14,7 @@ from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import assign, derived_vip
 from appswitch.relay.dns.views import _WithReservedNames
 from appswitch.table import instances, names, redirects
+from appswitch.table.cluster import reserved_names
 from appswitch.table.cluster.record_index import HOST_ADDRESSES, INSTANCE
 from support.policies import enforce, owner
 from unit.cluster.mirrors import VIP, hosts, row
@@ -100,14 +101,14 @@ def test_an_absent_hostname_resolves_to_its_address_unless_that_is_taken(filled)
     b.table.reservations.write({Reservation("a", name, VIP): False for name in ("web", "web-1")})
     b.mirror.gone("a")
     b.write()
-    assert [names.reserved(b.table, name, client, None).address for name in ("web", "web-1")] == [VIP, NAMED]
+    assert [reserved_names.reserved(b.table, name, client, None).address for name in ("web", "web-1")] == [VIP, NAMED]
     b.table.set_claims(VIP, [Claim("web", VIP, 0)])
-    assert names.reserved(b.table, "web-1", client, None).address == NAMED
+    assert reserved_names.reserved(b.table, "web-1", client, None).address == NAMED
     b.table.set_claims(NAMED, [Claim("rival", NAMED, 0)])
-    assert names.reserved(b.table, "web-1", client, None).address == NOWHERE
+    assert reserved_names.reserved(b.table, "web-1", client, None).address == NOWHERE
     b.table.set_claims(NAMED, [])
     b.table.records.put(INSTANCE, "9", InstanceAddresses("", 9, "web", VIP, 0, NAMED).value())
-    assert names.reserved(b.table, "web-1", client, None).address == NOWHERE
+    assert reserved_names.reserved(b.table, "web-1", client, None).address == NOWHERE
 
 
 def test_a_reservation_adds_no_srv_record_to_a_live_name(filled):

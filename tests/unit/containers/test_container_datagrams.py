@@ -3,7 +3,7 @@
 import socket
 
 from appswitch.features.containers.relay.engine_ports import bindings
-from appswitch.features.containers.relay.multicast import parse_memberships
+from appswitch.linux.network.proc_net import parse_memberships
 from appswitch.model.address import pack
 from appswitch.relay.packets.packets import text
 from appswitch.relay.program import Socket

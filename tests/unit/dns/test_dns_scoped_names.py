@@ -12,6 +12,7 @@ from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Claim, Identity, Tags
 from appswitch.table import names
+from appswitch.table.containers import name_precedence
 from appswitch.table.store import Table
 from support.policies import enforce, owner
 
@@ -90,7 +91,9 @@ def test_the_virtual_ip_overrides_the_engine_for_keys_and_other_hosts(table: Tab
     start(table, "far.shop", "other", (("group", "1"),))
 
     def overriding() -> list[str]:
-        return [name for name in ("db", "api", "far") if names.overrides_engine(table, name, client, container)]
+        return [
+            name for name in ("db", "api", "far") if name_precedence.overrides_engine(table, name, client, container)
+        ]
 
     assert overriding() == ["api"]
     table.apply_host_claims("b", {db.vip: [Claim("db.shop", db.vip, 0, stamp=9, host="b")]})

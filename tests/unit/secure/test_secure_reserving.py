@@ -24,6 +24,7 @@ from appswitch.router import membership
 from appswitch.router.membership import Membership
 from appswitch.switch.supervisor.membership_file import MembershipFile
 from appswitch.table import names
+from appswitch.table.cluster import reserved_names
 from appswitch.table.cluster.records import MAX_VALUE_SIZE
 from appswitch.table.cluster.reservations import KIND
 from appswitch.table.store import Table
@@ -95,7 +96,10 @@ def test_names_and_aliases_are_reserved_before_their_rows_are_written(tmp_path):
         mirror.gone("h2")
         mirror.write()
         client = Identity("web", pack("10.1.0.9"), (), 0)
-        assert (names.matches(table, "db", client, None), names.reserved(table, "db", client, None)) == ([], DB)
+        assert (names.matches(table, "db", client, None), reserved_names.reserved(table, "db", client, None)) == (
+            [],
+            DB,
+        )
 
 
 def test_a_secure_members_file_of_the_old_format_counts_as_unsaved(tmp_path):

@@ -1,1 +1,24 @@
-"""Answers the DNS queries of programs."""
+"""Answers the DNS queries of programs. Start with the list of steps in `queries.py`.
+
+**A query** reaches the relay like any other datagram, and `server.py` receives it. Unless a cache has its answer, it
+passes the steps in order until one takes it. `appswitch.dns.answers` answers it from the service table as its client
+sees that (`views.py`, `table/names.py`). For any other name, `forwarding.py` has `resolvers.py` choose the servers,
+usually the host's, and `appswitch.dns.forward` asks them. A feature's steps come before the table's, so a container's
+engine may be asked first. `recording.py` records failed lookups, and the names of outside addresses.
+
+**An outside name** may leave only if `filtering.py` allows it. `grants.py` stores the answer's addresses as *grants*
+(`table/outside/grants.py`, beside the service table) before it delivers them. When the program then connects,
+`table/outside/outside_names.py` gives `route()` the address's names, and tells a cache when they have changed.
+`model/routing/granting.py` applies an allow list to them.
+
+**Three caches** each save different work. A query meets them in this order:
+
+1. `replies.py` saves parsing and building packets. It has the table's answers to each program as whole IPv4 packets,
+   until the table or a program changes.
+2. `recent_answers.py` saves the steps. It has each program's answers from the table and from servers, also at its
+   loopback sockets and for IPv6. The same changes empty it, and a server's answer also expires.
+3. `appswitch.dns.upstream.Cache` saves asking a server. It comes after the steps, and keeps servers' answers for their
+   TTL, for all programs that use the same servers. It is the only one that serves queries over TCP.
+
+`streams.py` serves DNS over TCP, and `resolver_file.py` writes the resolv.conf that programs see.
+"""

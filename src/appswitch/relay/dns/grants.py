@@ -14,6 +14,7 @@ from appswitch.dns import addresses
 from appswitch.dns import message as dns
 from appswitch.dns.forward import OnAnswer
 from appswitch.limits.log_limiter import LogLimiter
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model import domains
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
@@ -25,8 +26,6 @@ from appswitch.table.outside.grant_writer import GrantWriter
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.relay")
-
-_DNS_PORT = 53
 
 
 def is_trusted(table: Table, asker: RelayProgram, server: bytes | None) -> bool:
@@ -43,7 +42,7 @@ def is_trusted(table: Table, asker: RelayProgram, server: bytes | None) -> bool:
     if asker.engine_first and server is not None and unpack(server) not in resolvers:
         return False
     others = (pack(each.partition("%")[0]) for each in resolvers if each != DOCKER_DNS)
-    return all(table.cluster_ips.get(address, _DNS_PORT) is not None for address in others)
+    return all(table.cluster_ips.get(address, DNS_PORT) is not None for address in others)
 
 
 def needs_grant(table: Table, asker: RelayProgram, name: str) -> bool:
@@ -55,7 +54,8 @@ def needs_grant(table: Table, asker: RelayProgram, name: str) -> bool:
 
 class DnsGrants:
     def __init__(self, table: Table) -> None:
-        self._table, self._log_limiter = table, LogLimiter()
+        self._table = table
+        self._log_limiter = LogLimiter()
         self._writer: GrantWriter | None = None
         if grants.exist(table.directory):
             grantees = {record.get("grantee", number) for number, record in table.programs().items()}

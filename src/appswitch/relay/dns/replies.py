@@ -8,20 +8,30 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 
+from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.linux.sockets.sockopt import DNS_PORT
+
 #: Only short packets are cached, so the cache takes about 2 MiB at most.
-MAX_ENTRIES, _MAX_PACKET = 2048, 540
+MAX_ENTRIES = 2048
+_MAX_PACKET = 540
 #: The offsets of the UDP header's fields and of the DNS message, in an IPv4 packet without options.
-_SOURCE_PORT, _PORT, _LENGTH, _CHECKSUM, MESSAGE_OFFSET = 20, 22, 24, 26, 28
+_SOURCE_PORT = 20
+_PORT = 22
+_LENGTH = 24
+_CHECKSUM = 26
+MESSAGE_OFFSET = 28
 _FLAGS = MESSAGE_OFFSET + 2
+_DNS_PORT_FIELD = DNS_PORT.to_bytes(2)
 
 
 class DnsReplyCache:
     """Caches per asker, because a name's meaning depends on who asks. `version` returns the table's version."""
 
     def __init__(self, version: Callable[[], int]) -> None:
-        self._read_version, self._version = version, -1
+        self._read_version = version
+        self._version = -1
         #: Each reply is stored with its partial UDP checksum, which leaves out the port and the DNS ID.
-        self._replies: dict[tuple[Hashable, bytes], tuple[bytes, int]] = {}
+        self._replies = BoundedDict[tuple[Hashable, bytes], tuple[bytes, int]](MAX_ENTRIES)
 
     def get(self, asker: Hashable, query: bytes) -> bytes | None:
         """Return the reply packet for this query packet, or None if no equivalent query is cached."""
@@ -33,15 +43,14 @@ class DnsReplyCache:
         if (cached := self._replies.get(_key(asker, query))) is None:
             return None
         reply, partial_sum = cached
-        port, dns_id = query[_SOURCE_PORT:_PORT], query[MESSAGE_OFFSET:_FLAGS]
+        port = query[_SOURCE_PORT:_PORT]
+        dns_id = query[MESSAGE_OFFSET:_FLAGS]
         checksum = 0xFFFF - (partial_sum + int.from_bytes(port) + int.from_bytes(dns_id)) % 0xFFFF  # RFC 1624
         return b"".join((reply[:_PORT], port, reply[_LENGTH:_CHECKSUM], checksum.to_bytes(2), dns_id, reply[_FLAGS:]))
 
     def put(self, asker: Hashable, query: bytes, reply: bytes) -> None:
         """Cache the reply to a query that passed all checks. `get` must have been called before the table was read."""
         if _is_query(query) and len(reply) <= _MAX_PACKET:
-            if len(self._replies) >= MAX_ENTRIES:
-                del self._replies[next(iter(self._replies))]
             words = (int.from_bytes(reply[offset : offset + 2]) for offset in (_CHECKSUM, _PORT, MESSAGE_OFFSET))
             self._replies[_key(asker, query)] = reply, -sum(words) % 0xFFFF
 
@@ -52,7 +61,7 @@ class DnsReplyCache:
 
 def _is_query(packet: bytes) -> bool:
     """Return whether this is a short packet to port 53, in IPv4 without options."""
-    return packet[_PORT:_LENGTH] == b"\0\x35" and packet[0] == 0x45 and _FLAGS < len(packet) <= _MAX_PACKET
+    return packet[_PORT:_LENGTH] == _DNS_PORT_FIELD and packet[0] == 0x45 and _FLAGS < len(packet) <= _MAX_PACKET
 
 
 def _key(asker: Hashable, packet: bytes) -> tuple[Hashable, bytes]:

@@ -21,8 +21,6 @@ from appswitch.model.routing.results import Deny
 from appswitch.relay.egress.gateways import DatagramGateways
 from appswitch.relay.program import RelayProgram
 
-DNS_PORT = 53
-
 
 class Resolvers:
     def __init__(
@@ -38,7 +36,9 @@ class Resolvers:
         self._chosen_server = chosen_server
         if gateways is not None:
             self._gateway_forwarder = Forwarder(loop, stats, host=lambda: gateways.resolvers, attempt=gateways.ask)
-        self._loop, self._stats, self._host_forwarder = loop, stats, host_forwarder
+        self._loop = loop
+        self._stats = stats
+        self._host_forwarder = host_forwarder
         self._container_forwarders: dict[int, tuple[list[str], Forwarder]] = {}
         #: The forwarders that may have queries in flight. A forwarder's length is their number.
         self._busy: set[Forwarder] = set()
@@ -106,7 +106,7 @@ class Resolvers:
         if program is not None and self._uses_gateways(program):
             return self._gateway_forwarder
         if program is None or program.container is None or not program.container.resolvers:
-            return self._host_forwarder  # a container has no resolvers if it was started before an upgrade
+            return self._host_forwarder  # also for a container whose engine has given it no resolvers
         return self._engine_forwarder(program)
 
     def _engine_forwarder(self, program: RelayProgram) -> Forwarder:

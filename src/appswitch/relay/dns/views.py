@@ -14,6 +14,7 @@ from appswitch.model.address import ANY, pack, unpack
 from appswitch.model.identity import Identity, vip_behind
 from appswitch.relay.program import RelayProgram
 from appswitch.table import instances, names
+from appswitch.table.cluster import reserved_names
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.relay")
@@ -130,5 +131,5 @@ class _WithReservedNames:
 def reserved_addresses(table: Table, asker: RelayProgram | None, name: str) -> list[str] | None:
     """Return the address of a name that another host of a secure cluster has, or had when it went away."""
     identity, container = (asker.identity, asker.container) if asker else (None, None)
-    reservation = names.reserved(table, name, identity or _UNKNOWN_ASKER, container)
+    reservation = reserved_names.reserved(table, name, identity or _UNKNOWN_ASKER, container)
     return None if reservation is None else [unpack(reservation.address)]

@@ -24,6 +24,7 @@ from appswitch.linux import libc
 from appswitch.linux.bpf import loader, tcx
 from appswitch.linux.bpf.maps import BpfMap
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.isolation.namespace import CLONE_NEWNET
 from appswitch.linux.network import netlink
 from appswitch.linux.network.device import LINK_HEADER_SIZE, MTU
 from appswitch.linux.process.capabilities import SIOCGSKNS
@@ -31,7 +32,6 @@ from appswitch.relay.offload import bytecode
 from appswitch.relay.program import RelayProgram
 
 _DEVICE, _VETH = "as0", "as1"
-_CLONE_NEWNET = 0x40000000
 
 log = logging.getLogger("appswitch.relay")
 
@@ -91,7 +91,7 @@ class Hub:
     def _run_thread(self) -> None:
         """Move this thread into a new network namespace, the hub, and run jobs forever."""
         try:
-            libc.call("unshare", _CLONE_NEWNET)
+            libc.call("unshare", CLONE_NEWNET)
             self._hub_netns = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         except OSError as error:
             log.info("datagrams go through the relay: %s", error)
@@ -134,11 +134,11 @@ class Hub:
 
     @contextmanager
     def _in_namespace(self, netns_fd: int) -> Iterator[None]:
-        libc.call("setns", netns_fd, _CLONE_NEWNET)
+        libc.call("setns", netns_fd, CLONE_NEWNET)
         try:
             yield
         finally:
-            libc.call("setns", self._hub_netns, _CLONE_NEWNET)
+            libc.call("setns", self._hub_netns, CLONE_NEWNET)
 
     def _delete_stale_veth(self, netns_fd: int) -> None:
         """Delete a veth left by a relay that died. The kernel can be slow to remove it with that relay's hub."""

@@ -1,1 +1,11 @@
-"""The relay's exchanges with the relays of other hosts: datagrams, and questions about new ports."""
+"""Exchanges datagrams with the relays of other hosts, and asks them about ports that the service table lacks.
+
+Start with `remote_conversations.py`, which has both ends of a conversation between hosts. `peer_relays.py` sends and
+receives its datagrams, each with a header.
+
+**A port is not in the table yet.** `host_queries.py` asks the hosts of its virtual IP: for UDP by
+`receiver_queries.py`, which holds the datagrams meanwhile, and for a worker's TCP connect by `listener_queries.py`.
+
+**A row is outdated.** A datagram that followed it comes back, and is routed again (`returned_datagrams.py`). For TCP,
+`trap/listeners/listen_barrier.py` instead delays `listen()` on a port that was used before.
+"""

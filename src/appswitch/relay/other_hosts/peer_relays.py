@@ -65,7 +65,7 @@ class RemotePeer:
     row: bytes = b""
     host: str = ""
     version: int = 0
-    #: The client's identity. It is never sent to an older host that knows only groups (`Access.groups_only`).
+    #: The client's identity. It is never sent to hosts up to 0.3.0, which know only groups (`Access.groups_only`).
     party: Party | None = None
     #: The client's tags have changed since the other host admitted the conversation.
     retagged: bool = False

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.relay.packets import packets
 from appswitch.relay.packets.packets import FourTuple, Packet
 from appswitch.relay.program import RelayProgram
@@ -39,7 +40,7 @@ class _Conversation:
 
 class ReturnedDatagrams:
     def __init__(self) -> None:
-        self._recent: dict[Key, _Conversation] = {}
+        self._recent = BoundedDict[Key, _Conversation](_MAX_CONVERSATIONS)
 
     def recover(self, error: Datagram, key: Key, hop: Hop | None, now: float) -> tuple[RelayProgram, Packet] | None:
         """Return the sender and the packet to route again, if any. `hop` is that of replies with this `key`."""
@@ -52,8 +53,6 @@ class ReturnedDatagrams:
             known = _Conversation(hop.to, hop.rewrite.reversed(), now + _LIFETIME, known.rounds + 1 if known else 1)
         if known is None or known.rounds > MAX_ROUNDS:
             return None
-        if len(self._recent) >= _MAX_CONVERSATIONS:
-            del self._recent[next(iter(self._recent))]
         self._recent[key] = known
         raw = packets.udp(*known.sent, error.payload[len(_MARKER) :], error.traffic_class)
         if raw is None or (packet := packets.parse(raw)) is None:

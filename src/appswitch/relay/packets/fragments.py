@@ -8,6 +8,7 @@ from __future__ import annotations
 import itertools
 import struct
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.relay.packets import packets
 from appswitch.relay.packets.packets import Packet
 
@@ -21,7 +22,7 @@ class Reassembler:
     """Joins the fragments of one program. Those of each packet must arrive in order, as the kernel sends them."""
 
     def __init__(self) -> None:
-        self._incomplete: dict[bytes, bytearray] = {}
+        self._incomplete = BoundedDict[bytes, bytearray](MAX_INCOMPLETE)
 
     def add(self, fragment: Packet) -> Packet | None:
         """Return the whole packet after its last fragment. Return None before that, or if one is missing."""
@@ -40,8 +41,6 @@ class Reassembler:
         if len(body) + (start if is_v4 else 0) > _MAX_LENGTH:
             return None
         if more:
-            if len(self._incomplete) >= MAX_INCOMPLETE:
-                del self._incomplete[next(iter(self._incomplete))]
             self._incomplete[key] = body
             return None
         if is_v4:

@@ -17,6 +17,7 @@ from socket import SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
 
@@ -40,7 +41,7 @@ class KeptSockets:
         self._to_forget: dict[str, None] = {}
         self._retry = Timer(loop, self._flush)
         #: The network namespaces, families and ports of the latest closed sockets, whose copies may still be open.
-        self._closing: dict[tuple[int, int, int], None] = {}
+        self._closing = BoundedDict[tuple[int, int, int], None](self._limit)
 
     @property
     def has_inherited(self) -> bool:
@@ -86,8 +87,6 @@ class KeptSockets:
         if key in self._kept and namespace_id:
             sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
             self._closing[namespace_id, sock.family, sock.getsockname()[1]] = None
-            if len(self._closing) > self._limit:
-                del self._closing[next(iter(self._closing))]
         sock.close()
         self.forget(key)
 

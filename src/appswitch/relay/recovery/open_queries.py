@@ -14,7 +14,8 @@ from appswitch.relay.dns.query import Deliver
 from appswitch.relay.recovery.journal import Journal
 
 #: Only this many of the latest queries are saved, and only those of the last seconds are repeated.
-_MAX_SAVED, _MAX_AGE = 1024, 5.0
+_MAX_SAVED = 1024
+_MAX_AGE = 5.0
 
 _Result = TypeVar("_Result")
 
@@ -46,7 +47,8 @@ class OpenQueries:
 
     def take_inherited(self) -> Iterator[tuple[Any, ...]]:
         """Yield the origins of the previous process's recent queries, once."""
-        inherited, self._inherited = self._inherited, []
+        inherited = self._inherited
+        self._inherited = []
         for key, (asked_at, origin, *_) in inherited:
             self._journal.remove(key)
             if time.monotonic() - asked_at < _MAX_AGE:

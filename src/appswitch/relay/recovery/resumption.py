@@ -22,16 +22,20 @@ from appswitch.relay.udp.conntrack import FlowTable, Hop, UdpFlow
 
 #: Who began a conversation: a program of this host; a client of another host or of a gateway; a client on a container
 #: engine's network. This is the first byte of a key in the journal.
-BY_PROGRAM, BY_REMOTE, BY_ENGINE = b"p", b"r", b"e"
+BY_PROGRAM = b"p"
+BY_REMOTE = b"r"
+BY_ENGINE = b"e"
 #: Seconds for which conversations are reopened before any datagram is read, and then between two turns of the loop.
-_FIRST_SLICE, _LATER_SLICE = 0.5, 0.005
+_FIRST_SLICE = 0.5
+_LATER_SLICE = 0.005
 
 
 class SavedFlows:
     """The journal of a relay's flows. It has one entry for each, so the limits on flows also bound the file."""
 
     def __init__(self, loop: EventLoop, run_dir: str) -> None:
-        self._loop, self._journal = loop, Journal(f"{run_dir}/state/relay-conversations")
+        self._loop = loop
+        self._journal = Journal(f"{run_dir}/state/relay-conversations")
         self.close = self._journal.close
         #: The keys of the previous process's conversations that have been neither reopened nor given up.
         self._inherited: set[bytes] = set()
@@ -82,7 +86,8 @@ class SavedFlows:
             if pending:
                 self._loop.call_later(0, run_slice)
             else:
-                self._inherited, flows.previous_ports = set(), {}
+                self._inherited = set()
+                flows.previous_ports = {}
                 on_done()
 
         run_slice(_FIRST_SLICE)

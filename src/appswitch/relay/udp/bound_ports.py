@@ -3,7 +3,7 @@
 A worker (the process that handles a program's system calls) reports each bind(2) on `udp.sock`, and the kernel reports
 each destroyed socket (sock_diag). Either makes the relay scan the program's sockets again. There is no polling; timers
 only rate-limit a program that changes its sockets very often. Local traffic does not depend on these rows:
-`datagrams.py` asks the kernel for each new conversation. A cookie is the kernel's id of a socket.
+`receivers.py` asks the kernel for each new conversation. A cookie is the kernel's id of a socket.
 """
 
 from __future__ import annotations

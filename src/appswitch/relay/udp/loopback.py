@@ -16,13 +16,14 @@ from collections.abc import Mapping, Sequence
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.events.timers import Timers
 from appswitch.linux.network.rules import RoutingRule, Rules
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import LOOPBACK4, LOOPBACK6
 from appswitch.relay.packets.packets import packed
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
 
 #: The ports that routing rules divert: all that a rule can name, except that of DNS.
-_ROUTED_PORTS = ((1, 52), (54, 65534))
+_ROUTED_PORTS = ((1, DNS_PORT - 1), (DNS_PORT + 1, 65534))
 #: Seconds after which the kernel has finished with a change of rules.
 _CLOSE_DELAY = 0.25
 
@@ -42,7 +43,7 @@ class Loopback:
     def attach(self, program: RelayProgram) -> None:
         assert program.identity is not None
         self._update(program.identity.vip)
-        if program.namespace_id:  # older versions gave each program of a container or pod its own namespace
+        if program.namespace_id:  # 0.2.0 and 0.3.0 gave each program of a container or pod its own namespace
             members = [each for each in self._by_vip[program.identity.vip] if each.namespace_id == program.namespace_id]
             for member in members if len(members) > 1 else ():
                 self.divert(

@@ -63,7 +63,8 @@ class Outside:
         return hop
 
     def _begin_by_gateway(self, program: RelayProgram, sent: FourTuple, decision: ByGateway, now: float) -> Hop:
-        identity, destination = program.identity, packets.table_form(sent.destination)
+        identity = program.identity
+        destination = packets.table_form(sent.destination)
         assert identity is not None
         gateway = self._gateways.pick(decision.gateways, program.id, identity.vip, destination)
         source = identity.source_for(destination)

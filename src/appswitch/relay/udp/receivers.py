@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_loopback, loopback_like
 from appswitch.model.routing.redirect import Redirect, ToHost, ToInstance
 from appswitch.model.routing.resolve import vip_and_destination
@@ -67,12 +68,12 @@ class Receivers:
         self._table = table
         self._by_vip = by_vip
         #: The results of `destination` at this version of the table, by program, packed address and port.
-        self._destinations: dict[tuple[int, bytes, int], Destination] = {}
+        self._destinations = BoundedDict[tuple[int, bytes, int], Destination](_MAX_DESTINATIONS, evict_all=True)
         self._version = -1
 
     def destination(self, program: RelayProgram, sent: FourTuple) -> Destination:
         version = self._table.version()
-        if version != self._version or len(self._destinations) >= _MAX_DESTINATIONS:
+        if version != self._version:
             self._version = version
             self._destinations.clear()
         key = program.id, sent.destination, sent.port

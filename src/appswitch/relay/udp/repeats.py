@@ -1,7 +1,7 @@
 """Begins a UDP conversation that differs from an earlier one only in the client's port, without parsing or routing it.
 
 This serves the commonest case: the server is the only program at its address, it runs on this host, and nothing must be
-rewritten. Whatever may give one port another route is checked again, and then left to `datagrams.py`.
+rewritten. Whatever may give one port another route is checked again, and then left to `first_datagrams.py`.
 """
 
 from __future__ import annotations

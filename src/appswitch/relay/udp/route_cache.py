@@ -10,6 +10,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.policy.by_name import has_domains
 from appswitch.model.routing.results import Decision, GoOutside, Reach
@@ -49,11 +50,12 @@ class RouteCache:
     """The routes that were found since the service table last changed. Call `clear` when the programs change."""
 
     def __init__(self, table: Table, routes: Routes) -> None:
-        self._table, self._routes = table, routes
+        self._table = table
+        self._routes = routes
         self._version = -1
-        self._cached: dict[Hashable, CachedRoute] = {}
+        self._cached = BoundedDict[Hashable, CachedRoute](MAX_ROUTES, evict_all=True)
         #: By the client's id, and the addresses and the server's port of a conntrack key.
-        self.precedents: dict[tuple[Owner, bytes, bytes], Precedent] = {}
+        self.precedents = BoundedDict[tuple[Owner, bytes, bytes], Precedent](MAX_ROUTES, evict_all=True)
 
     def clear(self) -> None:
         self._cached.clear()
@@ -76,8 +78,6 @@ class RouteCache:
     def put(self, key: Hashable, caller: Caller, route: CachedRoute) -> None:
         if caller.egress == "gateway" and not route.lookup.is_vip:  # the relay learns of gateways after the table does
             return
-        if len(self._cached) >= MAX_ROUTES:
-            self._cached.clear()
         self._cached[key] = route
 
     def decide(self, caller: Caller, route: CachedRoute) -> Decision:
@@ -89,12 +89,12 @@ class RouteCache:
 
     def add_precedent(self, route: CachedRoute, sent: FourTuple, hop: Hop) -> None:
         """Note a conversation with the only local program at an address, if it is simple enough to be repeated."""
-        flow, reach, key = hop.flow, route.decision, sent.key()
+        flow = hop.flow
+        reach = route.decision
+        key = sent.key()
         # A subclass of `Reach` needs an audit entry for each conversation.
         if type(reach) is not Reach or len(reach.instances) > 1 or hop.rewrite is not None or len(flow.keys) > 2:
             return
         if flow.parties is None or flow.parties.client is flow.parties.server:
             return
-        if len(self.precedents) >= MAX_ROUTES:
-            self.precedents.clear()
         self.precedents[flow.owner, key[:-4], key[-2:]] = Precedent(flow.parties, sent, reach, flow.at_engine_address)

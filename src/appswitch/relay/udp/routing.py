@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from random import Random
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.containers import detours
 from appswitch.model.routing import balance
 from appswitch.model.routing.redirect import ToHost
@@ -66,7 +67,9 @@ class Routing:
     _outcomes: Outcomes
     _recorder: ConversationRecorder
     _random: Random
-    _round_robin: dict[tuple[bytes, int], int] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self._round_robin = BoundedDict[tuple[bytes, int], int](_MAX_ROUND_ROBINS, evict_all=True)
 
     def route(self, first: FirstDatagram) -> Hop | None:
         """Route a new conversation. Return None if the datagram was refused, or waits for another host's answer."""
@@ -127,8 +130,6 @@ class Routing:
 
     def _next_turn(self, vip: bytes, port: int) -> int:
         """Advance and return the round-robin position of a service's port."""
-        if len(self._round_robin) >= _MAX_ROUND_ROBINS:
-            self._round_robin.clear()
         turn = self._round_robin[vip, port] = self._round_robin.get((vip, port), -1) + 1
         return turn
 

@@ -76,7 +76,9 @@ class UnlistedReceivers:
 
     def _on_receiver(self, query: ReceiverQuery, peer: RemotePeer) -> None:
         """Open the conversation to the receiver that another host has reported, and send the queued packets."""
-        program, key, first = query.program, query.key, query.packets[0]
+        program = query.program
+        key = query.key
+        first = query.packets[0]
         now = time.monotonic()
         hop = self._flows.find(program.id, key, now)
         # The peer may have opened this same conversation meanwhile, as a client does after this relay restarts.

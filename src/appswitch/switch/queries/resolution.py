@@ -38,7 +38,8 @@ from appswitch.switch.queries.rows import ResolutionRow
 from appswitch.switch.queries.view import Row, View, format_endpoint
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import instances, redirects
-from appswitch.table.names import matches, reserved
+from appswitch.table.cluster.reserved_names import reserved
+from appswitch.table.names import matches
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names

@@ -36,7 +36,8 @@ class ContainerUsers:
 
     def _scan(self) -> None:
         own = namespace.of_socket(self._diag.socket.fileno())
-        self._by_uid, self._expires_at = {}, time.monotonic() + _MAX_AGE
+        self._by_uid = {}
+        self._expires_at = time.monotonic() + _MAX_AGE
         for pid in procfs.processes():
             if procfs.network_namespace(pid) == own:
                 with suppress(OSError):  # it has exited

@@ -91,12 +91,16 @@ class EngineConversations:
         self._outcomes.audit_decision(decision, program.id, (address, packet.port))
         hop = self._leave_or_refuse(program, packet, decision, now, packets.packed(address))
         if hop is not None and isinstance(decision, GoOutside):
-            hop.flow.parties, hop.flow.at_engine_address = FlowParties(program, to, packet.port), True
+            hop.flow.parties = FlowParties(program, to, packet.port)
+            hop.flow.at_engine_address = True
         return hop
 
     def begin(self, program: RelayProgram, packet: Packet, lookup: Lookup, now: float) -> Hop | None:
         """Start a conversation with the namespace `lookup.target`. On failure, notify the program and return None."""
-        identity, address, target, sent = program.caller.identity, lookup.address, lookup.target, packet.four_tuple
+        identity = program.caller.identity
+        address = lookup.address
+        target = lookup.target
+        sent = packet.four_tuple
         assert target is not None
         # The sender's address on a network that it shares with the target on this host, if there is one.
         source = (

@@ -18,7 +18,7 @@ from functools import partial
 from appswitch.dns import message as dns
 from appswitch.dns.answers import Reply
 from appswitch.relay.dns.query import Action, DnsParts, Query
-from appswitch.table import names
+from appswitch.table.containers import name_precedence
 
 
 class EngineFirst:
@@ -34,7 +34,7 @@ class EngineFirst:
         def overrides_engine(name: str) -> bool:
             assert asker.identity is not None
             assert asker.container is not None
-            return names.overrides_engine(self._parts.table, name, asker.identity, asker.container)
+            return name_precedence.overrides_engine(self._parts.table, name, asker.identity, asker.container)
 
         if isinstance(self._parts.views.decide_among(overrides_engine, query.message, asker, query.over_tcp), Reply):
             return None

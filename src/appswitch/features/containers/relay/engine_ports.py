@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 from appswitch.features.containers.relay.loopback_clients import LoopbackClients
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.sockets.sockopt import DNS_PORT, IP_PKTINFO
 from appswitch.model.address import is_any, is_loopback, is_v4
 from appswitch.model.containers.detours import comes_by_detour
 from appswitch.model.policy.party import outsider
@@ -41,13 +42,13 @@ log = logging.getLogger("appswitch.relay")
 _MAX_SOCKETS = 32768
 #: How many datagrams of one port are read before others are served.
 _READS_PER_EVENT = 64
-_DNS_PORT = 53
-_IP_PKTINFO = 8
 #: struct in_pktinfo: the interface index, the local address, and the header's destination address.
 _PKTINFO = struct.Struct("=I4s4s")
 #: struct in6_pktinfo: the address and the interface index.
 _PKTINFO6 = struct.Struct("=16s4x")
-_ANY4, _ANY6, _LOOPBACK4 = bytes(4), bytes(16), socket.inet_aton("127.0.0.1")
+_ANY4 = bytes(4)
+_ANY6 = bytes(16)
+_LOOPBACK4 = socket.inet_aton("127.0.0.1")
 
 #: A packed address and a port to bind in the engine namespace.
 Binding = tuple[bytes, int]
@@ -65,10 +66,10 @@ def bindings(served: Collection[Socket], is_open: Callable[[int], bool], *, ipv6
                 wanted.add((_ANY4, sock.port))
             if ipv6 and not is_v4(sock.address):
                 wanted.add((_ANY6, sock.port))
-    if (_ANY4, _DNS_PORT) not in wanted:
-        servers = [sock.address for sock in served if sock.port == _DNS_PORT and (is_v4(sock.address) or sock.dual)]
-        wanted |= {(_LOOPBACK4, _DNS_PORT) for address in servers if is_any(address)}
-        wanted |= {(packets.packed(address), _DNS_PORT) for address in servers if is_loopback(address)}
+    if (_ANY4, DNS_PORT) not in wanted:
+        servers = [sock.address for sock in served if sock.port == DNS_PORT and (is_v4(sock.address) or sock.dual)]
+        wanted |= {(_LOOPBACK4, DNS_PORT) for address in servers if is_any(address)}
+        wanted |= {(packets.packed(address), DNS_PORT) for address in servers if is_loopback(address)}
     return sorted(wanted, key=lambda binding: binding[::-1])
 
 
@@ -83,7 +84,7 @@ class EnginePeer(NamedTuple):
     def send(self, payloads: Iterable[bytes]) -> None:
         """Send the program's datagrams to the peer, from the address that the peer used."""
         if len(self.engine_address) == 4:
-            source = [(int(socket.IPPROTO_IP), _IP_PKTINFO, _PKTINFO.pack(0, self.engine_address, _ANY4))]
+            source = [(int(socket.IPPROTO_IP), IP_PKTINFO, _PKTINFO.pack(0, self.engine_address, _ANY4))]
         else:
             source = [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, _PKTINFO6.pack(self.engine_address))]
         with suppress(OSError):  # the buffer is full or the port is closed: drop the datagrams
@@ -138,11 +139,9 @@ class EnginePorts:
         """Return a function that says whether a port is open at the engine's address. None if there is no engine."""
         if program.container is None or program.engine_socket is None or program.identity is None:
             return None
-        tags, container, own = (
-            program.identity.tags,
-            program.container,
-            self._table.engine_namespaces.of(program.container),
-        )
+        tags = program.identity.tags
+        container = program.container
+        own = self._table.engine_namespaces.of(program.container)
         return lambda port: container.is_port_open(port, "udp", tags) or bool(own and own.open_to_members)
 
     def reopen(self, program: RelayProgram) -> None:
@@ -189,7 +188,7 @@ class EnginePorts:
         sock = program.open_outside(partial(socket.socket, family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK), port)
         try:
             if family == socket.AF_INET:
-                sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+                sock.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
             else:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
@@ -202,7 +201,8 @@ class EnginePorts:
 
     def resume(self, program: RelayProgram, port: int, address: tuple[str, int], engine_address: bytes) -> None:
         """Reopen the conversation of a client at `address` after a restart, if policy still allows it."""
-        sock, client = self.socket_at(program, port, len(engine_address)), _packed(address[0])
+        sock = self.socket_at(program, port, len(engine_address))
+        client = _packed(address[0])
         if sock is not None and (local_address := program.receiving_address(client, address[1], engine_address, port)):
             peer = EnginePeer(sock, address, engine_address, local_address)
             self._admit(program, peer, port, client + struct.pack("!HH", port, address[1]), time.monotonic())
@@ -211,7 +211,8 @@ class EnginePorts:
         """Start a conversation that the program sends from one of these ports. Return None for any other port."""
         if (sock := self.socket_at(program, sent.source_port, size := len(sent.source))) is None:
             return None
-        flow, key = self._flows.create(program.id, now), sent.key()
+        flow = self._flows.create(program.id, now)
+        key = sent.key()
         peer = EnginePeer(sock, (packets.text(sent.destination), sent.port), bytes(size), sent.source)
         # The peer's reply may arrive at any address of the engine namespace.
         self._add_hops(flow, program, peer, key[size:], set(program.engine_addresses) - {sent.source})
@@ -231,21 +232,24 @@ class EnginePorts:
                 payload, ancillary, _, address = sock.recvmsg(1 << 16, socket.CMSG_SPACE(_PKTINFO6.size))
             except OSError:
                 return
-            client, client_port, address = _packed(address[0]), address[1], address[:2]
+            client = _packed(address[0])
+            client_port = address[1]
+            address = address[:2]
             engine_address, destination = _destination(ancillary)
             if is_loopback(table_form(client)) and is_loopback(table_form(destination)):
                 reply = EnginePeer(sock, address, destination, destination).send
                 self._loopback_clients.forward(program, address, (destination, port), payload, reply)
                 continue
             # The program's reply to port 53 would be treated as a DNS query.
-            if self._is_forged(program, table_form(client)) or client_port == _DNS_PORT:
+            if self._is_forged(program, table_form(client)) or client_port == DNS_PORT:
                 continue
             is_to_group = program.has_multicast and destination != engine_address
             if is_to_group and client in program.engine_addresses:  # its own namespace has delivered that
                 continue
             if len(client) == 16 and engine_address not in program.engine_addresses:  # link-local or multicast
                 continue
-            key_tail, now = client + struct.pack("!HH", port, client_port), time.monotonic()
+            key_tail = client + struct.pack("!HH", port, client_port)
+            now = time.monotonic()
             hop = self._flows.find(program.id, engine_address + key_tail, now)
             known = None if hop is None else hop.to
             if isinstance(known, EnginePeer) and known.engine_address in (engine_address, _ANY4, _ANY6):
@@ -284,7 +288,8 @@ class EnginePorts:
     def _admit(self, program: RelayProgram, peer: EnginePeer, port: int, key_tail: bytes, now: float) -> bool:
         """Start the conversation if policy allows it. Another container is checked by its identity."""
         client = table_form(_packed(peer.address[0]))
-        own, container = self._table.engine_namespaces.of(program.container), program.container
+        own = self._table.engine_namespaces.of(program.container)
+        container = program.container
         engine_namespace = self._table.engine_namespaces.at(client, own)
         is_open = container is not None and container.is_port_open(port, "udp", program.caller.identity.tags)
         if not (is_open or is_loopback(client) or comes_by_detour(engine_namespace, own)):
@@ -295,7 +300,8 @@ class EnginePorts:
             return False
         # A separate owner, so that a flood from outside cannot evict the program's own conversations.
         flow = self._flows.create(("outside", program.id), now)
-        flow.parties, flow.at_engine_address = FlowParties(engine_namespace or party, program, port), True
+        flow.parties = FlowParties(engine_namespace or party, program, port)
+        flow.at_engine_address = True
         self._add_hops(flow, program, peer, key_tail, {peer.engine_address, *program.reply_sources(peer.local_address)})
         details = port, peer.address, peer.engine_address
         self._saved.save(flow, BY_ENGINE, program.id, peer.engine_address + key_tail, 0, details)

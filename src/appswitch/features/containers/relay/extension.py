@@ -11,13 +11,13 @@ from appswitch.features.containers.relay.engine_ports import EnginePorts
 from appswitch.features.containers.relay.multicast import Multicast
 from appswitch.features.containers.relay.neighbours import Neighbours
 from appswitch.features.containers.relay.pings import Pings
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import unpack
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.routing.results import Deny
 from appswitch.model.routing.route import Lookup
 from appswitch.model.service import TCP, UDP
 from appswitch.relay.dns.query import DnsParts, Step
-from appswitch.relay.dns.resolvers import DNS_PORT
 from appswitch.relay.extension import RelayContext, RelayExtension
 from appswitch.relay.packets.packets import Packet
 from appswitch.relay.program import RelayProgram, Socket

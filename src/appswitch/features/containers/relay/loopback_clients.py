@@ -15,13 +15,15 @@ from typing import Any, NamedTuple
 
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.relay.packets import packets
 from appswitch.relay.program import RelayProgram
 
-#: Seconds without a datagram after which a client's socket is closed, and the limit on one program's clients.
-_IDLE_TIMEOUT, _MAX_CLIENTS = 30.0, 256
+#: Seconds without a datagram after which a client's socket is closed.
+_IDLE_TIMEOUT = 30.0
+#: The limit on one program's clients.
+_MAX_CLIENTS = 256
 _READS_PER_EVENT = 64
-_DNS_PORT = 53
 #: An address at which a server on the wildcard receives, but the relay's own DNS socket at 127.0.0.1 does not.
 _BESIDE_RESOLVER = "127.0.0.2"
 
@@ -46,8 +48,9 @@ class LoopbackClients:
     ) -> None:
         """Deliver a datagram to a packed loopback address and port of the program. `reply` gets the answers."""
         assert program.container is not None
-        host, port = packets.text(to[0]), to[1]
-        if port == _DNS_PORT and not program.container.owns_port_53:  # the relay would get its own query back
+        host = packets.text(to[0])
+        port = to[1]
+        if port == DNS_PORT and not program.container.owns_port_53:  # the relay would get its own query back
             if len(to[0]) != 4:
                 return
             host = _BESIDE_RESOLVER

@@ -1,6 +1,6 @@
 """Carries a container's IPv4 multicast and broadcast over its engine's network (Docker's bridge, for example).
 
-The relay joins the container's groups in its engine namespace, the engine's namespace, where `engine_ports.py` then
+The relay joins the container's groups in its engine namespace, where `engine_ports.py` then
 receives their datagrams. What the container sends is sent again from there.
 """
 
@@ -9,12 +9,12 @@ from __future__ import annotations
 import logging
 import socket
 import struct
-import sys
 from contextlib import ExitStack, suppress
 from functools import partial
-from pathlib import Path
 
 from appswitch.features.containers.relay.engine_ports import EnginePorts
+from appswitch.linux.network import proc_net
+from appswitch.linux.sockets.sockopt import IP_PKTINFO
 from appswitch.model.routing.results import Deny
 from appswitch.model.service import UDP
 from appswitch.relay.packets import packets
@@ -28,32 +28,23 @@ log = logging.getLogger("appswitch.relay")
 
 #: The limit on one container's memberships.
 MAX_GROUPS = 256
-#: Every device is a member of this group by itself.
-_ALL_HOSTS = socket.inet_aton("224.0.0.1")
 #: struct ip_mreqn and struct in_pktinfo.
-_MREQN, _PKTINFO = struct.Struct("=4s4xI"), struct.Struct("=4x4s4x")
-_IP_PKTINFO, _TTL_OFFSET = 8, 8
+_MREQN = struct.Struct("=4s4xI")
+_PKTINFO = struct.Struct("=4x4s4x")
+_TTL_OFFSET = 8
 
 #: A device's name, and a packed group address.
 Membership = tuple[str, bytes]
-
-
-def parse_memberships(text: str) -> set[Membership]:
-    """Return the groups in the text of /proc/net/igmp that programs have joined, except on loopback."""
-    found, device = set(), ""
-    for line in text.splitlines()[1:]:
-        if not line.startswith("\t"):
-            device = line.split()[1].rstrip(":")
-        elif device != "lo" and (group := int(line.split()[0], 16).to_bytes(4, sys.byteorder)) != _ALL_HOSTS:
-            found.add((device, group))
-    return found
 
 
 class Multicast:
     """Sends for all containers, and keeps their memberships."""
 
     def __init__(self, routes: Routes, recorder: ConversationRecorder, bound: BoundPorts, ports: EnginePorts) -> None:
-        self._routes, self._recorder, self._bound_ports, self._engine_ports = routes, recorder, bound, ports
+        self._routes = routes
+        self._recorder = recorder
+        self._bound_ports = bound
+        self._engine_ports = ports
         #: Each membership has a socket of its own, because the kernel allows only 20 on one.
         self._joined: dict[RelayProgram, dict[Membership, socket.socket]] = {}
 
@@ -88,7 +79,7 @@ class Multicast:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)  # its own namespace has done that
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, packet.raw[_TTL_OFFSET])
-            source = [(socket.IPPROTO_IP, _IP_PKTINFO, _PKTINFO.pack(sent.source))]  # this also selects the device
+            source = [(socket.IPPROTO_IP, IP_PKTINFO, _PKTINFO.pack(sent.source))]  # this also selects the device
             for payload in packet.payloads:
                 sock.sendmsg([payload], source, 0, (packets.text(sent.destination), sent.port))
 
@@ -98,7 +89,7 @@ class Multicast:
             return
         try:
             with program.own_network():
-                wanted = parse_memberships(Path("/proc/thread-self/net/igmp").read_text(errors="replace"))
+                wanted = proc_net.multicast_memberships()
         except OSError:  # the kernel has no multicast
             return
         if len(wanted) > MAX_GROUPS:

@@ -22,7 +22,9 @@ from appswitch.table.telemetry.outcomes import Outcomes
 
 class Neighbours:
     def __init__(self, table: Table, routes: Routes, outcomes: Outcomes) -> None:
-        self._table, self._routes, self._outcomes = table, routes, outcomes
+        self._table = table
+        self._routes = routes
+        self._outcomes = outcomes
         self._limiter = LogLimiter(interval=DENIAL_TTL)
 
     def route(self, program: RelayProgram, address: bytes, port: int, protocol: int) -> bytes | Deny | None:

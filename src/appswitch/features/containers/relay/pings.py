@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from appswitch.features.containers.relay.neighbours import Neighbours
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
 from appswitch.model.routing.results import Deny
@@ -17,7 +18,8 @@ from appswitch.relay.packets.packets import ICMP, ICMPV6, Packet, Reason
 from appswitch.relay.program import RelayProgram
 
 #: The type and code of a request and of a reply, by protocol.
-_ECHO_REQUEST, _ECHO_REPLY = {ICMP: b"\x08\0", ICMPV6: b"\x80\0"}, {ICMP: b"\0\0", ICMPV6: b"\x81\0"}
+_ECHO_REQUEST = {ICMP: b"\x08\0", ICMPV6: b"\x80\0"}
+_ECHO_REPLY = {ICMP: b"\0\0", ICMPV6: b"\x81\0"}
 _HEADER_SIZE = 8
 #: Seconds without a request after which a program's socket is closed.
 IDLE_TIMEOUT = 30.0
@@ -31,19 +33,21 @@ class _Pinger:
     sock: socket.socket
     idle_timer: Timer
     #: Maps the address actually pinged, followed by the ICMP identifier, to the request's destination and source.
-    targets: dict[bytes, tuple[bytes, bytes]] = field(default_factory=dict)
+    targets: dict[bytes, tuple[bytes, bytes]] = field(default_factory=lambda: BoundedDict(MAX_TARGETS))
 
 
 class Pings:
     """Forwards all containers' pings. `neighbours` applies policy, except for rules with ports or a protocol."""
 
     def __init__(self, loop: EventLoop, neighbours: Neighbours) -> None:
-        self._loop, self._neighbours = loop, neighbours
+        self._loop = loop
+        self._neighbours = neighbours
         self._pingers: dict[tuple[RelayProgram, int], _Pinger] = {}  # by program and protocol
 
     def forward(self, program: RelayProgram, packet: Packet) -> bool:
         """Forward or deny an echo request. Return False for any other packet, or if it cannot be sent."""
-        request, protocol = packet.transport, ICMP if len(packet.source) == 4 else ICMPV6
+        request = packet.transport
+        protocol = ICMP if len(packet.source) == 4 else ICMPV6
         is_echo = packet.protocol == protocol and request.startswith(_ECHO_REQUEST[protocol])
         if not is_echo or len(request) < _HEADER_SIZE or program.engine_socket is None:
             return False
@@ -59,8 +63,6 @@ class Pings:
             pinger.sock.sendto(request, (packets.text(address), 0))
         except OSError:
             return False
-        if len(pinger.targets) >= MAX_TARGETS:
-            del pinger.targets[next(iter(pinger.targets))]
         pinger.targets[address + request[4:6]] = packet.destination, packet.source
         return True
 
