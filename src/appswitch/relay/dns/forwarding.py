@@ -11,7 +11,7 @@ from appswitch.linux.events.timers import Timers
 from appswitch.model.containers.container import Container
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.grants import DnsGrants, is_trusted, needs_grant
-from appswitch.relay.dns.query import Query
+from appswitch.relay.dns.query import ProgramQuery
 from appswitch.relay.dns.recent_answers import CONTAINER_LIFETIME, RecentAnswers, may_reuse, samples_needed
 from appswitch.relay.dns.recording import DnsRecording
 from appswitch.relay.dns.resolvers import Resolvers
@@ -32,7 +32,7 @@ class Forwarding:
     _recording: DnsRecording
     _recent: RecentAnswers
 
-    def ask(self, query: Query, deliver: OnAnswer) -> None:
+    def ask(self, query: ProgramQuery, deliver: OnAnswer) -> None:
         """Ask an upstream resolver. A name that matters is resolved by one whose answers grant addresses."""
         asker = query.asker
         name = query.name
@@ -54,7 +54,7 @@ class Forwarding:
             self._filter.audit(asker, name)
         deliver(answer)
 
-    def delivery(self, query: Query) -> OnAnswer:
+    def delivery(self, query: ProgramQuery) -> OnAnswer:
         """Wrap the query's `deliver`, so that a server's answer is recorded, and stored for reuse if it qualifies."""
         asker = query.asker
         record = self._recording.watch(asker, query.message, query.deliver)

@@ -17,7 +17,7 @@ from appswitch.model.instance_address import listed_name
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.forwarding import Forwarding
 from appswitch.relay.dns.grants import DnsGrants
-from appswitch.relay.dns.query import Action, Deliver, DnsParts, Query, Step
+from appswitch.relay.dns.query import Action, Deliver, DnsParts, ProgramQuery, Step
 from appswitch.relay.dns.recent_answers import RecentAnswers
 from appswitch.relay.dns.recording import DnsRecording
 from appswitch.relay.dns.resolver_file import ResolverFile
@@ -88,13 +88,15 @@ class DnsQueries:
         over_tcp: bool,
         deliver: Deliver,
     ) -> bytes | None:
-        """Resolve a query and pass the answer to `deliver`, now or later. `Query` describes the arguments.
+        """Resolve a query and pass the answer to `deliver`, now or later. `ProgramQuery` describes the arguments.
 
         Return the reply if it was delivered and can be cached, because it depends only on the asker and the table.
         """
         try:
             from_table = self._views.decide(message, asker, over_tcp)
-            action = self._choose_action(Query(message, program_id, asker, server, over_tcp, deliver, from_table))
+            action = self._choose_action(
+                ProgramQuery(message, program_id, asker, server, over_tcp, deliver, from_table)
+            )
         except Exception as error:  # a fault in the table must not stop DNS for other programs
             self._stats.add("faults")
             if self._log_limiter.should_log(None, repr(error), time.monotonic()):
@@ -103,7 +105,7 @@ class DnsQueries:
             return None
         return action()
 
-    def _choose_action(self, query: Query) -> Action:
+    def _choose_action(self, query: ProgramQuery) -> Action:
         for step in self._steps:
             if (action := step(query)) is not None:
                 return action
@@ -117,11 +119,11 @@ class DnsQueries:
 
     # ---- The steps, in their order ----
 
-    def _drop_non_queries(self, query: Query) -> Action | None:
+    def _drop_non_queries(self, query: ProgramQuery) -> Action | None:
         """Send nothing in reply to a message that is no query."""
         return partial(query.deliver, None) if isinstance(query.from_table, Ignore) else None
 
-    def _answer_from_table(self, query: Query) -> Action | None:
+    def _answer_from_table(self, query: ProgramQuery) -> Action | None:
         """Answer for the names and addresses of programs, and reject malformed queries."""
         if not isinstance(query.from_table, Reply):
             return None
@@ -137,7 +139,7 @@ class DnsQueries:
 
         return reply
 
-    def _end_search_for_reserved_name(self, query: Query) -> Action | None:
+    def _end_search_for_reserved_name(self, query: ProgramQuery) -> Action | None:
         """Give an empty answer if the query would lead from a reserved name to a search domain of the host."""
         asker = query.asker
         if not (search := self._resolver_file.search):
@@ -156,7 +158,7 @@ class DnsQueries:
 
         return reply
 
-    def _deny_filtered_name(self, query: Query) -> Action | None:
+    def _deny_filtered_name(self, query: ProgramQuery) -> Action | None:
         """Deny a name that an allow list, or the policy with `--dns-forward allowed`, does not let leave the host."""
         asker = query.asker
         if asker is None or (rule := self._filter.denial(asker, query.name)) is None:
@@ -169,12 +171,12 @@ class DnsQueries:
 
         return deny
 
-    def _fail_until_attached(self, query: Query) -> Action | None:
+    def _fail_until_attached(self, query: ProgramQuery) -> Action | None:
         """Fail a query that may need filtering, while its program is not attached and the filter cannot be applied."""
         if query.asker is not None or not self._filter.applies_to(query.program_id):
             return None
         return partial(query.deliver, dns.error(query.message, dns.SERVFAIL))
 
-    def _forward(self, query: Query) -> Action:
+    def _forward(self, query: ProgramQuery) -> Action:
         """Ask an upstream resolver."""
         return lambda: self._upstream.ask(query, self._upstream.delivery(query))

@@ -20,7 +20,7 @@ Deliver = Callable[[bytes | None], None]
 
 
 @dataclass(slots=True)
-class Query:
+class ProgramQuery:
     message: bytes
     #: The program that asks. Its id is known even while it is not attached, and `asker` is None.
     program_id: int
@@ -42,16 +42,16 @@ class Query:
 Action = Callable[[], bytes | None]
 #: Returns what to do with a query, or None to pass it to the next step. A step only reads, and its action delivers, so
 #: a step that fails leaves the query unanswered.
-Step = Callable[[Query], Action | None]
+Step = Callable[[ProgramQuery], Action | None]
 
 
 class Upstream(Protocol):
     """The way to the servers that answer what the table does not (`forwarding.py`)."""
 
-    def ask(self, query: Query, deliver: OnAnswer) -> None:
+    def ask(self, query: ProgramQuery, deliver: OnAnswer) -> None:
         """Forward a query, and pass the server's answer to `deliver` once its addresses are granted."""
 
-    def delivery(self, query: Query) -> OnAnswer:
+    def delivery(self, query: ProgramQuery) -> OnAnswer:
         """Return a function that records the query's final answer, delivers it, and stores it for reuse."""
 
 

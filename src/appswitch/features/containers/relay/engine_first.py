@@ -17,7 +17,7 @@ from functools import partial
 
 from appswitch.dns import message as dns
 from appswitch.dns.answers import Reply
-from appswitch.relay.dns.query import Action, DnsParts, Query
+from appswitch.relay.dns.query import Action, DnsParts, ProgramQuery
 from appswitch.table.containers import name_precedence
 
 
@@ -25,7 +25,7 @@ class EngineFirst:
     def __init__(self, parts: DnsParts) -> None:
         self._parts = parts
 
-    def ask_engine_first(self, query: Query) -> Action | None:
+    def ask_engine_first(self, query: ProgramQuery) -> Action | None:
         """Take a container's query that the table can answer, unless the table takes precedence. This is a `Step`."""
         asker = query.asker
         if asker is None or not asker.has_engine_names or not isinstance(query.from_table, Reply):
@@ -43,7 +43,7 @@ class EngineFirst:
             return None
         return partial(self._ask, query, query.from_table.message)
 
-    def _ask(self, query: Query, from_table: bytes) -> None:
+    def _ask(self, query: ProgramQuery, from_table: bytes) -> None:
         """Ask the engine's resolver, with `from_table` as the fallback answer."""
         upstream = self._parts.upstream
         deliver = upstream.delivery(query)
