@@ -43,8 +43,9 @@ def test_a_listener_closes_while_a_connect_holds_a_place_in_its_queue(tmp_path, 
 
 @pytest.mark.parametrize("private", [False, True])
 def test_a_private_loopback_gets_no_connection_of_another_program(private):
-    sandboxes = SimpleNamespace(under=lambda _: [SimpleNamespace(private=private)], owns=lambda box, row: row is NEW)
-    worker, closed = SimpleNamespace(table=SimpleNamespace(sandboxes=sandboxes)), SimpleNamespace(row=OLD, program=1)
+    namespaces = SimpleNamespace(under=lambda _: [SimpleNamespace(private=private)], owns=lambda _, row: row is NEW)
+    worker = SimpleNamespace(table=SimpleNamespace(engine_namespaces=namespaces))
+    closed = SimpleNamespace(row=OLD, program=1)
     assert successors._is_reachable(worker, closed, NEW, handoff.Note(REMOTE, LOOPBACK4, 1, LOOPBACK4, 80)) != private
 
 
