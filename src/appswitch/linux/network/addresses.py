@@ -8,10 +8,13 @@ from typing import NamedTuple
 
 from appswitch.linux.network import netlink
 from appswitch.linux.network import netlink_frames as frames
+from appswitch.linux.network.netlink import IFA_ADDRESS, IFA_LOCAL, RTM_GETADDR
 
-_RTM_GETADDR = 22
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_FLAGS = 1, 2, 8
-_IFA_F_TEMPORARY, _IFA_F_DADFAILED, _IFA_F_DEPRECATED, _IFA_F_TENTATIVE = 0x01, 0x08, 0x20, 0x40
+_IFA_FLAGS = 8
+_IFA_F_TEMPORARY = 0x01
+_IFA_F_DADFAILED = 0x08
+_IFA_F_DEPRECATED = 0x20
+_IFA_F_TENTATIVE = 0x40
 _IFADDRMSG = struct.Struct("=BBBBI")  # ifaddrmsg: family, prefix length, flags, scope, index
 _ADDRESS_GROUPS = 0x10 | 0x100  # RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR
 _RTMGRP_IPV4_ROUTE = 0x40
@@ -30,7 +33,7 @@ class InterfaceAddress(NamedTuple):
 
 def assigned(*, tentative: bool = False) -> list[InterfaceAddress]:
     """Return all usable addresses in the kernel's order, with `tentative` also those still in DAD. Raises OSError."""
-    bodies = netlink.query(_RTM_GETADDR, frames.DUMP, _IFADDRMSG.pack(socket.AF_UNSPEC, 0, 0, 0, 0))
+    bodies = netlink.query(RTM_GETADDR, frames.DUMP, _IFADDRMSG.pack(socket.AF_UNSPEC, 0, 0, 0, 0))
     return [address for body in bodies if (address := _parse(body, tentative))]
 
 
@@ -49,7 +52,7 @@ def _parse(body: bytes, tentative: bool) -> InterfaceAddress | None:
     """Parse one address message. Return None if the address is not usable."""
     family, prefix, flags, scope, index = _IFADDRMSG.unpack_from(body)
     values = frames.attributes(body, _IFADDRMSG.size)
-    raw = values.get(_IFA_LOCAL, values.get(_IFA_ADDRESS, b""))
+    raw = values.get(IFA_LOCAL, values.get(IFA_ADDRESS, b""))
     flags = int.from_bytes(values[_IFA_FLAGS], "little") if _IFA_FLAGS in values else flags
     is_unusable = flags & _IFA_F_DADFAILED or (flags & _IFA_F_TENTATIVE and not tentative)
     if is_unusable or (family, len(raw)) not in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):

@@ -14,26 +14,70 @@ from collections.abc import Iterable, Iterator
 from appswitch.linux.network import netlink_frames as frames
 from appswitch.linux.network.netlink_frames import ACK, CREATE, attribute
 
-_RTM_NEWLINK, _RTM_DELLINK, _RTM_NEWADDR, _RTM_DELADDR, _RTM_NEWROUTE, _RTM_DELROUTE = 16, 17, 20, 21, 24, 25
-_RTM_NEWLINKPROP, _IFLA_PROP_LIST, _IFLA_ALT_IFNAME, _NESTED = 108, 52, 53, 0x8000
+#: The numbers that several modules use (linux/rtnetlink.h, linux/if_link.h, linux/if_addr.h).
+IFA_ADDRESS = 1
+IFA_LOCAL = 2
+IFLA_ADDRESS = 1
+IFLA_INFO_KIND = 1
+IFLA_INFO_DATA = 2
+IFLA_IFNAME = 3
+IFLA_MTU = 4
+IFLA_LINK = 5
+IFLA_LINKINFO = 18
+RT_SCOPE_LINK = 253
+RT_TABLE_MAIN = 254
+RT_TABLE_LOCAL = 255
+RTA_DST = 1
+RTA_OIF = 4
+RTA_GATEWAY = 5
+RTA_PREFSRC = 7
+RTM_NEWLINK = 16
+RTM_GETLINK = 18
+RTM_GETADDR = 22
+RTM_NEWROUTE = 24
+RTN_UNICAST = 1
+RTN_LOCAL = 2
+RTN_THROW = 9
+RTNH_F_ONLINK = 4
+RTPROT_BOOT = 3
 
-_IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_LINKINFO, _IFLA_AF_SPEC, _IFLA_NET_NS_FD = 1, 3, 4, 18, 26, 28
+_RTM_DELLINK = 17
+_RTM_NEWADDR = 20
+_RTM_DELADDR = 21
+_RTM_DELROUTE = 25
+_RTM_NEWLINKPROP = 108
+_IFLA_PROP_LIST = 52
+_IFLA_ALT_IFNAME = 53
+_NESTED = 0x8000
+
+_IFLA_AF_SPEC = 26
+_IFLA_NET_NS_FD = 28
 # The size limits of a coalesced packet: first for IPv6 (and IPv4 before Linux 6.3), then for IPv4.
-_IFLA_GSO_MAX_SIZE, _IFLA_GRO_MAX_SIZE, _IFLA_GSO_IPV4_MAX_SIZE, _IFLA_GRO_IPV4_MAX_SIZE = 41, 58, 63, 64
-_IFLA_INFO_KIND, _IFLA_INFO_DATA, _VETH_INFO_PEER = 1, 2, 1
-_IFLA_INET_CONF, _IFLA_INET6_ADDR_GEN_MODE, _ADDR_GEN_NONE = 1, 8, 1
+_IFLA_GSO_MAX_SIZE = 41
+_IFLA_GRO_MAX_SIZE = 58
+_IFLA_GSO_IPV4_MAX_SIZE = 63
+_IFLA_GRO_IPV4_MAX_SIZE = 64
+_VETH_INFO_PEER = 1
+_IFLA_INET_CONF = 1
+_IFLA_INET6_ADDR_GEN_MODE = 8
+_ADDR_GEN_NONE = 1
 _IPV4_DEVCONF = {"rp_filter": 8, "accept_local": 23, "route_localnet": 26}  # linux/ip.h
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_BROADCAST, _IFA_CACHEINFO, _IFA_F_NODAD, _FOREVER = 1, 2, 4, 6, 0x02, 0xFFFFFFFF
-_RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PREFSRC, _RTNH_F_ONLINK = 1, 4, 5, 7, 4
-_RT_TABLE_MAIN, _RT_TABLE_LOCAL, _RTPROT_BOOT, _RT_SCOPE_LINK, _RT_SCOPE_HOST = 254, 255, 3, 253, 254
-_RTN_UNICAST, _RTN_LOCAL, _RTN_MULTICAST, _RTN_THROW = 1, 2, 5, 9
-_IFF_UP, _IFF_NOARP, _IFF_MULTICAST = 0x1, 0x80, 0x1000
+_IFA_BROADCAST = 4
+_IFA_CACHEINFO = 6
+_IFA_F_NODAD = 0x02
+_FOREVER = 0xFFFFFFFF
+_RT_SCOPE_HOST = 254
+_RTN_MULTICAST = 5
+_IFF_UP = 0x1
+_IFF_NOARP = 0x80
+_IFF_MULTICAST = 0x1000
 _RUNNING = 0x40 | 0x10000  # IFF_RUNNING | IFF_LOWER_UP
 _IFINFOMSG = struct.Struct("=BxHiII")  # family, device type, index, flags, mask of the flags to change
 #: Family, prefix lengths of destination and source, TOS, table, protocol, scope, type, flags.
 RTMSG = struct.Struct("=BBBBBBBBI")
 
-_SOL_NETLINK, _NETLINK_CAP_ACK = 270, 10
+_SOL_NETLINK = 270
+_NETLINK_CAP_ACK = 10
 _RTMGRP_LINK = 1
 _TIMEOUT = 20.0  # seconds; the kernel normally answers within milliseconds
 
@@ -46,20 +90,20 @@ def family_of(address: str) -> int:
 
 
 def _new_link_message(flags: int, index: int, state: int, change: int, attributes: bytes) -> Message:
-    return _RTM_NEWLINK, flags, _IFINFOMSG.pack(0, 0, index, state, change) + attributes
+    return RTM_NEWLINK, flags, _IFINFOMSG.pack(0, 0, index, state, change) + attributes
 
 
 def link_message(index: int, *, up: bool = False, arp: bool = True, multicast: bool = True, mtu: int = 0) -> Message:
     """Build a request that brings a device up, disables its ARP (and NDP) or multicast, or sets its MTU."""
     state = (_IFF_UP if up else 0) | (0 if arp else _IFF_NOARP)
     change = state | (0 if multicast else _IFF_MULTICAST)  # a flag in `change` but not in `state` is cleared
-    return _new_link_message(ACK, index, state, change, attribute(_IFLA_MTU, struct.pack("=I", mtu)) if mtu else b"")
+    return _new_link_message(ACK, index, state, change, attribute(IFLA_MTU, struct.pack("=I", mtu)) if mtu else b"")
 
 
 def by_name(message: Message, name: str) -> Message:
     """Turn a request about the link with index 0 into one about the link with this name."""
     kind, flags, body = message
-    return kind, flags, body + attribute(_IFLA_IFNAME, name.encode() + b"\0")
+    return kind, flags, body + attribute(IFLA_IFNAME, name.encode() + b"\0")
 
 
 def large_packets_message(index: int, size: int) -> Message:
@@ -109,15 +153,15 @@ def veth_message(
 
     def device(name: str, address: bytes) -> bytes:
         return (
-            attribute(_IFLA_IFNAME, name.encode() + b"\0")
-            + attribute(_IFLA_ADDRESS, address)
-            + attribute(_IFLA_MTU, struct.pack("=I", mtu))
+            attribute(IFLA_IFNAME, name.encode() + b"\0")
+            + attribute(IFLA_ADDRESS, address)
+            + attribute(IFLA_MTU, struct.pack("=I", mtu))
         )
 
     peer_link = _IFINFOMSG.pack(0, 0, indexes[1], 0, 0) + device(peer, peer_address)
     peer_link += attribute(_IFLA_NET_NS_FD, struct.pack("=I", peer_namespace))
-    info = attribute(_IFLA_INFO_KIND, b"veth") + attribute(_IFLA_INFO_DATA, attribute(_VETH_INFO_PEER, peer_link))
-    return _new_link_message(CREATE, indexes[0], 0, 0, device(name, address) + attribute(_IFLA_LINKINFO, info))
+    info = attribute(IFLA_INFO_KIND, b"veth") + attribute(IFLA_INFO_DATA, attribute(_VETH_INFO_PEER, peer_link))
+    return _new_link_message(CREATE, indexes[0], 0, 0, device(name, address) + attribute(IFLA_LINKINFO, info))
 
 
 def address_message(index: int, address: str, *, deprecated: bool = False, prefix: int = 0) -> Message:
@@ -128,7 +172,7 @@ def address_message(index: int, address: str, *, deprecated: bool = False, prefi
     family = family_of(address)
     packed = socket.inet_pton(family, address)
     body = struct.pack("=BBBBI", family, prefix or len(packed) * 8, _IFA_F_NODAD, 0, index)
-    body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
+    body += attribute(IFA_LOCAL, packed) + attribute(IFA_ADDRESS, packed)
     if family == socket.AF_INET and 0 < prefix < 31:
         body += attribute(_IFA_BROADCAST, (int.from_bytes(packed) | 0xFFFFFFFF >> prefix).to_bytes(4))
     if deprecated:
@@ -148,48 +192,48 @@ def local_route_message(index: int, address: str) -> Message:
     """
     family = family_of(address)
     packed, scope = socket.inet_pton(family, address), _RT_SCOPE_HOST if family == socket.AF_INET else 0
-    body = RTMSG.pack(family, len(packed) * 8, 0, 0, _RT_TABLE_LOCAL, _RTPROT_BOOT, scope, _RTN_LOCAL, 0)
-    body += attribute(_RTA_DST, packed) + attribute(_RTA_OIF, struct.pack("=I", index))
-    return _RTM_NEWROUTE, CREATE, body
+    body = RTMSG.pack(family, len(packed) * 8, 0, 0, RT_TABLE_LOCAL, RTPROT_BOOT, scope, RTN_LOCAL, 0)
+    body += attribute(RTA_DST, packed) + attribute(RTA_OIF, struct.pack("=I", index))
+    return RTM_NEWROUTE, CREATE, body
 
 
 def no_local_route_message(index: int, address: str) -> Message:
     """Build a request that deletes the local route that the kernel has added for a device's IPv4 address."""
-    body = RTMSG.pack(socket.AF_INET, 32, 0, 0, _RT_TABLE_LOCAL, 0, _RT_SCOPE_HOST, _RTN_LOCAL, 0)
-    body += attribute(_RTA_DST, socket.inet_aton(address)) + attribute(_RTA_OIF, struct.pack("=I", index))
+    body = RTMSG.pack(socket.AF_INET, 32, 0, 0, RT_TABLE_LOCAL, 0, _RT_SCOPE_HOST, RTN_LOCAL, 0)
+    body += attribute(RTA_DST, socket.inet_aton(address)) + attribute(RTA_OIF, struct.pack("=I", index))
     return _RTM_DELROUTE, ACK, body
 
 
 def default_route_message(index: int, family: int, source: str = "") -> Message:
     """Build a request for a default route through a device, without a gateway. `source` is the preferred source."""
-    scope = _RT_SCOPE_LINK if family == socket.AF_INET else 0  # IPv6 routes have no scope
-    body = RTMSG.pack(family, 0, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, scope, _RTN_UNICAST, 0)
-    body += attribute(_RTA_OIF, struct.pack("=I", index))
+    scope = RT_SCOPE_LINK if family == socket.AF_INET else 0  # IPv6 routes have no scope
+    body = RTMSG.pack(family, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, scope, RTN_UNICAST, 0)
+    body += attribute(RTA_OIF, struct.pack("=I", index))
     if source:
-        body += attribute(_RTA_PREFSRC, socket.inet_pton(family, source))
-    return _RTM_NEWROUTE, CREATE, body
+        body += attribute(RTA_PREFSRC, socket.inet_pton(family, source))
+    return RTM_NEWROUTE, CREATE, body
 
 
 def gateway_message(index: int, gateway: str) -> Message:
     """Build a request that replaces the IPv4 default route with one through this gateway, or through none if ""."""
     if not gateway:
         _, _, body = default_route_message(index, socket.AF_INET)
-        return _RTM_NEWROUTE, frames.REPLACE, body
-    body = RTMSG.pack(socket.AF_INET, 0, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_UNICAST, _RTNH_F_ONLINK)
-    body += attribute(_RTA_OIF, struct.pack("=I", index))
-    return _RTM_NEWROUTE, frames.REPLACE, body + attribute(_RTA_GATEWAY, socket.inet_aton(gateway))
+        return RTM_NEWROUTE, frames.REPLACE, body
+    body = RTMSG.pack(socket.AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNICAST, RTNH_F_ONLINK)
+    body += attribute(RTA_OIF, struct.pack("=I", index))
+    return RTM_NEWROUTE, frames.REPLACE, body + attribute(RTA_GATEWAY, socket.inet_aton(gateway))
 
 
 def no_route_message(family: int, network: str, prefix_length: int) -> Message:
     """Build a request that makes a network unreachable. Sending to it fails with ENETUNREACH, as without a route."""
-    body = RTMSG.pack(family, prefix_length, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_THROW, 0)
-    return _RTM_NEWROUTE, CREATE, body + attribute(_RTA_DST, socket.inet_pton(family, network))
+    body = RTMSG.pack(family, prefix_length, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_THROW, 0)
+    return RTM_NEWROUTE, CREATE, body + attribute(RTA_DST, socket.inet_pton(family, network))
 
 
 def no_multicast_message(index: int) -> Message:
     """Build a request that deletes the IPv6 multicast route that the kernel has added for a device."""
-    body = RTMSG.pack(socket.AF_INET6, 8, 0, 0, _RT_TABLE_LOCAL, 0, 0, _RTN_MULTICAST, 0)
-    body += attribute(_RTA_DST, b"\xff" + bytes(15)) + attribute(_RTA_OIF, struct.pack("=I", index))
+    body = RTMSG.pack(socket.AF_INET6, 8, 0, 0, RT_TABLE_LOCAL, 0, 0, _RTN_MULTICAST, 0)
+    body += attribute(RTA_DST, b"\xff" + bytes(15)) + attribute(RTA_OIF, struct.pack("=I", index))
     return _RTM_DELROUTE, ACK, body
 
 
@@ -270,7 +314,7 @@ class RouteSocket:
         for kind, number, body in frames.messages(self._socket.recv(65536)):
             if kind == frames.ERROR:
                 answers.append((number, frames.error_number(body)))
-            elif kind == _RTM_NEWLINK:
+            elif kind == RTM_NEWLINK:
                 index, flags = struct.unpack_from("=4xiI", body)
                 # IFF_RUNNING alone is also set while the kernel has not yet determined the device's state.
                 if flags & _RUNNING == _RUNNING:

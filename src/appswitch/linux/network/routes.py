@@ -13,13 +13,11 @@ from typing import NamedTuple
 
 from appswitch.linux.network import netlink
 from appswitch.linux.network import netlink_frames as frames
-from appswitch.linux.network.netlink import RTMSG
+from appswitch.linux.network.netlink import RT_TABLE_MAIN, RTA_DST, RTA_GATEWAY, RTA_OIF, RTMSG, RTN_LOCAL, RTN_UNICAST
 
 _RTM_GETROUTE = 26
-_RTA_DST, _RTA_OIF, _RTA_GATEWAY = 1, 4, 5
-_RT_TABLE_MAIN = 254
-_IP_MTU, _IPV6_MTU = 14, 24
-_RTN_UNICAST, _RTN_LOCAL = 1, 2
+_IP_MTU = 14
+_IPV6_MTU = 24
 _FIB_MATCH = 0x2000  # RTM_F_FIB_MATCH: return the matching route itself, not the result of the lookup
 _ALL_IPV4_ROUTES = RTMSG.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)
 _INDEX = struct.Struct("=I")
@@ -38,7 +36,7 @@ def routed() -> list[RoutedNetwork]:
     """Return all routes except default routes. Raises OSError."""
     networks = []
     for kind, network, index in _query(_ALL_IPV4_ROUTES, frames.DUMP):
-        if kind in (_RTN_UNICAST, _RTN_LOCAL) and network.prefixlen >= _MIN_PREFIX_LENGTH:
+        if kind in (RTN_UNICAST, RTN_LOCAL) and network.prefixlen >= _MIN_PREFIX_LENGTH:
             with suppress(OSError):  # the interface has just been removed
                 networks.append(RoutedNetwork(network, socket.if_indextoname(index)))
     return networks
@@ -47,7 +45,7 @@ def routed() -> list[RoutedNetwork]:
 def is_routed(address: bytes) -> bool:
     """Return whether this host has the packed address, or a route to it other than a default route."""
     body = RTMSG.pack(socket.AF_INET, 32, 0, 0, 0, 0, 0, 0, _FIB_MATCH)
-    body += frames.attribute(_RTA_DST, address)
+    body += frames.attribute(RTA_DST, address)
     try:
         return any(network.prefixlen >= _MIN_PREFIX_LENGTH for _, network, _ in _query(body, frames.REQUEST))
     except OSError:
@@ -56,7 +54,7 @@ def is_routed(address: bytes) -> bool:
 
 def interface_to(address: str) -> str:
     """Return the interface by which packets to an IPv4 address leave, or "" if there is none."""
-    body = RTMSG.pack(socket.AF_INET, 32, 0, 0, 0, 0, 0, 0, 0) + frames.attribute(_RTA_DST, socket.inet_aton(address))
+    body = RTMSG.pack(socket.AF_INET, 32, 0, 0, 0, 0, 0, 0, 0) + frames.attribute(RTA_DST, socket.inet_aton(address))
     try:
         return next((socket.if_indextoname(index) for _, _, index in _query(body, frames.REQUEST)), "")
     except OSError:
@@ -78,8 +76,8 @@ def gateway() -> str:
     """Return the gateway of the main table's first default route, or "" if there is none. Raises OSError."""
     for body in netlink.query(_RTM_GETROUTE, frames.DUMP, _ALL_IPV4_ROUTES):
         _, prefix_length, _, _, table, *_ = RTMSG.unpack_from(body)
-        address = frames.attributes(body, RTMSG.size).get(_RTA_GATEWAY)
-        if address and prefix_length == 0 and table == _RT_TABLE_MAIN:
+        address = frames.attributes(body, RTMSG.size).get(RTA_GATEWAY)
+        if address and prefix_length == 0 and table == RT_TABLE_MAIN:
             return socket.inet_ntoa(address)
     return ""
 
@@ -106,5 +104,5 @@ def _query(request: bytes, flags: int) -> Iterator[tuple[int, ipaddress.IPv4Netw
     for body in netlink.query(_RTM_GETROUTE, flags, request):
         _, prefix_length, _, _, _, _, _, kind, _ = RTMSG.unpack_from(body)
         values = frames.attributes(body, RTMSG.size)
-        network = ipaddress.IPv4Network((values.get(_RTA_DST, bytes(4)), prefix_length), strict=False)
-        yield kind, network, _INDEX.unpack(values[_RTA_OIF])[0] if _RTA_OIF in values else 0
+        network = ipaddress.IPv4Network((values.get(RTA_DST, bytes(4)), prefix_length), strict=False)
+        yield kind, network, _INDEX.unpack(values[RTA_OIF])[0] if RTA_OIF in values else 0

@@ -14,16 +14,34 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux.network import netlink_frames as frames
-from appswitch.linux.network.netlink import RTMSG, Message, family_of
+from appswitch.linux.network.netlink import (
+    RT_SCOPE_LINK,
+    RT_TABLE_LOCAL,
+    RTA_DST,
+    RTA_OIF,
+    RTA_PREFSRC,
+    RTM_NEWROUTE,
+    RTMSG,
+    RTN_UNICAST,
+    RTPROT_BOOT,
+    Message,
+    family_of,
+)
 from appswitch.linux.network.netlink_frames import ACK, CREATE, attribute
 
 TABLE = 77
 #: The preferences of our rules, and of the local table's rule: normally, and while it is behind ours.
-_PREFERENCE, _LOCAL_FIRST, _LOCAL_LATER = 50, 0, 100
-_RTM_NEWROUTE, _RTM_NEWRULE, _RTM_DELRULE = 24, 32, 33
-_FRA_DST, _FRA_IIFNAME, _FRA_PRIORITY, _FRA_IP_PROTO, _FRA_DPORT_RANGE = 1, 3, 6, 22, 24
-_RTA_DST, _RTA_OIF, _RTA_PREFSRC = 1, 4, 7
-_FR_ACT_TO_TBL, _RT_TABLE_LOCAL, _RTPROT_BOOT, _RT_SCOPE_LINK, _RTN_UNICAST = 1, 255, 3, 253, 1
+_PREFERENCE = 50
+_LOCAL_FIRST = 0
+_LOCAL_LATER = 100
+_RTM_NEWRULE = 32
+_RTM_DELRULE = 33
+_FRA_DST = 1
+_FRA_IIFNAME = 3
+_FRA_PRIORITY = 6
+_FRA_IP_PROTO = 22
+_FRA_DPORT_RANGE = 24
+_FR_ACT_TO_TBL = 1
 #: Requests per datagram. Their replies must fit in the socket's buffer.
 _BATCH_SIZE = 64
 #: The most leftover rules to delete per family. Any more come from a program that may add them as fast as we delete.
@@ -50,10 +68,10 @@ def routes(index: int, addresses: Iterable[str]) -> list[Message]:
     for address in addresses:
         family = family_of(address)
         packed = socket.inet_pton(family, address)
-        scope = _RT_SCOPE_LINK if family == socket.AF_INET else 0
-        body = RTMSG.pack(family, len(packed) * 8, 0, 0, TABLE, _RTPROT_BOOT, scope, _RTN_UNICAST, 0)
-        body += attribute(_RTA_DST, packed) + attribute(_RTA_OIF, struct.pack("=I", index))
-        messages.append((_RTM_NEWROUTE, CREATE, body + attribute(_RTA_PREFSRC, packed)))
+        scope = RT_SCOPE_LINK if family == socket.AF_INET else 0
+        body = RTMSG.pack(family, len(packed) * 8, 0, 0, TABLE, RTPROT_BOOT, scope, RTN_UNICAST, 0)
+        body += attribute(RTA_DST, packed) + attribute(RTA_OIF, struct.pack("=I", index))
+        messages.append((RTM_NEWROUTE, CREATE, body + attribute(RTA_PREFSRC, packed)))
     return messages
 
 
@@ -81,8 +99,8 @@ def move_local_rule_messages(family: int, *, behind: bool) -> list[Message]:
     """Build the requests that move the local table's rule behind ours, or back to first. It is never absent."""
     new_preference, old_preference = (_LOCAL_LATER, _LOCAL_FIRST) if behind else (_LOCAL_FIRST, _LOCAL_LATER)
     return [
-        _message(family, new_preference, _RT_TABLE_LOCAL),
-        _message(family, old_preference, _RT_TABLE_LOCAL, delete=True),
+        _message(family, new_preference, RT_TABLE_LOCAL),
+        _message(family, old_preference, RT_TABLE_LOCAL, delete=True),
     ]
 
 

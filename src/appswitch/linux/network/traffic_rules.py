@@ -14,20 +14,40 @@ from contextlib import suppress
 
 from appswitch.linux.network import netlink
 from appswitch.linux.network import netlink_frames as frames
-from appswitch.linux.network.netlink import RTMSG, Message
+from appswitch.linux.network.netlink import (
+    RT_TABLE_MAIN,
+    RTA_DST,
+    RTA_GATEWAY,
+    RTA_OIF,
+    RTM_NEWROUTE,
+    RTMSG,
+    RTN_THROW,
+    RTN_UNICAST,
+    RTNH_F_ONLINK,
+    RTPROT_BOOT,
+    Message,
+)
 from appswitch.linux.network.netlink_frames import attribute
 
 #: The maximum number of routes, queueing disciplines, classes and filters that are copied.
 MAX_RULES = 1024
 #: The request to delete an object has the next number, and that to list them the one after it.
-_RTM_NEWROUTE, _RTM_NEWQDISC, _RTM_NEWTCLASS, _RTM_NEWTFILTER = 24, 36, 40, 44
+_RTM_NEWQDISC = 36
+_RTM_NEWTCLASS = 40
+_RTM_NEWTFILTER = 44
 _GROUPS = 0x8 | 0x40 | 0x400  # RTMGRP_TC | RTMGRP_IPV4_ROUTE | RTMGRP_IPV6_ROUTE
 _PREPEND = 0x405  # frames.CREATE without NLM_F_EXCL: the route goes before others to its destination
-_RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PRIORITY, _RTA_METRICS = 1, 4, 5, 6, 8
-_RT_TABLE_MAIN, _RTPROT_KERNEL, _RTPROT_BOOT, _RTN_UNICAST, _RTN_THROW, _RTNH_F_ONLINK = 254, 2, 3, 1, 9, 4
+_RTA_PRIORITY = 6
+_RTA_METRICS = 8
+_RTPROT_KERNEL = 2
 _TCMSG = struct.Struct("=4xiIII")  # the device's index, handle, parent, and a filter's priority and protocol
-_TCA_KIND, _TCA_OPTIONS, _TCA_HTB_INIT, _HTB_VERSION = 1, 2, 2, 3
-_TCA_U32_SEL, _U32_STATE = 5, (2, 9, 11)  # a filter's hash table, counters and offload flags
+_TCA_KIND = 1
+_TCA_OPTIONS = 2
+_TCA_HTB_INIT = 2
+_HTB_VERSION = 3
+# a filter's hash table, counters and offload flags
+_TCA_U32_SEL = 5
+_U32_STATE = (2, 9, 11)
 #: These create no classes by themselves.
 _CLASSFUL = (b"htb\0", b"hfsc\0", b"drr\0", b"qfq\0")
 _INDEX = struct.Struct("=I")
@@ -43,10 +63,8 @@ def watch() -> socket.socket:
 def in_engine_namespace() -> bool:
     """Return whether the current namespace, which an engine has made, has any. Raises OSError."""
     routes = list(_routes())
-    gateways = {fields.get(_RTA_GATEWAY) for header, fields in routes if not header[1]} | {None}
-    is_diverted = any(
-        header[7] != _RTN_UNICAST or fields.get(_RTA_GATEWAY) not in gateways for header, fields in routes
-    )
+    gateways = {fields.get(RTA_GATEWAY) for header, fields in routes if not header[1]} | {None}
+    is_diverted = any(header[7] != RTN_UNICAST or fields.get(RTA_GATEWAY) not in gateways for header, fields in routes)
     return is_diverted or any(_disciplines({index: index for index, name in socket.if_nameindex() if name != "lo"}))
 
 
@@ -60,14 +78,14 @@ def in_program(devices: Mapping[int, int]) -> list[Message]:
         family, prefix, _, tos, table, protocol, scope, kind, flags = header
         if protocol == _RTPROT_KERNEL or _is_switchs(header, fields):
             continue
-        body = RTMSG.pack(family, prefix, 0, tos, table, protocol, scope, kind, flags & _RTNH_F_ONLINK)
-        body += b"".join(attribute(key, fields[key]) for key in (_RTA_DST, _RTA_GATEWAY, _RTA_METRICS) if key in fields)
+        body = RTMSG.pack(family, prefix, 0, tos, table, protocol, scope, kind, flags & RTNH_F_ONLINK)
+        body += b"".join(attribute(key, fields[key]) for key in (RTA_DST, RTA_GATEWAY, _RTA_METRICS) if key in fields)
         if prefix and _RTA_PRIORITY in fields:
             body += attribute(_RTA_PRIORITY, fields[_RTA_PRIORITY])
-        if kind != _RTN_UNICAST:
-            messages.append((_RTM_NEWROUTE, _PREPEND, body))
-        elif index := devices.get(*_INDEX.unpack(fields.get(_RTA_OIF, bytes(4)))):
-            messages.append((_RTM_NEWROUTE, _PREPEND, body + attribute(_RTA_OIF, _INDEX.pack(index))))
+        if kind != RTN_UNICAST:
+            messages.append((RTM_NEWROUTE, _PREPEND, body))
+        elif index := devices.get(*_INDEX.unpack(fields.get(RTA_OIF, bytes(4)))):
+            messages.append((RTM_NEWROUTE, _PREPEND, body + attribute(RTA_OIF, _INDEX.pack(index))))
     return messages
 
 
@@ -75,9 +93,7 @@ def no_default_route() -> list[Message]:
     """Return a request that disables the IPv4 default route if the current namespace has none. Raises OSError."""
     if any(header[:2] == (socket.AF_INET, 0) for header, _ in _routes()):
         return []
-    return [
-        (_RTM_NEWROUTE, _PREPEND, RTMSG.pack(socket.AF_INET, 0, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_THROW, 0))
-    ]
+    return [(RTM_NEWROUTE, _PREPEND, RTMSG.pack(socket.AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_THROW, 0))]
 
 
 def has_switchs_default_route() -> bool:
@@ -89,7 +105,7 @@ def remove(messages: Sequence[Message]) -> None:
     """Delete what these requests have created in the current namespace. Classes and filters go with their qdisc."""
     with netlink.RouteSocket() as route:
         for kind, _, body in messages:
-            if kind in (_RTM_NEWROUTE, _RTM_NEWQDISC):
+            if kind in (RTM_NEWROUTE, _RTM_NEWQDISC):
                 with suppress(OSError):  # it has gone with its parent or device
                     route.ask((kind + 1, frames.ACK, body))
 
@@ -114,17 +130,17 @@ def create(messages: Sequence[Message], created: list[Message]) -> None:
 
 def _routes() -> Iterator[tuple[tuple[int, ...], dict[int, bytes]]]:
     """Yield the fixed fields and the attributes of each IP route in the main table."""
-    for body in netlink.query(_RTM_NEWROUTE + 2, frames.DUMP, bytes(RTMSG.size)):
+    for body in netlink.query(RTM_NEWROUTE + 2, frames.DUMP, bytes(RTMSG.size)):
         header = RTMSG.unpack_from(body)
-        if header[0] in (socket.AF_INET, socket.AF_INET6) and header[4] == _RT_TABLE_MAIN:
+        if header[0] in (socket.AF_INET, socket.AF_INET6) and header[4] == RT_TABLE_MAIN:
             yield header, frames.attributes(body, RTMSG.size)
 
 
 def _is_switchs(header: tuple[int, ...], fields: Mapping[int, bytes]) -> bool:
     _, prefix, *_, kind, flags = header
-    if kind == _RTN_THROW:
-        return fields.get(_RTA_DST, b"\0")[0] >= 224
-    return not prefix and kind == _RTN_UNICAST and (_RTA_GATEWAY not in fields or bool(flags & _RTNH_F_ONLINK))
+    if kind == RTN_THROW:
+        return fields.get(RTA_DST, b"\0")[0] >= 224
+    return not prefix and kind == RTN_UNICAST and (RTA_GATEWAY not in fields or bool(flags & RTNH_F_ONLINK))
 
 
 def _disciplines(devices: Mapping[int, int]) -> Iterator[Message]:

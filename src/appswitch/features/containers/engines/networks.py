@@ -19,16 +19,26 @@ from appswitch.features.containers.engines.facts import Facts
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.network import netlink
 from appswitch.linux.network import netlink_frames as frames
+from appswitch.linux.network.netlink import (
+    IFA_ADDRESS,
+    IFA_LOCAL,
+    IFLA_IFNAME,
+    IFLA_LINK,
+    IFLA_LINKINFO,
+    RTM_GETADDR,
+    RTM_GETLINK,
+)
 from appswitch.model.containers.container import Attachment
 from appswitch.model.containers.engine_namespace import PODS
 
 #: Network names that have a special meaning, and the only engine that may use each.
 _RESERVED_NAMES = {"bridge": "docker", podman.DEFAULT_NETWORK: "podman", PODS: "cri"}
-_RTM_GETLINK, _RTM_GETADDR = 18, 22
-_IFINFOMSG, _IFADDRMSG = struct.Struct("=4xi8x"), struct.Struct("=B3xi")
-_IFLA_IFNAME, _IFLA_LINK, _IFLA_MASTER, _IFLA_LINKINFO = 3, 5, 10, 18
-_INFO_KIND, _INFO_SLAVE_DATA, _BRPORT_ISOLATED = 1, 5, 33
-_IFA_ADDRESS, _IFA_LOCAL = 1, 2
+_IFINFOMSG = struct.Struct("=4xi8x")
+_IFADDRMSG = struct.Struct("=B3xi")
+_IFLA_MASTER = 10
+_INFO_KIND = 1
+_INFO_SLAVE_DATA = 5
+_BRPORT_ISOLATED = 33
 
 
 class BridgePort(NamedTuple):
@@ -118,12 +128,12 @@ def _bridge_ports(pid: int) -> dict[str, BridgePort]:
 def _links() -> dict[int, _Link]:
     """Return the devices of the current network namespace, by interface index."""
     links = {}
-    for body in netlink.query(_RTM_GETLINK, frames.DUMP, bytes(_IFINFOMSG.size)):
+    for body in netlink.query(RTM_GETLINK, frames.DUMP, bytes(_IFINFOMSG.size)):
         fields = frames.attributes(body, _IFINFOMSG.size)
-        info = frames.attributes(fields.get(_IFLA_LINKINFO, b""), 0)
-        texts = fields[_IFLA_IFNAME], info.get(_INFO_KIND, b"")
+        info = frames.attributes(fields.get(IFLA_LINKINFO, b""), 0)
+        texts = fields[IFLA_IFNAME], info.get(_INFO_KIND, b"")
         name, kind = (text.rstrip(b"\0").decode(errors="replace") for text in texts)
-        peer, master = (int.from_bytes(fields.get(key, b""), sys.byteorder) for key in (_IFLA_LINK, _IFLA_MASTER))
+        peer, master = (int.from_bytes(fields.get(key, b""), sys.byteorder) for key in (IFLA_LINK, _IFLA_MASTER))
         isolated = any(frames.attributes(info.get(_INFO_SLAVE_DATA, b""), 0).get(_BRPORT_ISOLATED, b""))
         links[_IFINFOMSG.unpack_from(body)[0]] = _Link(name, kind, peer, master, isolated)
     return links
@@ -132,9 +142,9 @@ def _links() -> dict[int, _Link]:
 def _addresses() -> dict[str, int]:
     """Return the interface index of each IP address in the current network namespace."""
     indexes = {}
-    for body in netlink.query(_RTM_GETADDR, frames.DUMP, bytes(_IFADDRMSG.size)):
+    for body in netlink.query(RTM_GETADDR, frames.DUMP, bytes(_IFADDRMSG.size)):
         family, index = _IFADDRMSG.unpack_from(body)
         if family in (socket.AF_INET, socket.AF_INET6):
             fields = frames.attributes(body, _IFADDRMSG.size)
-            indexes[socket.inet_ntop(family, fields.get(_IFA_LOCAL) or fields[_IFA_ADDRESS])] = index
+            indexes[socket.inet_ntop(family, fields.get(IFA_LOCAL) or fields[IFA_ADDRESS])] = index
     return indexes

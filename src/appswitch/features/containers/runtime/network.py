@@ -20,6 +20,7 @@ from appswitch.launch import confine, namespace_setup
 from appswitch.linux.isolation import namespace, other_namespace
 from appswitch.linux.network import addresses, ethernet, netlink, routes
 from appswitch.linux.network import netlink_frames as frames
+from appswitch.linux.network.netlink import RTM_GETLINK, RTM_NEWLINK
 from appswitch.linux.process.capabilities import SIOCGSKNS
 from appswitch.linux.sockets import ports, sock_diag
 from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
@@ -28,7 +29,7 @@ from appswitch.model.containers.container import Attachment
 _SYSCTL_FOLDERS = ("/proc/sys/net/core", "/proc/sys/net/ipv4", "/proc/sys/net/ipv6", "/proc/sys/net/unix")
 #: The loopback alias that marks a namespace as firewalled. Unlike a file, it lasts exactly as long as the namespace.
 _MARKER_ALIAS = b"appswitch: native"
-_RTM_NEWLINK, _RTM_GETLINK, _IFLA_IFALIAS = 16, 18, 20
+_IFLA_IFALIAS = 20
 _LOOPBACK_IFINFOMSG = struct.pack("=BxHiII", 0, 0, 1, 0, 0)
 
 
@@ -130,11 +131,11 @@ def _read_sysctls() -> dict[str, bytes]:
 def mark_firewalled(pid: int) -> None:
     """Mark this process's namespace as one in which a container may set rules at any time. Raises OSError."""
     with other_namespace.of_process(pid), netlink.RouteSocket() as route:
-        route.ask((_RTM_NEWLINK, frames.ACK, _LOOPBACK_IFINFOMSG + frames.attribute(_IFLA_IFALIAS, _MARKER_ALIAS)))
+        route.ask((RTM_NEWLINK, frames.ACK, _LOOPBACK_IFINFOMSG + frames.attribute(_IFLA_IFALIAS, _MARKER_ALIAS)))
 
 
 def is_marked_firewalled(path: str) -> bool:
     """Return whether `mark_firewalled` was called for the namespace at `path`. Raises OSError."""
     with other_namespace.of_file(path):
-        [link] = netlink.query(_RTM_GETLINK, frames.REQUEST, _LOOPBACK_IFINFOMSG)
+        [link] = netlink.query(RTM_GETLINK, frames.REQUEST, _LOOPBACK_IFINFOMSG)
     return frames.attributes(link, len(_LOOPBACK_IFINFOMSG)).get(_IFLA_IFALIAS, b"").rstrip(b"\0") == _MARKER_ALIAS
