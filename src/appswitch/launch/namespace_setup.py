@@ -22,7 +22,7 @@ from appswitch.linux import libc
 from appswitch.linux.isolation import namespace
 from appswitch.linux.network import device, netlink, rules
 from appswitch.linux.network.ethernet import Interface
-from appswitch.linux.sockets.sockopt import LOOPBACK_INDEX
+from appswitch.linux.sockets.sockopt import DNS_PORT, LOOPBACK_INDEX
 
 #: The point-to-point device in the program's namespace.
 DEVICE = "as0"
@@ -34,7 +34,6 @@ ACCEPTOR_PORT = 1
 MAPPED_LOOPBACK = "::ffff:127.0.0.2"
 
 _BACKLOG = 128
-_DNS_PORT = 53
 _DNS_ADDRESSES = ("127.0.0.1", "127.0.0.53", "::1")
 _DOCKER_DNS = "127.0.0.11"
 # Sysctls that affect programs and that the host may have tuned, but that a new namespace does not inherit.
@@ -170,7 +169,7 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
         addresses = [address for address in _DNS_ADDRESSES if ipv6 or ":" not in address]
         if plan.engine is not None:
             addresses = [_DOCKER_DNS] if plan.owns_port_53 else [*addresses, _DOCKER_DNS]
-        dns = [_bound_socket(address, _DNS_PORT, socket.SOCK_DGRAM) for address in addresses]
+        dns = [_bound_socket(address, DNS_PORT, socket.SOCK_DGRAM) for address in addresses]
     return ProgramNamespace(kind, device_fd, index, acceptor_v4, acceptor_v6, acceptor_mapped, dns, routes)
 
 

@@ -2,7 +2,6 @@
 
 import ast
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -30,31 +29,17 @@ _PROC_EXCEPTIONS = {
     "__main__.py",  # it writes the process's name
     "held_call.py",  # it tests whether it may list a thread's descriptors
 }
-#: The beginnings of the paths that still have their own copy of something.
-_UNCONVERTED = (
-    "features/apps/supervisor/",
-    "features/containers/relay/",
-    "features/containers/worker/",
-    "features/kernel/worker/",
-    "features/secure/",
-    "gateway/",
-    "launch/namespace_setup",
-    "relay/",
-    "router/",
-    "switch/policy/",
-    "trap/",
-)
-
-
-def _nodes() -> Iterator[tuple[str, ast.AST]]:
-    for path in sorted(SOURCE.rglob("*.py")):
-        if not (name := str(path.relative_to(SOURCE))).startswith(_UNCONVERTED):
-            yield from ((name, node) for node in ast.walk(ast.parse(path.read_text())))
 
 
 @pytest.fixture(scope="module")
 def nodes() -> list[tuple[str, ast.AST]]:
-    return [(name, node) for name, node in _nodes() if isinstance(node, ast.Name | ast.Constant | ast.JoinedStr)]
+    """The names and literals of the source, each with its file."""
+    return [
+        (str(path.relative_to(SOURCE)), node)
+        for path in sorted(SOURCE.rglob("*.py"))
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Name | ast.Constant | ast.JoinedStr)
+    ]
 
 
 def test_a_shared_constant_is_defined_once(nodes: list[tuple[str, ast.AST]]) -> None:

@@ -45,9 +45,8 @@ _TCA_KIND = 1
 _TCA_OPTIONS = 2
 _TCA_HTB_INIT = 2
 _HTB_VERSION = 3
-# a filter's hash table, counters and offload flags
 _TCA_U32_SEL = 5
-_U32_STATE = (2, 9, 11)
+_U32_STATE = (2, 9, 11)  # a filter's hash table, counters and offload flags
 #: These create no classes by themselves.
 _CLASSFUL = (b"htb\0", b"hfsc\0", b"drr\0", b"qfq\0")
 _INDEX = struct.Struct("=I")

@@ -156,7 +156,7 @@ class Focus:
         recorded, copy.runner = copy.runner, ""
         with suppress(OSError):
             runner = f"{pid}@{procfs.stat_numbers(pid, procfs.STAT_START_TIME)[0]}"
-            if procfs.read_text(f"/proc/{pid}/comm").strip() == app_tags.RUNNER and recorded in ("", runner):
+            if procfs.process_name(pid) == app_tags.RUNNER and recorded in ("", runner):
                 self._runners[copy.key], copy.runner = os.pidfd_open(pid), runner
                 self._loop.watch(self._runners[copy.key], select.EPOLLIN, partial(self._on_runner_exit, copy))
 
