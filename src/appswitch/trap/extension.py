@@ -69,6 +69,10 @@ class WorkerExtension:
         """Return True to answer a successful listen() later, because some clients cannot reach the listener yet."""
         return False
 
+    def is_program_listener(self, inode: int) -> bool:
+        """Return whether a listener on the machine's localhost is a program's. Called once for each. Raises OSError."""
+        return False
+
     def release_listener(self, cookie: int) -> None:
         """Stop serving a listener, and leave it open: the supervisor is about to pass it to another program."""
 

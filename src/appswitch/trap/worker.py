@@ -177,7 +177,9 @@ class Worker:
         self.decisions: Final = Decisions(self.table, routes)
         self.decide = self.decisions.decide  # returns where a program's connect() goes
         self.blocked_hosts = BlockedHosts(self.table)  # the nodes that only the pod network reaches
-        self.machine_ports = MachinePorts(self.table)
+        #: The extensions' `is_program_listener`.
+        self.listener_checks: list[Callable[[int], bool]] = []
+        self.machine_ports = MachinePorts(self.table, lambda inode: any(check(inode) for check in self.listener_checks))
         connections = OpenConnections(
             self.diag, self.accepted.all_cookies, lambda: [settings.ends, *self.settings.others_ends]
         )

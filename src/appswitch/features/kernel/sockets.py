@@ -58,6 +58,11 @@ def listener_inodes(table_directory: str) -> dict[tuple[int, bytes, int], list[i
     return inodes
 
 
+def is_listener(table_directory: str, inode: int) -> bool:
+    """Return whether the socket with this inode is one of the listeners. Raises OSError on failure."""
+    return any(inode in inodes for inodes in listener_inodes(table_directory).values())
+
+
 def _sockets(table_directory: str) -> Iterator[tuple[sock_diag.SocketWithStorage, SocketState]]:
     """Yield each TCP socket that has state from the hooks, with that state."""
     if (progress := compiled.read(table_directory)) is None:

@@ -7,9 +7,9 @@ by the processes that hold them, so this module works only in a child of the sup
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 
-from appswitch.features.kernel import sockets as kernel_sockets
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sock_diag
@@ -24,10 +24,15 @@ _MAX_CACHED_LISTENERS = 1024
 
 
 class MachinePorts:
-    """One process's view of the machine's localhost."""
+    """One process's view of the machine's localhost.
 
-    def __init__(self, table: Table) -> None:
+    `is_program_listener` tells by a socket's inode whether a program listens with it, as those of the kernel generator
+    do in the machine's namespace.
+    """
+
+    def __init__(self, table: Table, is_program_listener: Callable[[int], bool]) -> None:
         self._table = table
+        self._is_program_listener = is_program_listener
         #: MACHINE or SWITCH, by the listener's SO_COOKIE.
         self._holders = BoundedDict[int, str](_MAX_CACHED_LISTENERS, evict_all=True)
 
@@ -53,13 +58,9 @@ class MachinePorts:
         if found.cookie not in self._holders:
             # Root's switch also holds sockets of other users, such as the backstop of a kernel generator's listener.
             is_ours = os.geteuid() in (0, found.uid) and _is_held_by_switch(found.inode)
-            is_ours = is_ours or self._is_kernel_listener(found.inode)
+            is_ours = is_ours or self._is_program_listener(found.inode)
             self._holders[found.cookie] = SWITCH if is_ours else MACHINE
         return self._holders[found.cookie]
-
-    def _is_kernel_listener(self, inode: int) -> bool:
-        """Return whether the socket belongs to a program of `--generator kernel`, which listens on the machine."""
-        return any(inode in inodes for inodes in kernel_sockets.listener_inodes(self._table.directory).values())
 
 
 def _is_held_by_switch(inode: int) -> bool:

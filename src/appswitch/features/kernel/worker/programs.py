@@ -17,7 +17,7 @@ from functools import partial
 from socket import AF_INET, AF_INET6, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
 
 from appswitch.channel.messages import AttachProgram
-from appswitch.features.kernel import layout
+from appswitch.features.kernel import layout, sockets
 from appswitch.features.kernel.hooks import Hooks, new_id
 from appswitch.features.kernel.layout import Gate
 from appswitch.features.kernel.worker import inbound
@@ -108,6 +108,9 @@ class KernelCalls(WorkerExtension):
     def delay_listen(self, program: TrappedProgram, call: Call) -> bool:
         """Delay any program's listen() until the BPF maps have its listener."""
         return self._compiled_maps.delay_reply(program, call)
+
+    def is_program_listener(self, inode: int) -> bool:
+        return sockets.is_listener(self._worker.table.directory, inode)
 
     def recover(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
         if fds := stored.pop(bound_sockets_key(program.number), None):
