@@ -1,16 +1,40 @@
 """Lists the features that each process of a switch runs, in the order in which the core calls them."""
 
+from appswitch.features.apps.supervisor.extension import Applications
 from appswitch.features.apps.worker.localhost_routing import OpenedPorts
 from appswitch.features.containers.relay.extension import ContainerRelay
+from appswitch.features.containers.supervisor.extension import Containers
 from appswitch.features.containers.worker.extension import ContainerNetworks
+from appswitch.features.kernel.listener_takeover import KernelListeners
+from appswitch.features.kernel.sockets import KernelSockets
+from appswitch.features.kernel.supervisor import KernelPrograms
 from appswitch.features.kernel.worker.programs import KernelCalls
+from appswitch.features.kubernetes.agent_requests import NodeAgent
 from appswitch.features.secure.supervisor import extension as secure
+from appswitch.features.secure.supervisor.queries import TrustQueries
 from appswitch.switch.features import Features
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.extension import ProgramControl, SupervisorExtension
+
+
+def _supervisor(context: SupervisorContext, programs: ProgramControl) -> list[SupervisorExtension]:
+    containers = Containers(context, programs)
+    return [
+        containers,
+        NodeAgent(context, containers.namespaces.set_pods),
+        Applications(context, programs),
+        KernelPrograms(context, programs),
+        TrustQueries(),
+    ]
+
 
 FEATURES = Features(
+    supervisor=_supervisor,
     relay=ContainerRelay,
     worker=(ContainerNetworks, KernelCalls, OpenedPorts),
     load_cluster_security=secure.load_cluster_security,
     host_identity=secure.CertifiedIdentity,
     policy_security=secure.SignedPolicies,
+    sockets=KernelSockets(),
+    host_listeners=KernelListeners(),
 )

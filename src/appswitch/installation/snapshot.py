@@ -14,6 +14,8 @@ from typing import NamedTuple
 
 #: The archive goes here if possible, because this is on a disk. Otherwise it takes a few MiB of memory.
 _ARCHIVE_DIRECTORY = "/var/tmp"
+#: A Python that was built for old kernels lacks this constant.
+_O_TMPFILE = 0o20000000 | os.O_DIRECTORY
 _NO_FD = -1
 
 #: A file's inode, size and modification time.
@@ -94,7 +96,7 @@ def _copy_all(paths: Collection[str]) -> list[PinnedFile]:
 
 
 def _create_on_disk() -> int:
-    return os.open(_ARCHIVE_DIRECTORY, os.O_TMPFILE | os.O_EXCL | os.O_RDWR, 0o400)  # O_EXCL: it can never get a name
+    return os.open(_ARCHIVE_DIRECTORY, _O_TMPFILE | os.O_EXCL | os.O_RDWR, 0o400)  # O_EXCL: it can never get a name
 
 
 def _create_in_memory() -> int:

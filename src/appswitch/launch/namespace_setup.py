@@ -15,9 +15,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from appswitch.features.containers.runtime import engine_devices
-from appswitch.features.containers.runtime.engine_devices import AddressWithPrefix
-from appswitch.launch import host_files, root_files
+from appswitch.launch import engine_devices, host_files, root_files
+from appswitch.launch.engine_devices import AddressWithPrefix
 from appswitch.linux import libc
 from appswitch.linux.isolation import namespace
 from appswitch.linux.network import device, netlink, rules

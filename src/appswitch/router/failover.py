@@ -17,7 +17,6 @@ from functools import cache
 from appswitch.cluster import rows
 from appswitch.cluster.replica import Replica
 from appswitch.control.paths import RunDir
-from appswitch.features.kernel import sockets as kernel_sockets
 from appswitch.linux.sockets import sock_diag, tcp_reset
 from appswitch.linux.sockets.sock_diag import StalledSocket
 from appswitch.model.address import is_loopback, pack
@@ -29,6 +28,7 @@ from appswitch.model.states import HEALTHY
 from appswitch.router.members import Members
 from appswitch.table.cluster.record_index import INSTANCE
 from appswitch.table.connections.ends import REMOTE, End, read_ends_among
+from appswitch.table.connections.inventory import SocketInventory
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.router")
@@ -42,11 +42,14 @@ Address = tuple[bytes, int]
 class Failover:
     """`grace` is the setting `--failover-grace`, in seconds."""
 
-    def __init__(self, run_dir: RunDir, table: Table, members: Members, replica: Replica, grace: float) -> None:
+    def __init__(
+        self, run_dir: RunDir, table: Table, members: Members, replica: Replica, sockets: SocketInventory, grace: float
+    ) -> None:
         self._run_dir = run_dir
         self._table = table
         self._members = members
         self._replica = replica
+        self._sockets = sockets
         self._stalled = StalledConnections(grace)
 
     async def run(self) -> None:
@@ -113,5 +116,5 @@ class Failover:
     def _ends(self, cookies: set[int]) -> list[End]:
         paths = glob.glob(f"{glob.escape(self._run_dir.state)}/ends-*")
         stored = [end for path in paths for end in read_ends_among(path, cookies)]
-        in_kernel = (connection.end for connection in kernel_sockets.connections(self._run_dir.table))
+        in_kernel = (connection.end for connection in self._sockets.connections(self._run_dir.table))
         return stored + [end for end in in_kernel if end.cookie in cookies]

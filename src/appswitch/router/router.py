@@ -48,6 +48,7 @@ from appswitch.router.replication import Replication
 from appswitch.router.serf import PORT_TAG, SerfMember
 from appswitch.router.supervisor_channel import SupervisorChannel
 from appswitch.table.cluster import poke
+from appswitch.table.connections.inventory import SocketInventory
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import Counters
 from appswitch.text.number import whole
@@ -77,7 +78,9 @@ class Router:
         counters: Counters,
         options: messages.StartRouter,
         security_class: type[ClusterSecurity],
+        sockets: SocketInventory,
     ) -> None:
+        self._sockets = sockets
         self._counters = counters
         self._options = options
         self._settings = Membership.of(options.membership)
@@ -138,7 +141,8 @@ class Router:
             self._report_address()
             self._start_tasks(f"{run_dir}/{poke.SOCKET_NAME}")
             if grace := self._options.failover_grace:
-                self.spawn(Failover(run_dir, self._table, self._members, self._mirror.replica, grace).run())
+                failover = Failover(run_dir, self._table, self._members, self._mirror.replica, self._sockets, grace)
+                self.spawn(failover.run())
             self.on_trust_changed(removed_names=[])
             await self._gate.wait()
             self._write_members()
@@ -424,7 +428,13 @@ class Router:
         self._members.write(self._serf.node.members() if self._serf is not None else ())
 
 
-def run(control: socket.socket, run_dir: str, counters: Counters, security_class: type[ClusterSecurity]) -> NoReturn:
+def run(
+    control: socket.socket,
+    run_dir: str,
+    counters: Counters,
+    security_class: type[ClusterSecurity],
+    sockets: SocketInventory,
+) -> NoReturn:
     """Run the router in this process, and exit when it stops."""
     control.setblocking(True)
     try:
@@ -435,7 +445,7 @@ def run(control: socket.socket, run_dir: str, counters: Counters, security_class
     control.setblocking(False)
 
     async def main() -> None:
-        await Router(control, run_dir, counters, message, security_class).run(RunDir(run_dir))
+        await Router(control, run_dir, counters, message, security_class, sockets).run(RunDir(run_dir))
 
     asyncio.run(main())
     raise SystemExit(0)

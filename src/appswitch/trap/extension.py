@@ -21,7 +21,7 @@ from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Handler, Worker
 
 
-class Feature(Enum):
+class ProgramFeature(Enum):
     """What a program can need beyond the worker's core. The values appear in the log."""
 
     CONTAINERS = "containers"
@@ -29,20 +29,20 @@ class Feature(Enum):
     OPENED_PORTS = "opened ports"
 
 
-def needed_by(message: AttachProgram, options: ProgramOptions) -> set[Feature]:
+def needed_by(message: AttachProgram, options: ProgramOptions) -> set[ProgramFeature]:
     """Return the features without which a program must not be served."""
     is_needed = {
-        Feature.CONTAINERS: message.container is not None,
-        Feature.KERNEL_GENERATOR: options.generator == KERNEL,
-        Feature.OPENED_PORTS: any(place.by_host for place in message.places),
+        ProgramFeature.CONTAINERS: message.container is not None,
+        ProgramFeature.KERNEL_GENERATOR: options.generator == KERNEL,
+        ProgramFeature.OPENED_PORTS: any(place.by_host for place in message.places),
     }
-    return {feature for feature in Feature if is_needed[feature]}
+    return {feature for feature in ProgramFeature if is_needed[feature]}
 
 
 class WorkerExtension:
     """One feature's part of one worker. Each method is called for every program, and does nothing by default."""
 
-    provides: ClassVar[Feature]
+    provides: ClassVar[ProgramFeature]
 
     # attaching --------------------------------------------------------------------------------------
 

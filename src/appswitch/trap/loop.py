@@ -37,7 +37,7 @@ from appswitch.table.telemetry.counters import Counters
 from appswitch.trap import core, core_support
 from appswitch.trap.answering import waiting_calls
 from appswitch.trap.calls import BY_NUMBER, accept
-from appswitch.trap.extension import Feature, NewExtension, needed_by
+from appswitch.trap.extension import NewExtension, ProgramFeature, needed_by
 from appswitch.trap.generators import Generator
 from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.generators.seccomp import SeccompGenerator
@@ -258,7 +258,7 @@ class WorkerLoop:
             self._attach_signal_tracer(program.number, message.signal_tracer)
         self._start_serving(program, message)
 
-    def _refuse(self, program: TrappedProgram, message: messages.AttachProgram, missing: set[Feature]) -> None:
+    def _refuse(self, program: TrappedProgram, message: messages.AttachProgram, missing: set[ProgramFeature]) -> None:
         """Fail every call of a program that needs a missing feature, because the core would skip its checks."""
         names = " and ".join(sorted(feature.value for feature in missing))
         log.error("program %d is refused: this switch runs without %s", program.number, names)
@@ -304,7 +304,7 @@ class WorkerLoop:
         for extension in self._extensions:
             extension.open_ports(program, ports)
         for endpoint in [endpoint for endpoint in ports if endpoint.by_host]:
-            log.error("port %s is refused: this switch runs without %s", endpoint, Feature.OPENED_PORTS.value)
+            log.error("port %s is refused: this switch runs without %s", endpoint, ProgramFeature.OPENED_PORTS.value)
             os.close(ports.pop(endpoint))
         self._published.publish(self._worker, program, ports)
 

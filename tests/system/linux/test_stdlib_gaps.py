@@ -32,6 +32,7 @@ ALWAYS_PRESENT = {
         sched_getaffinity sched_getscheduler set_blocking set_inheritable seteuid setgroups setpriority setresgid
         setresuid setsid splice stat stat_result statvfs strerror symlink sync sysconf truncate umask uname unlink
         urandom waitid waitpid waitstatus_to_exitcode write writev getpgrp tcgetpgrp ST_NOEXEC
+        SEEK_CUR __file__ fdopen lseek
     """,
     "resource": "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit",
     "select": """

@@ -59,7 +59,7 @@ def outcome_of_start(run_dir, settings):
 
     async def main():
         counters = Counters(f"{run_dir.stats}/router")
-        router = Router(channel, run_dir.path, counters, start, Features().load_cluster_security())
+        router = Router(channel, run_dir.path, counters, start, Features().load_cluster_security(), Features().sockets)
         outcome, _ = await asyncio.gather(asyncio.to_thread(await_outcome), router.run(run_dir))
         return outcome
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from typing import NamedTuple
 
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.layout import SocketState
@@ -17,6 +16,7 @@ from appswitch.model.telemetry import flow
 from appswitch.table import compiled
 from appswitch.table.connections import ends
 from appswitch.table.connections.ends import End
+from appswitch.table.connections.inventory import KernelConnection, SocketInventory
 
 #: For each path: the kind of connection end that policy treats alike, and the transport's name in listings.
 _PATHS = {
@@ -28,39 +28,25 @@ _PATHS = {
 }
 
 
-class KernelConnection(NamedTuple):
-    """One side of a connection. `has_queued_data` means that it is not accepted yet, and its client has sent data."""
+class KernelSockets(SocketInventory):
+    def connections(self, table_directory: str) -> list[KernelConnection]:
+        result = []
+        for sock, state in _sockets(table_directory):
+            server = state.role == layout.SERVER
+            if state.program and state.path in _PATHS and (sock.inode or (server and sock.is_unfinished)):
+                kind, transport = _PATHS[state.path]
+                local = state.local, state.local_port
+                peer = state.peer, state.peer_port
+                end = End(sock.cookie, state.program, kind, sock.family, server, local, peer)
+                result.append(KernelConnection(end, transport, not sock.inode and sock.has_unread_data))
+        return result
 
-    end: End
-    transport: str
-    has_queued_data: bool
-
-
-def connections(table_directory: str) -> list[KernelConnection]:
-    """Return the connections that are open, or waiting in an accept queue. Raises OSError on failure."""
-    result = []
-    for sock, state in _sockets(table_directory):
-        server = state.role == layout.SERVER
-        if state.program and state.path in _PATHS and (sock.inode or (server and sock.is_unfinished)):
-            kind, transport = _PATHS[state.path]
-            local, peer = (state.local, state.local_port), (state.peer, state.peer_port)
-            end = End(sock.cookie, state.program, kind, sock.family, server, local, peer)
-            result.append(KernelConnection(end, transport, not sock.inode and sock.has_unread_data))
-    return result
-
-
-def listener_inodes(table_directory: str) -> dict[tuple[int, bytes, int], list[int]]:
-    """Return the inodes of the listeners, by program, address and port. Raises OSError on failure."""
-    inodes: dict[tuple[int, bytes, int], list[int]] = {}
-    for sock, state in _sockets(table_directory):
-        if state.role == layout.LISTENER:
-            inodes.setdefault((state.program, state.local, state.local_port), []).append(sock.inode)
-    return inodes
-
-
-def is_listener(table_directory: str, inode: int) -> bool:
-    """Return whether the socket with this inode is one of the listeners. Raises OSError on failure."""
-    return any(inode in inodes for inodes in listener_inodes(table_directory).values())
+    def listener_inodes(self, table_directory: str) -> dict[tuple[int, bytes, int], list[int]]:
+        inodes: dict[tuple[int, bytes, int], list[int]] = {}
+        for sock, state in _sockets(table_directory):
+            if state.role == layout.LISTENER:
+                inodes.setdefault((state.program, state.local, state.local_port), []).append(sock.inode)
+        return inodes
 
 
 def _sockets(table_directory: str) -> Iterator[tuple[sock_diag.SocketWithStorage, SocketState]]:

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import itertools
 import os
+import socket
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
+from typing import NoReturn
 
 from appswitch.channel import messages
+from appswitch.channel.codec import Message
 from appswitch.control.errors import SwitchError
 from appswitch.features.kernel import hooks
 from appswitch.features.kernel.launch import network_files
@@ -21,17 +24,22 @@ from appswitch.linux.sockets.view import view
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.identity import Refusal
 from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.extension import ProgramControl, SupervisorExtension
 from appswitch.table import compiled
 from appswitch.table.store import Table
+from appswitch.table.telemetry.counters import Counters
+from appswitch.trap.extension import ProgramFeature
 from appswitch.trap.inspection.namespaces import is_in_switch_namespace
 from appswitch.trap.options import DENY, KERNEL
 
 #: The first delay in seconds, and the number of tries. A process leaves its cgroup a moment after its seccomp filter.
-_REMOVAL_PAUSE, _REMOVAL_TRIES = 0.01, 10
+_REMOVAL_PAUSE = 0.01
+_REMOVAL_TRIES = 10
 
 
-def check(entry: ProgramEntry, client_uid: int) -> None:
+def _check(entry: ProgramEntry, client_uid: int) -> None:
     """Raises Refusal if this program cannot use the kernel generator. `program_request` has checked its options."""
     if entry.options.generator != KERNEL:
         return
@@ -49,23 +57,34 @@ def check(entry: ProgramEntry, client_uid: int) -> None:
         )
 
 
-class KernelPrograms:
-    def __init__(self, context: SupervisorContext, spare_hooks: Callable[[], list[int]]) -> None:
-        """`spare_hooks` returns the hooks of listeners that have outlived their programs, if there are any."""
-        self._spare_hooks = spare_hooks
-        self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
-        self._children, self._compiler = context.children, context.roles.compiler
+class KernelPrograms(SupervisorExtension):
+    """Attaches the hooks to programs, and runs the compiler for as long as one of them needs it."""
+
+    provides = ProgramFeature.KERNEL_GENERATOR
+
+    def __init__(self, context: SupervisorContext, programs: ProgramControl) -> None:
+        self._spare_hooks = programs.spare_hooks
+        self._run_dir = context.run_dir
+        self._registry = context.registry
+        self._loop = context.loop
+        self._children = context.children
+        self._compiler = Child("compiler", "appswitch-bpf", self._run_compiler)
+        self.child = self._compiler
         self._numbers = itertools.count()
-        #: The callbacks of `when_compiled`, by the number of their request to the compiler.
+        #: The callbacks of `when_applied`, by the number of their request to the compiler.
         self._waiting: dict[int, Callable[[], object]] = {}
 
     def _hooks(self) -> list[int]:
         """Return the newest hooks in use. Those of a released version have fewer maps."""
         return max((each.fds.get("hooks", []) for each in self._registry.attached()), key=len, default=[])
 
-    def is_wanted(self) -> bool:
+    def _is_wanted(self) -> bool:
         """Return whether a running program needs the compiler."""
         return bool(self._hooks())
+
+    def admit(self, entry: ProgramEntry, client_uid: int) -> list[str]:
+        _check(entry, client_uid)
+        return []
 
     def attach(self, entry: ProgramEntry, fds: dict[str, list[int]]) -> None:
         """Attach the hooks to a program's cgroup, and add their descriptors to `fds`. Raises SwitchError on failure."""
@@ -93,36 +112,55 @@ class KernelPrograms:
                 f"the kernel generator is not available ({error.strerror}): see `appswitch doctor`, or leave "
                 "--generator kernel out"
             ) from None
-        fds["hooks"], fds["tcp_tables"] = hook_fds, network_files.open_tcp_tables(f"/proc/{entry.pid}/root")
+        fds["hooks"] = hook_fds
+        fds["tcp_tables"] = network_files.open_tcp_tables(f"/proc/{entry.pid}/root")
 
-    def start_if_wanted(self) -> None:
-        if not self.is_wanted():
+    def delays_start(self, entry: ProgramEntry) -> bool:
+        return "hooks" in entry.fds
+
+    def start(self, *, is_takeover: bool) -> None:
+        self._start_if_wanted()
+
+    def _start_if_wanted(self) -> None:
+        if not self._is_wanted():
             self._clean_up()
         elif not self._compiler.alive:
             self._children.start(self._compiler)
 
-    def on_compiler_start(self, node: LocalNode) -> None:
+    def _run_compiler(self, channel: socket.socket) -> NoReturn:
+        os.umask(0o022)  # cached bytecode must be readable by every user
+        from appswitch.features.kernel.compiler.compiler import Compiler  # imported late, because few programs need it
+
+        os.umask(0o077)
+        counters = Counters(f"{self._run_dir.stats}/compiler")
+        Compiler(channel, Table(self._run_dir.table), counters, str(self._registry.network)).run()
+
+    def on_child_start(self, node: LocalNode) -> None:
         self._children.send(self._compiler, messages.StartCompiler(self._hooks(), node))
         for number in self._waiting:
             self._children.send(self._compiler, messages.Compile(number))
 
-    def when_compiled(self, then: Callable[[], object]) -> None:
+    def when_applied(self, then: Callable[[], object]) -> None:
         """Call `then` when the BPF maps match the current table, or at once if no program uses them."""
-        if not self.is_wanted():
+        if not self._is_wanted():
             then()
             return
-        self.start_if_wanted()
+        self._start_if_wanted()
         self._waiting[number := next(self._numbers)] = then
         self._children.send(self._compiler, messages.Compile(number))
 
-    def on_compiled(self, number: int) -> None:
+    def on_message(self, child: Child, message: Message) -> None:
+        if isinstance(message, messages.Compiled):
+            self._on_compiled(message.request)
+
+    def _on_compiled(self, number: int) -> None:
         self._waiting.pop(number, lambda: None)()
 
-    def on_program_exit(self, entry: ProgramEntry) -> None:
+    def release(self, entry: ProgramEntry) -> None:
         """Remove the cgroup of an exited program, and stop the compiler if no program needs it."""
         for group in entry.fds.pop("cgroup", ()):  # one with `--generator kernel`, otherwise none
             self._remove_cgroup(group, _REMOVAL_TRIES)
-            if self.is_wanted():
+            if self._is_wanted():
                 return
             if self._compiler.alive:
                 self._children.retire(self._compiler)
@@ -130,11 +168,11 @@ class KernelPrograms:
                 self._children.dismiss(self._compiler)
                 self._clean_up()
 
-    def on_compiler_exit(self) -> bool:
+    def on_child_exit(self) -> bool:
         """Handle the compiler's exit, and return whether to restart it."""
-        if not self.is_wanted():
+        if not self._is_wanted():
             self._clean_up()
-        return self.is_wanted()
+        return self._is_wanted()
 
     def _clean_up(self) -> None:
         """Withdraw the records of BPF-guarded listeners (`GATES`) and the maps' version, and release all waiters."""
@@ -145,7 +183,7 @@ class KernelPrograms:
                         table.records.put(compiled.GATES, record.key, None)
             compiled.remove(self._run_dir.table)
         for number in list(self._waiting):
-            self.on_compiled(number)
+            self._on_compiled(number)
 
     def _remove_cgroup(self, group: int, tries: int) -> None:
         if program_cgroup.remove(group) or not tries:

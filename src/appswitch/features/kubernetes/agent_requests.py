@@ -21,6 +21,8 @@ from appswitch.model.identity import Refusal, check_tags
 from appswitch.model.routing import cluster_ip
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
+from appswitch.switch.supervisor.dispatch import Dispatcher
+from appswitch.switch.supervisor.extension import SupervisorExtension
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -28,15 +30,22 @@ log = logging.getLogger("appswitch.supervisor")
 _RETRY_INTERVAL = 1.0
 
 
-class NodeAgent:
+class NodeAgent(SupervisorExtension):
+    """Applies the agent's reports. `set_pods` passes the facts about this host's pods to the containers."""
+
     def __init__(self, context: SupervisorContext, set_pods: Callable[[Mapping[str, PodFacts]], None]) -> None:
-        self._control, self._table_path, self._set_pods = context.control, context.run_dir.table, set_pods
+        self._control = context.control
+        self._table_path = context.run_dir.table
+        self._set_pods = set_pods
         self._lease = Timer(context.loop, self._expire)
         self._client: ControlClient | None = None
         self._pods: dict[str, PodFacts] = {}
         self._pods_changed = False
         #: Entries of an earlier connection that this one has not confirmed.
         self._stale: set[cluster_ip.Address] = set()
+
+    def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
+        dispatcher.on(ReportKubernetes, self.handle)
 
     def resume(self) -> None:
         """Keep the previous supervisor's lease for its maximum length, so that the agent can reconnect."""

@@ -19,7 +19,6 @@ from dataclasses import replace
 from functools import cache, partial
 
 from appswitch.cluster.policy_heads import CutReport
-from appswitch.features.kernel import sockets as kernel_sockets
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import pack, show
@@ -47,7 +46,7 @@ def cut(view: View, table: Table, version_id: str) -> CutReport:
     sweep = _Sweep(view, table)
     try:
         try:  # read these first, because a reset hides them
-            queued = [each.end for each in kernel_sockets.connections(table.directory) if each.has_queued_data]
+            queued = [each.end for each in view.sockets.connections(table.directory) if each.has_queued_data]
         finally:
             changes.wake(table.directory, CUT)
         sweep.run(queued)
@@ -106,7 +105,7 @@ class _Sweep:
     def _read_ends(self) -> dict[int, End]:
         """Reload this host's programs, and return the recorded ends of their connections by cookie."""
         stored = cut_sockets.recorded_ends(self._view)
-        stored += [connection.end for connection in kernel_sockets.connections(self._table.directory)]
+        stored += [connection.end for connection in self._view.sockets.connections(self._table.directory)]
         # The view may be seconds old: programs may have started or been retagged since.
         for number, record in self._table.programs().items():
             identity = Identity(record["name"], pack(record["vip"]), check_tags(record["tags"]), record["uid"])

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from functools import cache
 from socket import IPPROTO_TCP
 
-from appswitch.features.kernel import sockets as kernel_sockets
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import pack, show
@@ -30,7 +29,7 @@ from appswitch.table.store import Table
 def connections(view: View) -> list[documents.ConnectionBase]:
     files = sorted(name for name in os.listdir(view.run_dir.state) if name.startswith("ends-"))
     ends = [end for name in files for end in read_ends(f"{view.run_dir.state}/{name}")]
-    kernel_ends = kernel_sockets.connections(view.run_dir.table)
+    kernel_ends = view.sockets.connections(view.run_dir.table)
     if not (ends or kernel_ends):
         return []
     labels = {entry.number: entry.identity.label for entry in view.entries}

@@ -5,7 +5,6 @@ The switch replaces a program's TCP listener with a Unix socket, so host tools s
 
 from __future__ import annotations
 
-from appswitch.features.kernel import sockets as kernel_sockets
 from appswitch.linux.process import procfs, program_processes
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import unpack
@@ -25,7 +24,7 @@ def at_port(view: View, services: list[Service], port: int, labels: dict[str, st
         inodes = sock_diag.unix_listener_inodes(netlink)  # by socket cookie
     udp_programs = {entry.number: entry for row, entry, _ in matching if row.proto == UDP}
     for_each_diag_socket(view, udp_programs.values(), lambda netlink: inodes.update(sock_diag.udp_inodes(netlink)))
-    kernel_listeners = kernel_sockets.listener_inodes(view.run_dir.table)
+    kernel_listeners = view.sockets.listener_inodes(view.run_dir.table)
     for row, _, _ in matching:
         if row.proto != UDP and (listeners := kernel_listeners.get((row.program, row.bound, row.port))):
             inodes[row.cookie] = listeners.pop()

@@ -16,7 +16,6 @@ from typing import TypedDict
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
-from appswitch.features.kernel import sockets as kernel_sockets
 from appswitch.linux.process.procfs import dispositions
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, pack, show, unpack
@@ -252,7 +251,7 @@ def _resolve_port(
         return result | {"decision": "switch", "rule": "DNS, which the switch answers"}
     decision = decide(destination, port)
     is_refused = isinstance(decision, Refuse) and caller.container is None
-    machine_ports = MachinePorts(table, partial(kernel_sockets.is_listener, table.directory))
+    machine_ports = MachinePorts(table, partial(view.sockets.is_listener, table.directory))
     if is_refused and (to := machine_ports.lookup(client, destination, port)):
         route = host_loopback.decide(caller, entry.options.host_port if entry else (), to, access)
         if route is not None:

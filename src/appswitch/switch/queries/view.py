@@ -9,12 +9,13 @@ import os
 import socket
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from appswitch.control.paths import RunDir
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.registry import ProgramEntry
+from appswitch.table.connections.inventory import SocketInventory
 
 Row = dict[str, Any]
 _DEFAULT_NETWORK = ipaddress.IPv4Network(DEFAULT_RANGE)
@@ -42,6 +43,8 @@ class View:
     #: The last programs that were killed because their tracer, the process that ptraces them, died.
     killed_with_tracer: tuple[str, ...] = ()
     dns_forward: str = "all"  # the setting of that name
+    #: Lists the sockets that the workers have not recorded.
+    sockets: SocketInventory = field(default_factory=SocketInventory)
 
     @property
     def host(self) -> str | None:

@@ -19,11 +19,11 @@ import lmdb
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.containers.supervisor import lost_containers
 from appswitch.linux.isolation import namespace
 from appswitch.model.identity import Refusal
 from appswitch.switch import published_ports, unserved_programs
 from appswitch.switch.fd_store import descriptors, with_prefix
+from appswitch.switch.features import Features
 from appswitch.switch.registry import entries_of
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.standby import process
@@ -43,7 +43,7 @@ log = logging.getLogger("appswitch.supervisor")
 _TIMEOUT = 30.0
 
 
-def leave_programs(context: SupervisorContext) -> None:
+def leave_programs(context: SupervisorContext, features: Features) -> None:
     """Start a standby process if programs still run. Call it after the workers have exited."""
     store_items, run_dir = context.keeper.stored, context.run_dir
     if "standby" in store_items or not running(store_items):
@@ -53,7 +53,7 @@ def leave_programs(context: SupervisorContext) -> None:
     _close_host_ports(context)
     for candidate in directories:
         try:
-            pid = _start_standby(context, snapshot, candidate)
+            pid = _start_standby(context, features, snapshot, candidate)
         except (OSError, SwitchError) as error:
             log.error("cannot keep the programs for the next switch in %s: %s", run_dir, error)
         else:
@@ -79,7 +79,7 @@ def _close_host_ports(context: SupervisorContext) -> None:
             real_port.close(os.dup(item.fds[1]))
 
 
-def _start_standby(context: SupervisorContext, snapshot: Snapshot, run_dir: RunDir | None) -> int:
+def _start_standby(context: SupervisorContext, features: Features, snapshot: Snapshot, run_dir: RunDir | None) -> int:
     with closing(StandbyDirectory.create(run_dir)) as directory, ExitStack() as on_failure:
         on_failure.callback(directory.remove)
         with directory.set_up() as listener:
@@ -90,7 +90,7 @@ def _start_standby(context: SupervisorContext, snapshot: Snapshot, run_dir: RunD
                 snapshot.restore_listeners(context.run_dir, directory.run_dir, table)
             if run_dir is not None:
                 directory.take_mounted(run_dir)
-            body = partial(process.run, snapshot, directory, listener, context.run_dir, settings, context.features)
+            body = partial(process.run, snapshot, directory, listener, context.run_dir, settings, features)
             keep = [*descriptors(snapshot.items), directory.fd, listener.fileno()]
             pid = context.forks.fork(process.NAME, body, keep)
         on_failure.pop_all()
@@ -107,7 +107,8 @@ def adopt_programs(context: SupervisorContext, programs: Programs, settings: Set
     else:
         if snapshot is not None:
             adopted = _register(context, programs, snapshot, settings)
-    lost_containers.kill(context, unserved_programs.give_up_containers(context.run_dir, adopted))
+    for extension in programs.extensions:
+        extension.on_adopted(adopted)
     for row in unserved_programs.running(context.run_dir):
         log.warning("process %d (%s) %s", row["pid"], " ".join(row["argv"])[:200], unserved_programs.REMEDY)
 

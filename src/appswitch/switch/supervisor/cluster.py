@@ -34,6 +34,7 @@ from appswitch.model.serving import draining
 from appswitch.router import membership
 from appswitch.router.membership import Membership
 from appswitch.switch import address_range
+from appswitch.switch.host_identity import HostIdentity
 from appswitch.switch.settings.cluster import default_host_name, differing_flags, resolve_membership
 from appswitch.switch.settings.spec import ClusterSpec
 from appswitch.switch.supervisor.children.child import Child
@@ -63,7 +64,9 @@ _CERTIFICATE_KEPT = (
 class Cluster:
     """Runs the router while this switch is a member. The keeper, a process, holds the state for the next supervisor."""
 
-    def __init__(self, context: SupervisorContext, membership_path: str, failover_grace: str) -> None:
+    def __init__(
+        self, context: SupervisorContext, membership_path: str, failover_grace: str, host_identity: type[HostIdentity]
+    ) -> None:
         self._run_dir = context.run_dir
         self._roles = context.roles
         self._router = context.roles.router
@@ -71,7 +74,7 @@ class Cluster:
         self._children = context.children
         self._control = context.control
         self.membership_path = membership_path
-        self._identity = context.features.host_identity(membership_path)
+        self._identity = host_identity(membership_path)
         self._failover_grace = grace_seconds(failover_grace)
         self._file = MembershipFile(membership_path, Timer(context.loop, self._save_and_confirm_keys))
         #: For each child, the number of `SetNode` messages that it has not acknowledged.
@@ -382,7 +385,7 @@ class Cluster:
             self._broadcast_node()
 
     def _broadcast_node(self) -> None:
-        for child in (*self._roles.workers, self._roles.relay, self._roles.gateway, self._roles.compiler):
+        for child in (*self._roles.workers, self._roles.relay, self._roles.gateway, *self._roles.of_extensions):
             self._send_node(child)
 
     def _send_node(self, child: Child) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from appswitch.control.paths import RunDir
-from appswitch.switch.features import Features
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.registry import Registry
 from appswitch.switch.supervisor.children.children import Children
@@ -20,7 +19,6 @@ class SupervisorContext:
     """These objects never call a component directly: they report events to `Supervisor`, which passes them on."""
 
     run_dir: RunDir
-    features: Features
     registry: Registry
     loop: SupervisorLoop
     forks: Forks

@@ -18,6 +18,7 @@ from appswitch.control.requests import ManagePolicy
 from appswitch.linux.events.timers import Timer
 from appswitch.router.membership import sibling_path
 from appswitch.switch.policy import requests, users
+from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.switch.policy.store import Store
 from appswitch.switch.processes import Exit, kill, reap
 from appswitch.switch.queries.view import View
@@ -37,14 +38,16 @@ _RETRY_DELAY = 3.0
 class PolicyUpdates:
     """Updates this host's policy whenever another host announces a version (HEAD) or a part of its text (PIECE)."""
 
-    def __init__(self, context: SupervisorContext, cluster: Cluster, view: Callable[[], View]) -> None:
+    def __init__(
+        self, context: SupervisorContext, cluster: Cluster, view: Callable[[], View], security: type[PolicySecurity]
+    ) -> None:
         self._run_dir = context.run_dir
         self._loop = context.loop
         self._forks = context.forks
         self._cluster = cluster
         self._view = view
         self._path = sibling_path(cluster.membership_path, "policy")
-        self._security = context.features.policy_security(cluster.membership_path)
+        self._security = security(cluster.membership_path)
         self._is_requested = False
         self._adopted = False
         #: The pidfd of the running update.

@@ -21,8 +21,6 @@ from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.control import validation, wire
 from appswitch.control.errors import SwitchError
-from appswitch.features.containers.supervisor import lost_containers
-from appswitch.features.kubernetes.agent_requests import NodeAgent
 from appswitch.installation import pinning
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import UPGRADING_KEY, FdStore, ProcessLink
@@ -42,7 +40,8 @@ from appswitch.switch.supervisor.children.roles import Roles
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient, ControlServer
-from appswitch.switch.supervisor.handlers import handler_table
+from appswitch.switch.supervisor.dispatch import Dispatcher
+from appswitch.switch.supervisor.handlers import add_core_handlers
 from appswitch.switch.supervisor.keeper_link import KeeperLink
 from appswitch.switch.supervisor.policy import PolicyUpdates
 from appswitch.switch.supervisor.programs import confinement
@@ -80,6 +79,7 @@ class Supervisor:
         run_keeper: Callable[[FdStore, ProcessLink], None],
     ) -> None:
         self._settings = settings
+        self._features = features
         registry = Registry(settings.network, settings.shared, settings.per_user, settings.egress, settings.transport)
         loop = SupervisorLoop()
         forks = Forks(loop, self._detach_after_fork)
@@ -87,44 +87,56 @@ class Supervisor:
         self._children = Children(
             loop, self._on_child_start, self._on_child_message, self._on_child_exit, forks, self._keeper
         )
-        self._roles = Roles(settings, features)
+        self._roles = Roles(
+            settings,
+            worker=features.worker,
+            relay=features.relay,
+            load_cluster_security=features.load_cluster_security,
+            sockets=features.sockets,
+        )
         clients = ControlServer(loop, self._on_request, self._on_client_timeout, self._on_client_close)
         context = SupervisorContext(
-            settings.run_dir, features, registry, loop, forks, self._keeper, self._children, self._roles, clients
+            settings.run_dir, registry, loop, forks, self._keeper, self._children, self._roles, clients
         )
         self._context = context
         self._shutdown = Shutdown(context)
         self._api = ApiSockets(context)
-        self._cluster = Cluster(
-            context, settings.membership_path or f"{settings.run_dir}.cluster", settings.failover_grace
-        )
-        self._policy = PolicyUpdates(context, self._cluster, self._view)
+        membership_path = settings.membership_path or f"{settings.run_dir}.cluster"
+        self._cluster = Cluster(context, membership_path, settings.failover_grace, features.host_identity)
+        self._policy = PolicyUpdates(context, self._cluster, self._view, features.policy_security)
         self._gateway = GatewayLink(context)
         self._relay_sockets = ChildSockets(context, self._roles.relay, "relay/")
         self._isolation = Isolation(self._roles.workers, self._add_worker, registry, self._children)
         pool = WorkerPool(context, settings)
-        self._programs = Programs(context, self._cluster, pool, self._isolation, self._shutdown)
-        self._node_agent = NodeAgent(context, self._programs.engine_namespaces.set_pods)
+        self._programs = Programs(context, features, self._cluster, pool, self._isolation, self._shutdown)
+        self._extensions = self._programs.extensions
+        #: The extensions that have a child process, by that child.
+        self._child_owners = {each.child: each for each in self._extensions if each.child is not None}
+        self._roles.of_extensions += self._child_owners
         self._watchdog = Watchdog(context, self._programs.on_stall)
         self._draining = Draining(context, self._view, self._cluster.save_host_state, self._programs.takeovers.on_drain)
-        self._handlers = handler_table(
+        self._dispatcher = Dispatcher(context, self._view)
+        add_core_handlers(
+            self._dispatcher,
             context,
-            self._view,
             api=self._api,
             cluster=self._cluster,
             draining=self._draining,
-            node_agent=self._node_agent,
             policy=self._policy,
             programs=self._programs,
             shutdown=self._shutdown,
         )
+        for extension in self._extensions:
+            extension.add_handlers(self._dispatcher, membership_path)
         #: A signal makes the first socket readable.
         self._signal_pair = socket.socketpair(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
 
     # Starting and stopping
 
     def _components(self) -> list[Component]:
-        context, settings, programs = self._context, self._settings, self._programs
+        context = self._context
+        settings = self._settings
+        programs = self._programs
         return [
             Component(start=self._handle_signals),
             Component(create=partial(self._api.bind_metrics, settings.metrics)),
@@ -146,12 +158,12 @@ class Supervisor:
             Component(create=self._join_cluster),
             Component(create=self._create_control_socket, start=self._accept_clients),
             # Before the programs' rows, or pods would leave their network for a moment.
-            Component(resume=self._node_agent.resume),
+            *(Component(resume=each.resume) for each in self._extensions),
             Component(create=self._adopt_programs, resume=programs.sync_table),
-            Component(resume=partial(lost_containers.resume, context)),
-            Component(start=partial(lost_containers.restart_missed, context)),
-            Component(start=programs.focus.open),
-            Component(start=programs.kernel.start_if_wanted),
+            *(
+                Component(create=partial(each.start, is_takeover=False), resume=partial(each.start, is_takeover=True))
+                for each in self._extensions
+            ),
             Component(start=partial(self._gateway.start, is_gateway_host=settings.gateway.wanted)),
             Component(start=self._draining.start_stopping),
             Component(start=self._api.open),
@@ -204,7 +216,8 @@ class Supervisor:
 
     def _join_cluster(self) -> None:
         """Run the loop until the configured cluster is joined. Raises SwitchError if that fails."""
-        settings, loop = self._settings, self._context.loop
+        settings = self._settings
+        loop = self._context.loop
         if settings.cluster is None:
             return
         self._cluster.begin(settings.cluster, must_join=settings.must_join, rejoining=settings.rejoining)
@@ -251,7 +264,7 @@ class Supervisor:
         self._policy.close()
         self._gateway.kill_former()
         self._cluster.remove_tunnel()
-        self._context.loop.call(partial(adoption.leave_programs, self._context))
+        self._context.loop.call(partial(adoption.leave_programs, self._context, self._features))
         log.info("the switch is down")
         self._api.close()
         remove_run_dir(self._context.run_dir, self._keeper.stored["lock"].fds[0])
@@ -269,7 +282,7 @@ class Supervisor:
     def _on_request(self, client: ControlClient, message: wire.Message) -> None:
         request = validation.parse(message)
         confinement.check_request(self._context.registry, client, request)
-        self._handlers[type(request)](client, request)
+        self._dispatcher.dispatch(client, request)
 
     def _on_client_timeout(self, client: ControlClient) -> None:
         self._programs.on_client_timeout(client)
@@ -287,8 +300,8 @@ class Supervisor:
             self._children.send(child, messages.StartRelay())
         elif child is self._roles.router:
             self._cluster.on_router_start()
-        elif child is self._roles.compiler:
-            self._programs.kernel.on_compiler_start(self._cluster.node)
+        elif child in self._child_owners:
+            self._child_owners[child].on_child_start(self._cluster.node)
         elif child is self._roles.gateway:
             self._cluster.on_child_start(child)
             self._gateway.on_gateway_start()
@@ -328,8 +341,8 @@ class Supervisor:
             return False
         if child in roles.workers:
             return self._programs.pool.is_needed(child)
-        if child is roles.compiler:
-            return self._programs.kernel.on_compiler_exit()
+        if child in self._child_owners:
+            return self._child_owners[child].on_child_exit()
         if child is roles.router:
             return self._cluster.on_router_exit()
         return True
@@ -368,4 +381,5 @@ class Supervisor:
             launched=self._programs.launched,
             killed_with_tracer=tuple(self._programs.tracers.killed),
             dns_forward=self._settings.dns_forward,
+            sockets=self._features.sockets,
         )

@@ -37,7 +37,7 @@ from appswitch.model.service import Service
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import END_AT_CLOSE, loopback_pair, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
-from appswitch.trap.extension import Feature, WorkerExtension
+from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.inbound.ingress_delivery import deliver
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -91,7 +91,7 @@ _Stage = dict[_Client, None]
 class OpenedPorts(WorkerExtension):
     """The ports that this worker's programs have opened, and the clients accepted there but not yet delivered."""
 
-    provides = Feature.OPENED_PORTS
+    provides = ProgramFeature.OPENED_PORTS
 
     def __init__(self, worker: Worker, _supervisor: SupervisorLink) -> None:
         self._worker = worker

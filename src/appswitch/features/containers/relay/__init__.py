@@ -1,6 +1,6 @@
 """Carries a container's UDP, DNS, multicast and ping over its engine's network. Start with `extension.py`.
 
-A container's devices imitate its engine's (`features/containers/runtime/engine_devices.py`), but lead to the relay. So
+A container's devices imitate its engine's (`launch/engine_devices.py`), but lead to the relay. So
 the relay acts for the container in the engine namespace, which has the real devices.
 
 **A datagram from the engine's network** arrives because `engine_ports.py` binds the container's UDP ports in the engine

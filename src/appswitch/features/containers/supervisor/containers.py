@@ -1,25 +1,23 @@
-"""Handles requests about containers. Only root may send them, because they write files and enter namespaces."""
+"""Serves the OCI runtime's requests, and guards the switch's sockets against containers."""
 
 from __future__ import annotations
 
 import logging
-import os
 import signal
-from contextlib import suppress
 from functools import cache, partial
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.control.requests import RegisterProgram, ServeContainer
+from appswitch.control.requests import ServeContainer
 from appswitch.features.containers.runtime import init, network_sharing, operations
 from appswitch.features.containers.supervisor.engine_namespaces import NamespaceTracker
 from appswitch.linux.isolation import socket_guard
 from appswitch.linux.process import program_processes
-from appswitch.model.containers.container import Container
 from appswitch.switch import published_ports
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
+from appswitch.switch.supervisor.programs import container_claims
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -28,7 +26,7 @@ def serve_runtime(
     context: SupervisorContext, engine_namespaces: NamespaceTracker, client: ControlClient, request: ServeContainer
 ) -> None:
     """Pass the connection of `appswitch-runc`, the OCI runtime, to a new process. Raises SwitchError if refused."""
-    _check_root(client)
+    container_claims.check_root(client)
     if request.firewalled is not None:  # sent by the process forked below, for a network namespace with a firewall
         engine_namespaces.isolate(request.firewalled)
         context.control.reply(client, {"ok": True})
@@ -76,20 +74,3 @@ def resume_guard(run_dir: RunDir, entries: list[ProgramEntry]) -> None:
             log.error("%s is ended, because this switch cannot confine it: start it again", entry.identity.label)
         for process in program_processes.select(program_processes.scan(), {entry.namespace for entry in guarded}):
             program_processes.terminate(process, 0, signal.SIGKILL)
-
-
-def process_of(client: ControlClient, request: RegisterProgram) -> tuple[int, Container | None]:
-    """Return the process ID and container of a `register` request. Raises SwitchError if it is refused."""
-    if request.container is None:
-        return client.pid, None
-    _check_root(client)
-    match request:
-        case RegisterProgram(pid=int(pid), container=[str(), str(), str(), list() | None, list(), *_] as fields):
-            with suppress(TypeError):
-                return pid, Container.from_document(fields)
-    raise SwitchError("the request's container is malformed: start it through its engine")
-
-
-def _check_root(client: ControlClient) -> None:
-    if client.uid != 0 or os.geteuid() != 0:
-        raise SwitchError("containers need an engine and a switch that run as root: rootless ones are not served")

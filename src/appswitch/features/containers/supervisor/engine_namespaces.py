@@ -20,9 +20,10 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 
-from appswitch.features.containers.runtime import engine_devices, network
+from appswitch.features.containers.runtime import network
 from appswitch.features.containers.supervisor import disconnect
 from appswitch.features.containers.supervisor.firewall_watch import FirewallWatch
+from appswitch.launch import engine_devices
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.network import addresses, netlink, routes, traffic_rules
@@ -37,7 +38,7 @@ from appswitch.model.policy.groups import groups
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.programs.tagging import Tagging
+from appswitch.switch.supervisor.extension import ProgramControl
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -49,10 +50,11 @@ _BY_RULES = (*_BY_FIREWALL, detours.TRAFFIC_RULES)
 
 
 class NamespaceTracker:
-    """`save` stores a program's entry for the next supervisor."""
+    """Follows the networks, tags and firewall rules of each engine namespace on this host."""
 
-    def __init__(self, context: SupervisorContext, tagging: Tagging, save: Callable[[ProgramEntry], None]) -> None:
-        self._context, self._tagging, self._save = context, tagging, save
+    def __init__(self, context: SupervisorContext, programs: ProgramControl) -> None:
+        self._context = context
+        self._programs = programs
         #: For each engine namespace, the netlink socket that reports changes of its addresses and routes.
         self._watches: dict[int, int] = {}
         self._pods: Mapping[str, PodFacts] = {}
@@ -112,7 +114,7 @@ class NamespaceTracker:
                 entry.container = namespace_changes.with_detour(entry.container, (), detours.NET_ADMIN)
                 if entry.container.plain and entry.container.access:
                     entry.container = entry.container._replace(access=ISOLATED)
-                self._save(entry)
+                self._programs.save(entry)
         self._refresh([id_])
 
     def _pod(self, container: Container) -> PodFacts | None:
@@ -184,7 +186,7 @@ class NamespaceTracker:
         table.engine_namespaces.put(id_, new)
         if old is not None and (old.open_to_members, old.detour) != (new.open_to_members, new.detour):
             for entry in members:  # this also makes the worker and the relay update its ports on the engine's network
-                self._tagging.notify_children(entry, entry.identity.tags)
+                self._programs.set_tags(entry, entry.identity.tags)
         self._set_detoured(table, id_, own if new.detour else frozenset())
         return new
 
@@ -234,10 +236,10 @@ class NamespaceTracker:
                 log.warning("%s: %s", entry.identity.label, _does_not_fit(key))
             table.put_program(entry.number, replace(entry, identity=replace(entry.identity, tags=tags)).record())
             entry.container = container
-            self._tagging.notify_children(entry, tags)
+            self._programs.set_tags(entry, tags)
         elif container != before:
             entry.container = container
-            self._save(entry)
+            self._programs.save(entry)
         _update_device(entry, before, container, gateway)
 
 

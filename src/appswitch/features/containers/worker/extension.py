@@ -5,7 +5,7 @@ from __future__ import annotations
 from appswitch.channel.messages import AttachProgram
 from appswitch.features.containers.worker.engine_network import EngineNetwork
 from appswitch.model.containers.container import NOBODY
-from appswitch.trap.extension import Feature, WorkerExtension
+from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
@@ -14,7 +14,7 @@ from appswitch.trap.worker import Worker
 class ContainerNetworks(WorkerExtension):
     """The worker extension of containers. All that follows the attachment is done by `EngineNetwork`."""
 
-    provides = Feature.CONTAINERS
+    provides = ProgramFeature.CONTAINERS
 
     def __init__(self, worker: Worker, _supervisor: SupervisorLink) -> None:
         self._worker = worker

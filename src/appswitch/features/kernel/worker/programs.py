@@ -42,7 +42,7 @@ from appswitch.trap.answering import new_descriptors
 from appswitch.trap.calls import HANDLERS, listen, restarts
 from appswitch.trap.calls.bind import bind_ephemeral, claiming_port, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
-from appswitch.trap.extension import Feature, WorkerExtension
+from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inspection.namespaces import is_in_switch_namespace
 from appswitch.trap.listeners import listen_barrier
@@ -65,7 +65,7 @@ class KernelGenerator(SeccompGenerator):
 class KernelCalls(WorkerExtension):
     """A worker's programs that use the kernel generator."""
 
-    provides = Feature.KERNEL_GENERATOR
+    provides = ProgramFeature.KERNEL_GENERATOR
 
     def __init__(self, worker: Worker, supervisor: SupervisorLink) -> None:
         self._worker = worker
@@ -110,7 +110,7 @@ class KernelCalls(WorkerExtension):
         return self._compiled_maps.delay_reply(program, call)
 
     def is_program_listener(self, inode: int) -> bool:
-        return sockets.is_listener(self._worker.table.directory, inode)
+        return sockets.KernelSockets().is_listener(self._worker.table.directory, inode)
 
     def recover(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
         if fds := stored.pop(bound_sockets_key(program.number), None):

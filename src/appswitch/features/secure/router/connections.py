@@ -14,7 +14,7 @@ from ipaddress import IPv4Network
 from typing import NamedTuple
 
 from appswitch.control.paths import RunDir
-from appswitch.features.kernel import sockets as kernel_sockets
+from appswitch.features.kernel.sockets import KernelSockets
 from appswitch.linux import storage
 from appswitch.linux.network import addresses
 from appswitch.linux.process import procfs
@@ -88,7 +88,7 @@ def _remote_sockets() -> dict[int, _RemoteSocket]:
 def _cleartext_inodes(run_dir: RunDir, peers: dict[int, _RemoteSocket], network: IPv4Network) -> set[int]:
     """Return the inodes of the connections within the cluster that bypass the tunnel."""
     stored = [end for path in glob.glob(f"{glob.escape(run_dir.state)}/ends-*") for end in read_ends(path)]
-    in_kernel = [connection.end for connection in kernel_sockets.connections(run_dir.table)]
+    in_kernel = [connection.end for connection in KernelSockets().connections(run_dir.table)]
     ends = {end.cookie: end for end in stored + in_kernel}
     gateway_cookies = set[int]()
     with suppress(FileNotFoundError), open(_gateway_record_path(run_dir), "rb") as file:

@@ -23,7 +23,6 @@ from dataclasses import replace
 from functools import partial
 
 from appswitch.channel import messages
-from appswitch.features.kernel.worker import inbound
 from appswitch.linux.events.timers import Timer
 from appswitch.model.marks import DRAIN
 from appswitch.model.service import KERNEL_LISTENER, TCP, Service, instance_number
@@ -32,7 +31,7 @@ from appswitch.switch import published_ports
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.listeners import listener_sockets
-from appswitch.switch.supervisor.listeners.listener_sockets import Holder
+from appswitch.switch.supervisor.listeners.listener_sockets import Holder, HostListeners
 from appswitch.switch.supervisor.listeners.orphanage import Orphanage
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.workers.worker_fds import WorkerFds
@@ -44,20 +43,32 @@ from appswitch.trap.listeners import orphans
 log = logging.getLogger("appswitch.supervisor")
 
 #: Receiving a socket raises no event, so it is looked for again. The delay doubles between these numbers of seconds.
-_FIRST_DELAY, _MAX_DELAY = 0.02, 20.0
+_FIRST_DELAY = 0.02
+_MAX_DELAY = 20.0
 #: A search misses a successor whose process forks and exits meanwhile, as a daemon's does up to twice.
 _SEARCHES = 3
 
 
 class Takeovers:
     def __init__(
-        self, context: SupervisorContext, worker_fds: WorkerFds, orphanage: Orphanage, shutdown: Shutdown
+        self,
+        context: SupervisorContext,
+        worker_fds: WorkerFds,
+        orphanage: Orphanage,
+        host_listeners: HostListeners,
+        shutdown: Shutdown,
     ) -> None:
         self._shutdown = shutdown
-        self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
-        self._children, self._workers = context.children, context.roles.workers
-        self._worker_fds, self._orphans = worker_fds, orphanage
-        self._timer, self._delay = Timer(context.loop, self._poll), _FIRST_DELAY
+        self._run_dir = context.run_dir
+        self._registry = context.registry
+        self._loop = context.loop
+        self._children = context.children
+        self._workers = context.roles.workers
+        self._worker_fds = worker_fds
+        self._orphans = orphanage
+        self._host_listeners = host_listeners
+        self._timer = Timer(context.loop, self._poll)
+        self._delay = _FIRST_DELAY
         self._serials = itertools.count(time.monotonic_ns())
 
     def resume(self) -> None:
@@ -77,7 +88,7 @@ class Takeovers:
         with self._table() as table:
             owners = {row: entry for entry in ended for row in table.services(entry.number, TCP)}
             hooks = next((entry.fds["hooks"] for entry in ended if entry.fds.get("hooks")), [])
-            inodes = listener_sockets.inodes(list(owners), hooks)
+            inodes = listener_sockets.inodes(list(owners), self._host_listeners, hooks)
             rows = [row for row in owners if row.cookie in inodes]
             # Usually the process is just closing them, so only possible successors are searched now. But the accept()
             # of a listener with hooks is not trapped, so a program of another identity must be found at once.
@@ -89,7 +100,7 @@ class Takeovers:
                         rows.remove(row)
                 entries = self._possible_successors(rows)
             for row in rows:
-                self._orphans.add(row, self._worker_fds.items(owners[row].worker, _keys(row)), hooks)
+                self._orphans.add(row, self._worker_fds.items(owners[row].worker, self._keys(row)), hooks)
                 self._poll_soon()
 
     def on_drain(self, drained: Sequence[ProgramEntry]) -> None:
@@ -115,7 +126,7 @@ class Takeovers:
         with self._table() as table:
             others = [entry for entry in others if DRAIN not in table.marks.of(entry.number)]
             rows = table.services(owner.number, TCP)
-            inodes = listener_sockets.inodes(rows, owner.fds.get("hooks", ()))
+            inodes = listener_sockets.inodes(rows, self._host_listeners, owner.fds.get("hooks", ()))
             holders = listener_sockets.holders(inodes.values(), others)
             for row in rows:
                 ports, found = owner.options.host_ports(row.port), holders.get(inodes.get(row.cookie, 0), [])
@@ -139,17 +150,21 @@ class Takeovers:
             return False
         return bool(holders)
 
+    def _keys(self, row: Service) -> list[str]:
+        """Return the keys under which a worker stores a listener's descriptors."""
+        return [reserved_ports.key_of(row.cookie), *self._host_listeners.stored_keys(row.cookie)]
+
     def _move(self, table: Table, owner: ProgramEntry, row: Service, holder: Holder) -> None:
         moved = self._put_row(table, row, holder, owner.options.transport)
         if moved.vip != row.vip:
             table.delete_services([row])
         self._children.send(self._workers[owner.worker], messages.ReleaseListener(row.cookie))
-        self._deliver(holder.entry, row.cookie, self._worker_fds.remove(owner.worker, _keys(row)))
+        self._deliver(holder.entry, row.cookie, self._worker_fds.remove(owner.worker, self._keys(row)))
 
     def _put_row(self, table: Table, row: Service, holder: Holder, previous_transport: str) -> Service:
         successor = holder.entry
         if row.transport == KERNEL_LISTENER:
-            listener_sockets.assign_listener(holder, row.instance)
+            self._host_listeners.assign_listener(holder, row.instance)
             self._assign_connections(row.program, successor, _FIRST_DELAY)
         moved = _row_of(successor, row, previous_transport)
         table.put_service(moved, takes_over=True)
@@ -159,7 +174,7 @@ class Takeovers:
     def _assign_connections(self, previous: int, successor: ProgramEntry, delay: float) -> None:
         """Make `ps --connections` and `--cut` see whose the connections are, as soon as they have left the queue."""
         with suppress(OSError):
-            if successor.fds and listener_sockets.assign_connections(previous, successor):
+            if successor.fds and self._host_listeners.assign_connections(previous, successor):
                 again = partial(self._assign_connections, previous, successor, min(2 * delay, _MAX_DELAY))
                 self._loop.call_later(delay, again)
 
@@ -189,7 +204,7 @@ class Takeovers:
         if not (rows := list(self._orphans.rows.values())) or self._shutdown.is_run_dir_lost:
             return
         with self._table() as table:
-            inodes = listener_sockets.inodes(rows, self._orphans.hooks())
+            inodes = listener_sockets.inodes(rows, self._host_listeners, self._orphans.hooks())
             holders = listener_sockets.holders(inodes.values(), entries)
             revive = partial(self._revive, table)
             for row in rows:
@@ -212,11 +227,6 @@ class Takeovers:
                 yield table
             except OSError as error:
                 log.error("a listener cannot be passed to the program that has it: %s", error)
-
-
-def _keys(row: Service) -> list[str]:
-    """Return the keys under which a worker stores a listener's descriptors."""
-    return [reserved_ports.key_of(row.cookie), inbound.key_of(row.cookie)]
 
 
 def _choose(row: Service, holders: list[Holder], table: Table) -> Holder | None:

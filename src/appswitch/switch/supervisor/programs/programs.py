@@ -21,19 +21,17 @@ from appswitch.channel.codec import Message
 from appswitch.cluster import policy_heads
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AttachDescriptors, RegisterProgram
-from appswitch.features.apps.supervisor.focus import Focus
-from appswitch.features.apps.supervisor.open_request import OpenRequests
-from appswitch.features.containers.supervisor import containers
-from appswitch.features.containers.supervisor.engine_namespaces import NamespaceTracker
-from appswitch.features.kernel import supervisor
 from appswitch.linux.host import systemd_units
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
-from appswitch.model.identity import Refusal
+from appswitch.model.containers.container import Container
+from appswitch.model.identity import Refusal, Tags
+from appswitch.model.options.exposure import Exposure
 from appswitch.model.policy.groups import group_typo_warnings
 from appswitch.model.service import TCP, program_of
 from appswitch.model.virtual_ip import resolver_address
 from appswitch.switch import instance_addresses, published_ports, unit_filters
+from appswitch.switch.features import Features
 from appswitch.switch.policy import owners, users
 from appswitch.switch.program_request import ProgramRequest, check_request, option_warnings
 from appswitch.switch.registry import ProgramEntry
@@ -43,9 +41,10 @@ from appswitch.switch.supervisor.children.tracers import Tracers
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
+from appswitch.switch.supervisor.extension import ProgramControl
 from appswitch.switch.supervisor.listeners.orphanage import Orphanage
 from appswitch.switch.supervisor.listeners.takeover import Takeovers
-from appswitch.switch.supervisor.programs import attach_messages, confinement, descriptors
+from appswitch.switch.supervisor.programs import attach_messages, confinement, container_claims, descriptors
 from appswitch.switch.supervisor.programs.device_closer import DeviceCloser
 from appswitch.switch.supervisor.programs.ownership import Ownership
 from appswitch.switch.supervisor.programs.starting import StartingPrograms
@@ -56,7 +55,8 @@ from appswitch.switch.supervisor.workers.worker_fds import WorkerFds
 from appswitch.switch.supervisor.workers.worker_pool import WorkerPool
 from appswitch.table import changes
 from appswitch.table.store import Table
-from appswitch.trap.options import PTRACE, SECCOMP
+from appswitch.trap.extension import ProgramFeature
+from appswitch.trap.options import KERNEL, PTRACE, SECCOMP, ProgramOptions
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -65,13 +65,28 @@ _REMOVAL_BATCH = 16
 
 
 class Programs:
+    """Runs the life cycle, and calls the supervisor's extensions at each step."""
+
     def __init__(
-        self, context: SupervisorContext, cluster: Cluster, pool: WorkerPool, isolation: Isolation, shutdown: Shutdown
+        self,
+        context: SupervisorContext,
+        features: Features,
+        cluster: Cluster,
+        pool: WorkerPool,
+        isolation: Isolation,
+        shutdown: Shutdown,
     ) -> None:
-        self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
-        self._keeper, self._children, self._control = context.keeper, context.children, context.control
-        self._relay, self._workers = context.roles.relay, context.roles.workers
-        self._cluster, self._isolation, self._shutdown = cluster, isolation, shutdown
+        self._run_dir = context.run_dir
+        self._registry = context.registry
+        self._loop = context.loop
+        self._keeper = context.keeper
+        self._children = context.children
+        self._control = context.control
+        self._relay = context.roles.relay
+        self._workers = context.roles.workers
+        self._cluster = cluster
+        self._isolation = isolation
+        self._shutdown = shutdown
         self.pool = pool
         self.nameserver = resolver_address(self._registry.network)
         #: The number of programs that the compiled launcher has started under this supervisor.
@@ -80,26 +95,22 @@ class Programs:
         self.tracers = Tracers(context, self._on_traced)
         self._signal_tracers = SignalTracers(context, self._save, self._on_traced)
         orphanage = Orphanage(context)
-        self.kernel = supervisor.KernelPrograms(context, orphanage.hooks)
-        self.tagging = Tagging(
-            context, self.kernel, self._save, lambda entries: self.engine_namespaces.retagged(entries)
-        )
-        self.engine_namespaces: NamespaceTracker = NamespaceTracker(context, self.tagging, self._save)
+        control = ProgramControl(self._save, self._remove, self._set_tags, orphanage.hooks)
+        self.extensions = features.supervisor(context, control)
+        self.tagging = Tagging(context, self.extensions, self._save)
         self.ownership = Ownership(context)
-        self.focus = Focus(context, self._save)
-        self.open_requests = OpenRequests(context, self._save, self._remove, self.focus.update)
         self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Exited programs that are waiting to be removed.
         self._exited: deque[ProgramEntry] = deque()
         #: Exited programs whose rows are still in the table.
         self._undeleted: list[ProgramEntry] = []
         self._worker_fds = WorkerFds(context)
-        self.takeovers = Takeovers(context, self._worker_fds, orphanage, shutdown)
+        self.takeovers = Takeovers(context, self._worker_fds, orphanage, features.host_listeners, shutdown)
 
     def resume(self) -> None:
         self._registry.resume(self._keeper.stored)
-        self.engine_namespaces.resume()
-        containers.resume_guard(self._run_dir, self._registry.attached())
+        for extension in self.extensions:
+            extension.resume_programs()
         self._worker_fds.resume()
         self.takeovers.resume()
         for entry in self._registry.entries.values():
@@ -118,7 +129,8 @@ class Programs:
                 table.put_program(entry.number, entry.record())
             for vip in {*table.claims_of_host(""), *(entry.identity.vip for entry in entries.values())}:
                 table.set_claims(vip, self._registry.claims(vip))
-            self.engine_namespaces.update_all(table)
+            for extension in self.extensions:
+                extension.sync_table(table)
             for entry in instance_addresses.restore(table, self._registry):
                 self._save(entry)
 
@@ -147,7 +159,8 @@ class Programs:
             raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
         request = check_request(registration.message(), registration.argv, registration.user)
         uid = self._user(request, client)
-        pid, container = containers.process_of(client, registration)
+        pid, container = container_claims.process_of(client, registration)
+        self._check_features(request.options, container)
         confinement.check_enforceable(request.options, container)
         if container and request.options.generator != SECCOMP:
             raise Refusal("containers can only use the seccomp generator: leave --generator out")
@@ -174,6 +187,18 @@ class Programs:
             for warning in warnings:
                 log.warning("%s: %s", entry.identity.label, warning)
         return entry, warnings
+
+    def _check_features(self, options: ProgramOptions, container: Container | None) -> None:
+        """Raises Refusal if the program needs a feature that this switch runs without."""
+        is_needed = {
+            ProgramFeature.CONTAINERS: container is not None,
+            ProgramFeature.KERNEL_GENERATOR: options.generator == KERNEL,
+            ProgramFeature.OPENED_PORTS: bool(options.open),
+        }
+        provided = {extension.provides for extension in self.extensions}
+        for feature in ProgramFeature:
+            if is_needed[feature] and feature not in provided:
+                raise Refusal(f"this switch runs without {feature.value}: use one that `appswitch up` has started")
 
     def _user(self, request: ProgramRequest, client: ControlClient) -> int:
         """Return the program's user. Raises SwitchError if the client or this switch may not act for that user."""
@@ -204,10 +229,9 @@ class Programs:
         )
 
     def _complete(self, table: Table, entry: ProgramEntry, client_uid: int) -> list[str]:
-        """Add a container's tags, check the result, and return warnings. A Refusal releases the identity."""
+        """Let the extensions complete the identity, check it, and return warnings. A Refusal releases it."""
         try:
-            supervisor.check(entry, client_uid)
-            warnings = self.engine_namespaces.complete(entry)
+            warnings = [warning for extension in self.extensions for warning in extension.admit(entry, client_uid)]
             owners.check_program(table, entry)
             instance_addresses.assign_to_new(table, self._registry, entry)
             return warnings
@@ -221,7 +245,9 @@ class Programs:
             for other in published_ports.conflicting_programs(entry, self._registry.entries.values()):
                 if published_ports.has_exited(other):
                     self._remove([other])  # the kernel's notification has not arrived yet
-            withheld = self.focus.withheld(entry)
+            withheld: dict[Exposure, str] = {}
+            for extension in self.extensions:
+                withheld |= extension.withheld_ports(entry)
             published_ports.reserve(entry, self._registry.entries.values(), uid, without=withheld)
             # An application's runner reports them itself, even if it does not show the program's output.
             return [] if app_tags.MANAGED in dict(entry.identity.tags) else list(withheld.values())
@@ -237,17 +263,21 @@ class Programs:
         traced = entry.options.generator == PTRACE
         entry.device = descriptors.device_kind(request)
         fds = descriptors.group_by_kind(request, client.fds, has_listener=not traced)
-        self.kernel.attach(entry, fds)
+        for extension in self.extensions:
+            extension.attach(entry, fds)
         entry.fds |= (fds | self.tracers.start(entry)) if traced else fds
         client.fds = []
         entry.since = time.time()
         if siblings := self._registry.siblings(entry):  # they share their acceptors and ports, so also a worker
-            entry.worker, entry.fenced = siblings[0].worker, siblings[0].fenced
+            entry.worker = siblings[0].worker
+            entry.fenced = siblings[0].fenced
         elif (fenced := self._isolation.worker_for(entry.identity.uid)) is None:
             entry.worker = self.pool.assign(entry)
         else:
-            entry.worker, entry.fenced = fenced, "its user's programs have stalled workers"
-        entry.attached = client.busy = True
+            entry.worker = fenced
+            entry.fenced = "its user's programs have stalled workers"
+        entry.attached = True
+        client.busy = True
         self._save(entry)
         try:
             with closing(Table(self._run_dir.table)) as table:
@@ -256,7 +286,8 @@ class Programs:
                 table.put_program(entry.number, entry.record())
                 instance_addresses.publish(table, entry)  # first, or its hostname would briefly be balanced
                 table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
-                self.engine_namespaces.update_for(table, entry)
+                for extension in self.extensions:
+                    extension.update_table(table, entry)
                 is_on_other_hosts = any(claim.host for claim in table.claims(entry.identity.vip))
             # No events are requested: EPOLLHUP is reported anyway, when the last process under the filter exits.
             self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))
@@ -273,18 +304,17 @@ class Programs:
             raise SwitchError(f"the switch cannot register the program ({error}): see {self._run_dir.log}") from None
         self.takeovers.on_attach(entry)
         shared = is_on_other_hosts or len(self._registry.sharing(entry.identity.vip)) > 1
-        has_hooks = "hooks" in entry.fds  # BPF programs of `--generator kernel`, whose maps the compiler writes
-        helpers: tuple[str, ...] = ("compiler",) if has_hooks else ()
-        if traced or entry.wants_signal_tracer:
-            helpers += ("tracer",)
-        self.starting.wait(entry.number, client, shared=shared, also=helpers)
-        if has_hooks:
-            self.kernel.when_compiled(partial(self.starting.on_attached, entry.number, "compiler"))
+        delaying = {type(each).__name__: each for each in self.extensions if each.delays_start(entry)}
+        tracer = ("tracer",) if traced or entry.wants_signal_tracer else ()
+        self.starting.wait(entry.number, client, shared=shared, also=(*delaying, *tracer))
+        for name, extension in delaying.items():
+            extension.when_applied(partial(self.starting.on_attached, entry.number, name))
         self._attach_to_relay(entry)
         self._attach_to_worker(entry, again=False)
         if entry.wants_signal_tracer:
             self._signal_tracers.start(entry)
-        self.focus.on_change([entry])
+        for extension in self.extensions:
+            extension.on_programs_changed([entry])
         log.debug("program %d of user %d is %s", entry.number, entry.identity.uid, entry.identity.label)
 
     def _on_traced(self, number: int, refusal: str | None) -> None:
@@ -346,11 +376,13 @@ class Programs:
         try:
             if not self._shutdown.stop_if_run_dir_lost():
                 self._delete_rows()
-                self.focus.on_change(ended)
+                for extension in self.extensions:
+                    extension.on_programs_changed(ended)
         finally:
             for entry in ended:
                 self._keeper.drop(f"program/{entry.number}")
-                self.kernel.on_program_exit(entry)
+                for extension in self.extensions:
+                    extension.release(entry)
                 self._device_closer.add(entry.fds.pop("device", []))
                 self._loop.close_later(fd for fds in entry.fds.values() for fd in fds)
                 entry.fds = {}
@@ -372,7 +404,8 @@ class Programs:
 
     def _delete_rows(self) -> None:
         """Delete the rows of exited programs. On a full disk, this is retried when the next program exits."""
-        ended, self._undeleted = self._undeleted, []
+        ended = self._undeleted
+        self._undeleted = []
         with closing(Table(self._run_dir.table)) as table:
             self._remove_sockets(table, {entry.number for entry in ended})
             for entry in ended:
@@ -380,7 +413,8 @@ class Programs:
                     table.delete_program(entry.number)
                     table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
                     instance_addresses.withdraw(table, entry)
-                    self.engine_namespaces.update_for(table, entry)
+                    for extension in self.extensions:
+                        extension.update_table(table, entry)
                 except OSError as error:
                     log.error(
                         "the rows of program %d, which has exited, cannot be removed yet: %s", entry.number, error
@@ -419,16 +453,21 @@ class Programs:
         """Move a program (0 if unknown) that has stalled its worker to a dedicated worker, with its siblings."""
         if (worker := self._isolation.on_stall(child, number, cause)) is None:
             return
-        stalling, successor = self._registry.entries[number], self._workers[worker]
+        stalling = self._registry.entries[number]
+        successor = self._workers[worker]
         for entry in (stalling, *self._registry.siblings(stalling)):
             self._worker_fds.move(entry.number, entry.worker, worker)
-            entry.worker, entry.fenced = worker, stalling.fenced
+            entry.worker = worker
+            entry.fenced = stalling.fenced
             self._save(entry)
             if successor.alive:
                 self._worker_fds.send_to(worker, successor, entry.number)
                 self._attach_to_worker(entry, again=True)
         if not successor.alive:
             self._children.start(successor)
+
+    def _set_tags(self, entry: ProgramEntry, tags: Tags) -> None:
+        self.tagging.notify_children(entry, tags)
 
     def _save(self, entry: ProgramEntry) -> None:
         item = entry.stored_item()
@@ -442,10 +481,6 @@ class Programs:
                 self.takeovers.on_claim(entry)
             case messages.CallInterrupted(number, tid, call) if entry := self._registry.entries.get(number):
                 self._signal_tracers.on_interrupted(entry, tid, call)
-            case messages.Synchronized(request):
-                self.focus.barrier.on_answer(child, request)
-            case messages.Compiled(request):
-                self.kernel.on_compiled(request)
             case messages.Keep(key, fds, number) if entry := self._registry.entries.get(number):
                 self._worker_fds.store(entry.worker, key, number, fds)
             case messages.Forget(key) if child.channel is not None:
@@ -453,3 +488,6 @@ class Programs:
                 self._worker_fds.forget(self._workers.index(child), key, child)
             case messages.Keep(fds=fds) | messages.Alarm(fds):
                 self._loop.close_later(fds)
+            case _:
+                for extension in self.extensions:
+                    extension.on_message(child, message)

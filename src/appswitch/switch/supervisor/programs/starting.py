@@ -30,7 +30,7 @@ class StartingPrograms:
         self._relay_timeouts: dict[int, int] = {}
 
     def wait(self, number: int, client: ControlClient, *, shared: bool, also: tuple[str, ...] = ()) -> None:
-        """Wait for the worker, for the relay if the virtual IP is `shared`, and for the roles in `also`."""
+        """Wait for the worker, for the relay if the virtual IP is `shared`, and for those named in `also`."""
         self._clients[number] = client
         self._awaited[number] = {"worker", "relay", *also} if shared else {"worker", *also}
         if shared:

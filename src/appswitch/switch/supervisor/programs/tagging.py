@@ -2,7 +2,7 @@
 
 The new tags are written into the service table. They are then sent to the two children that enforce policy for the
 program: its worker (TCP) and the relay (UDP). Each message has a number, which the child confirms. The client gets its
-reply after the last confirmation, and after the BPF maps of `--generator kernel`, if any, are up to date.
+reply after the last confirmation, and after each extension has applied the tags too.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from appswitch.channel import messages
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ChangeTags
-from appswitch.features.kernel.supervisor import KernelPrograms
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.containers.engine_tags import is_reserved
@@ -28,6 +27,7 @@ from appswitch.switch.policy import owners
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
+from appswitch.switch.supervisor.extension import SupervisorExtension
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
 
@@ -39,12 +39,11 @@ class _PendingReply(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class Tagging:
-    """Changes tags. `save` stores a program for the next supervisor. `on_retagged` gets those that a user changed."""
+    """Changes tags. `save` stores a program for the next supervisor."""
 
     _context: SupervisorContext
-    _kernel: KernelPrograms
+    _extensions: Sequence[SupervisorExtension]
     _save: Callable[[ProgramEntry], None]
-    _on_retagged: Callable[[list[ProgramEntry]], None]
     _message_numbers: count[int] = field(default_factory=count)
     _pending: dict[ControlClient, _PendingReply] = field(default_factory=dict)
 
@@ -66,14 +65,16 @@ class Tagging:
             reply.unconfirmed.update(self.notify_children(entry, changed.identity.tags))
             names = {"name": entry.identity.name, "part": entry.identity.part}
             reply.rows.append({"id": entry.number, **names, "tags": entry.record()["tags"]})
-        self._on_retagged(entries)
+        for extension in self._extensions:
+            extension.on_retagged(entries)
         self._answer_confirmed()
 
     def notify_children(self, entry: ProgramEntry, tags: Tags) -> list[int]:
         """Give a program the tags that are already in the table. Return the numbers of the messages sent."""
         entry.identity = replace(entry.identity, tags=tags)
         self._save(entry)
-        roles, numbers = self._context.roles, []
+        roles = self._context.roles
+        numbers = []
         for child in (roles.workers[entry.worker], roles.relay):
             if child.alive:  # otherwise its replacement gets the whole program
                 numbers.append(next(self._message_numbers))
@@ -92,7 +93,7 @@ class Tagging:
         for client, reply in list(self._pending.items()):
             if not reply.unconfirmed:
                 del self._pending[client]
-                self._kernel.when_compiled(partial(self._answer, client, reply.rows))
+                _when_applied(self._extensions, partial(self._answer, client, reply.rows))
 
     def _answer(self, client: ControlClient, rows: list[wire.Message]) -> None:
         if client in self._context.control:  # it is still connected
@@ -100,7 +101,8 @@ class Tagging:
 
     def _select(self, client: ControlClient, request: ChangeTags) -> list[ProgramEntry]:
         """Return the programs with the requested number, name or address. Raises SwitchError if that is refused."""
-        target, running = request.target, self._context.registry.attached()
+        target = request.target
+        running = self._context.registry.attached()
         with closing(Table(self._context.run_dir.table, readonly=True)) as table:
             name = short_names.full_name(table, target).lower()
         selected = [
@@ -122,6 +124,14 @@ class Tagging:
             hint = f"did you mean {suggestions[0]!r}?" if suggestions else "`appswitch ps` shows those that do"
             raise SwitchError(f"no program {target[:80]!r} runs on this host: {hint}")
         return selected
+
+
+def _when_applied(extensions: Sequence[SupervisorExtension], then: Callable[[], object]) -> None:
+    """Call `then` when each of these extensions enforces what the table says."""
+    if extensions:
+        extensions[0].when_applied(partial(_when_applied, extensions[1:], then))
+    else:
+        then()
 
 
 def _with_changed_tags(entries: list[ProgramEntry], changes: Sequence[str]) -> list[ProgramEntry]:

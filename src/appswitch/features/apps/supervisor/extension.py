@@ -1,0 +1,47 @@
+"""Attaches applications, and the ports that they open for a browser, to the supervisor."""
+
+from __future__ import annotations
+
+from appswitch.channel import messages
+from appswitch.channel.codec import Message
+from appswitch.control import requests
+from appswitch.features.apps.supervisor import app_query
+from appswitch.features.apps.supervisor.focus import Focus
+from appswitch.features.apps.supervisor.open_request import OpenRequests
+from appswitch.model.options.exposure import Exposure
+from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.supervisor.children.child import Child
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.dispatch import Dispatcher
+from appswitch.switch.supervisor.extension import ProgramControl, SupervisorExtension
+from appswitch.trap.extension import ProgramFeature
+
+
+class Applications(SupervisorExtension):
+    """Answers the requests of `appswitch app`, and moves the host's ports to the copy that has the focus."""
+
+    provides = ProgramFeature.OPENED_PORTS
+
+    def __init__(self, context: SupervisorContext, programs: ProgramControl) -> None:
+        self._focus = Focus(context, programs.save)
+        self._open_requests = OpenRequests(context, programs.save, programs.remove, self._focus.update)
+
+    def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
+        dispatcher.on(requests.OpenPort, self._open_requests.handle)
+        dispatcher.on(requests.SetFocus, self._focus.handle)
+        dispatcher.on(requests.ReserveNames, self._focus.reserve_names)
+        dispatcher.forked(requests.ForgetPorts, app_query.forget_ports)
+        dispatcher.query(requests.GetApp, app_query.application)
+
+    def start(self, *, is_takeover: bool) -> None:
+        self._focus.open()
+
+    def withheld_ports(self, entry: ProgramEntry) -> dict[Exposure, str]:
+        return self._focus.withheld(entry)
+
+    def on_programs_changed(self, entries: list[ProgramEntry]) -> None:
+        self._focus.on_change(entries)
+
+    def on_message(self, child: Child, message: Message) -> None:
+        if isinstance(message, messages.Synchronized):
+            self._focus.barrier.on_answer(child, message.request)

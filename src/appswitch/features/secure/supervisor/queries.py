@@ -1,0 +1,23 @@
+"""Attaches the queries about a secure cluster to the supervisor."""
+
+from __future__ import annotations
+
+from appswitch.control import requests
+from appswitch.features.secure.supervisor import reservations_query
+from appswitch.switch.queries.view import View
+from appswitch.switch.supervisor.dispatch import Dispatcher
+from appswitch.switch.supervisor.extension import SupervisorExtension
+
+
+class TrustQueries(SupervisorExtension):
+    """Answers which certificates, tokens and reserved names the cluster has."""
+
+    def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
+        dispatcher.forked(requests.GetTrustStatus, lambda view, _: _trust_status(view, membership_path))
+        dispatcher.listing(requests.ListReservations, reservations_query.reservations)
+
+
+def _trust_status(view: View, membership_path: str) -> object:
+    from appswitch.features.secure.supervisor import trust_query  # imported in the query's process: it loads X.509
+
+    return trust_query.status(view.run_dir, membership_path, view.cluster)

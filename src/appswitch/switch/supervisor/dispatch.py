@@ -1,0 +1,54 @@
+"""Passes each control request to the handler of its type, in the supervisor or in a forked process."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any, TypeVar
+
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ControlRequest
+from appswitch.linux.process import priority
+from appswitch.switch.queries.view import View
+from appswitch.switch.supervisor.children.query_processes import QueryProcesses
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlClient
+from appswitch.table.store import Table
+
+R = TypeVar("R", bound=ControlRequest)
+
+
+class Dispatcher:
+    """Holds one handler for each type of request. `view` returns a snapshot of the supervisor's state."""
+
+    def __init__(self, context: SupervisorContext, view: Callable[[], View]) -> None:
+        self._processes = QueryProcesses(context.control, view, context.forks)
+        self._handlers: dict[type[ControlRequest], Callable[[ControlClient, Any], None]] = {}
+
+    def dispatch(self, client: ControlClient, request: ControlRequest) -> None:
+        """Call the request's handler. Raises SwitchError if that refuses, or belongs to a missing feature."""
+        if (handler := self._handlers.get(type(request))) is None:
+            raise SwitchError("this switch runs without the feature that answers the request: use `appswitch up`")
+        handler(client, request)
+
+    def on(self, kind: type[R], handler: Callable[[ControlClient, R], None]) -> None:
+        """Add a handler that runs in the supervisor. It replies now or later, or raises SwitchError to refuse."""
+        self._handlers[kind] = handler
+
+    def forked(self, kind: type[R], answer: Callable[[View, R], object]) -> None:
+        """Add a handler that may be slow. It runs in a forked process, and returns its result."""
+        self.on(kind, lambda client, request: self._processes.ask(client, request, lambda view: answer(view, request)))
+
+    def query(self, kind: type[R], answer: Callable[[View, Table, R], object]) -> None:
+        """Add a forked handler that reads the table."""
+        self.forked(kind, lambda view, request: _read_table(answer, view, request))
+
+    def listing(self, kind: type[R], answer: Callable[[View, Table], object]) -> None:
+        """Add a forked handler that reads the table, for a request without arguments."""
+        self.query(kind, lambda view, table, _: answer(view, table))
+
+
+def _read_table(answer: Callable[[View, Table, R], object], view: View, request: R) -> object:
+    priority.reset_priority()
+    with closing(Table(view.run_dir.table, readonly=True)) as table:  # closing it frees a reader slot
+        return answer(view, table, request)
