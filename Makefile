@@ -324,32 +324,32 @@ bench-workloads: core
 # Measure five hosts beside native TCP (as root); writes docs/cluster-benchmarks.md.
 bench-cluster: core
 	@tools/debian-packages.sh iperf iproute2 nginx-light wrk redis-server redis-tools >/dev/null
-	@$(VENV_PYTHON) -m bench.cluster $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.multihost.cluster $(BENCH_ARGS)
 
 # Measure a secure cluster beside WireGuard and stunnel (as root); writes a section of docs/cluster-benchmarks.md.
 bench-secure: core
 	@tools/debian-packages.sh iperf3 iproute2 nftables nginx-light stunnel4 wireguard-go wireguard-tools wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.secure $(BENCH_ARGS)
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.secure $(BENCH_ARGS)
 
 # Measure UDP beside native loopback and a bridge; writes docs/udp-benchmarks.md.
 bench-udp: dev
 	@tools/debian-packages.sh sockperf iperf iproute2 gcc libc6-dev >/dev/null
-	@$(VENV_PYTHON) -m bench.udp $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.features.udp $(BENCH_ARGS)
 
 # Measure Docker's bridge beside AppSwitch (as root); writes docs/container-benchmarks.md.
 bench-containers: dev
 	@tools/debian-packages.sh docker.io busybox-static iproute2 iperf nginx-light wrk redis-server redis-tools gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) tools/build_runtime.py
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.containers $(BENCH_ARGS)
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.containers $(BENCH_ARGS)
 
 # Measure a Service beside kube-proxy (as root); writes docs/kubernetes-benchmarks.md.
 bench-kubernetes: kubernetes-lab
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.kubernetes $(BENCH_ARGS)
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.kubernetes $(BENCH_ARGS)
 
 # Measure a gateway beside HAProxy (as root); writes docs/gateway-benchmarks.md.
 bench-gateway: core
 	@tools/debian-packages.sh haproxy iperf iproute2 iptables nginx-light wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.gateway $(BENCH_ARGS)
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.gateway $(BENCH_ARGS)
 
 # Measure one service with routes, ports, VXLAN, NAT, DNS, a proxy and AppSwitch (as root); writes docs/approaches.md.
 bench-approaches: bpf
@@ -359,41 +359,41 @@ bench-approaches: bpf
 # Measure the kernel generator beside native TCP and a bridge (as root); writes docs/kernel-benchmarks.md.
 bench-kernel: bpf
 	@tools/debian-packages.sh iproute2 nftables nginx-light redis-server redis-tools wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.kernel $(BENCH_ARGS)
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.kernel $(BENCH_ARGS)
 
 # Measure what the number of rules costs a connect.
 bench-policy: core
-	@$(VENV_PYTHON) -m bench.policy $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.features.policy $(BENCH_ARGS)
 
 # Measure how soon five hosts notice a failure (as root); writes docs/detection.md.
 bench-detection: core
 	@tools/debian-packages.sh iproute2 iptables nftables >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.detection $(BENCH_ARGS)
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.detection $(BENCH_ARGS)
 
 # Measure how long `app up` takes for ten parts, beside a native start.
 bench-app: core
-	@$(VENV_PYTHON) -m bench.app $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.features.app $(BENCH_ARGS)
 
 # Measure health checks and balancing on two hosts (as root).
 bench-health: core
 	@tools/debian-packages.sh iproute2 >/dev/null
-	@$(VENV_PYTHON) -m bench.health $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.multihost.health $(BENCH_ARGS)
 
 # Measure what recording a flow costs.
 bench-flows: core
-	@$(VENV_PYTHON) -m bench.flows $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.features.flows $(BENCH_ARGS)
 
 # Measure a connection under each trap generator, beside native loopback.
 bench-generators: core
-	@$(VENV_PYTHON) -m bench.generators $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.features.generators $(BENCH_ARGS)
 
 # Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/scale.md.
 sim: dev
-	@$(VENV_PYTHON) -m bench.scale $(SIM_ARGS)
+	@$(VENV_PYTHON) -m bench.simulation.scale $(SIM_ARGS)
 
 # Measure what signatures cost 5,000 hosts; writes a section of docs/scale.md.
 sim-signing: dev
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.signing $(SIM_ARGS)
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.simulation.signing $(SIM_ARGS)
 
 # Remove .venv and everything that was generated.
 clean:

@@ -1,4 +1,4 @@
-"""The single-host benchmarks: `python -m bench [--quick] [--only CASE]… [--again] [--write DIR]`. See page.py."""
+"""The single-host benchmarks: `python -m bench [--quick] [--only CASE]… [--again] [--write DIR]`. See host/."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 
-from . import allow_list, footprint, page, peers, startup, stores, table, transactions, web
-from .lab import Lab
-from .procs import Unavailable
-from .record import Run
+from .harness import page
+from .harness.lab import Lab
+from .harness.procs import Unavailable
+from .harness.record import Run
+from .host import allow_list, footprint, peers, startup, stores, table, transactions, web
 from .report import host
 
 CASES: dict[str, Callable[[Lab], None]] = {

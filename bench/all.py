@@ -11,8 +11,8 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from . import machine
-from .page import RESULTS_DIR, ROOT
+from .harness import machine
+from .harness.paths import RESULTS_DIR, ROOT
 
 #: The last three install many packages, so they come after everything that measures speed.
 TARGETS = (

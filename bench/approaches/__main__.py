@@ -9,9 +9,9 @@ from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 
-from .. import page
-from ..lab import Lab, need
-from ..procs import Unavailable
+from ..harness import page
+from ..harness.lab import Lab, need
+from ..harness.procs import Unavailable
 from ..report import approaches as report
 from . import experiments
 from .approach import Approach

@@ -13,8 +13,8 @@ from pathlib import Path
 from support.hosts import Host
 from support.program import Program
 
-from .. import web
-from ..procs import Unavailable, brief
+from ..harness.procs import Unavailable, brief
+from ..host import web
 from ..report.approaches import LARGE_MIB, POLL_MS
 from . import answers
 from .approach import CLIENTS, WEB, Application, Approach, Place

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from support.hosts import Host
 
-from ..lab import wait_listening
+from ..harness.lab import wait_listening
 from ..report.approaches import TTL
 from .approach import Application, Approach, Place
 from .testbed import Testbed

@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 import time
 
-from .. import web
-from ..lab import Lab
-from ..procs import Unavailable, brief, until
+from ..harness.lab import Lab
+from ..harness.procs import Unavailable, brief, until
+from ..host import web
 from ..report import approaches as report
 from . import answers
 from .approach import NEIGHBOUR, WEB

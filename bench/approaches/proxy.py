@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ..forwarders import HAPROXY_DEFAULTS
-from ..lab import wait_listening
+from ..harness.lab import wait_listening
+from ..host.forwarders import HAPROXY_DEFAULTS
 from .approach import SERVICES, Application, Approach, Place
 from .testbed import Testbed
 

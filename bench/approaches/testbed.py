@@ -12,8 +12,8 @@ from support.hosts import Host, Hosts, Namespace
 from support.modes import MYSELF
 from support.program import Program
 
-from ..procs import Unavailable
-from ..switch import command
+from ..harness.procs import Unavailable
+from ..harness.switch import command
 
 
 class Testbed:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 
-from ..record import Run
-from ..stats import NOT_MEASURED, Figure, Results
+from ..harness.record import Run
+from ..harness.stats import NOT_MEASURED, Figure, Results
 from .tables import figure, gaps, made, reflow, spread, table
 
 NAME = "approaches"

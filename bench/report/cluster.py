@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ..lab import Lab
-from ..record import Run
-from ..stats import Results, quantile, ratio
+from ..harness.lab import Lab
+from ..harness.record import Run
+from ..harness.stats import Results, quantile, ratio
 from . import delay
 from .tables import beside, figure, gaps, made, reflow, spread, table
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from .. import charts, traps
-from ..record import Run
-from ..stats import Results, ratio
+from ..harness import traps
+from ..harness.record import Run
+from ..harness.stats import Results, ratio
+from . import charts
 from .tables import TRAPS_LEGEND, figure, gaps, made, reflow, span, spread, table, trap_counts
 
 NAME = "container-benchmarks"

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ..delay import APPSWITCH, CASE, CELLS, CONNECTIONS, LINK_LOAD, NATIVE, ONE_WAY_US, WORKER_TIME
-from ..stats import Results, ratio
+from ..harness.stats import Results, ratio
+from ..multihost.delay import APPSWITCH, CASE, CELLS, CONNECTIONS, LINK_LOAD, NATIVE, ONE_WAY_US, WORKER_TIME
 from .tables import IDLE_CORES, figure, idle_cores, spread, table
 
 VARIANTS = (NATIVE, APPSWITCH)

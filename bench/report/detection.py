@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ..lab import Settings
-from ..record import Run
+from ..harness.lab import Settings
+from ..harness.record import Run
 from .tables import gaps, made, reflow, spread, table
 
 NAME = CASE = "detection"

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ..record import Run
-from ..stats import ratio
+from ..harness.record import Run
+from ..harness.stats import ratio
 from .tables import figure, gaps, made, reflow, spread, table
 
 NAME = "gateway-benchmarks"

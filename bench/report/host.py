@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from .. import allow_list, footprint, peers, startup, stores, transactions, web
-from .. import table as large
-from ..lab import REFERENCE_ROUNDS, Lab
-from ..record import Run
-from ..stats import Results, ratio
+from ..harness.lab import REFERENCE_ROUNDS, Lab
+from ..harness.record import Run
+from ..harness.stats import Results, ratio
+from ..host import allow_list, footprint, peers, startup, stores, transactions, web
+from ..host import table as large
 from . import peers as alternatives
 from .tables import IDLE_CORES, beside, figure, gaps, idle_cores, made, reflow, spread, table
 

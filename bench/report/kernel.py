@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ..record import Run
-from ..stats import Results
+from ..harness.record import Run
+from ..harness.stats import Results
 from .tables import gaps, made, reflow, spread, table
 
 NAME = "kernel-benchmarks"

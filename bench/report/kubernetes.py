@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from .. import traps
-from ..record import Run
-from ..stats import ratio
+from ..harness import traps
+from ..harness.record import Run
+from ..harness.stats import ratio
 from .tables import TRAPS_LEGEND, figure, gaps, made, reflow, spread, table, trap_counts
 
 NAME, REQUESTS = "kubernetes-benchmarks", "requests"

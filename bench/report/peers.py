@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ..peers import APPSWITCH, CASE, CELLS, PEERS
-from ..record import Run
+from ..harness.record import Run
+from ..host.peers import APPSWITCH, CASE, CELLS, PEERS
 from .tables import spread, table
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ..lab import Lab, Settings
-from ..record import Run
-from ..stats import Results
-from ..web import CONNECTIONS
+from ..harness.lab import Lab, Settings
+from ..harness.record import Run
+from ..harness.stats import Results
+from ..host.web import CONNECTIONS
 from .tables import IDLE_CORES, idle_cores, load_before, machine, reflow, replace_section, spread, table
 
 FILE, HEADING = "cluster-benchmarks.md", "## Encryption"

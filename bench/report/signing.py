@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..record import Run
+from ..harness.record import Run
 from .tables import figure, load_before, machine, reflow, replace_section, spread, table
 
 FILE, HEADING, NEXT_HEADING = "scale.md", "## Signatures", "## What is not simulated"

@@ -6,11 +6,11 @@ import re
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 
-from .. import traps
-from ..cpu import idle_case
-from ..machine import BACKGROUND_CORES, IDLE
-from ..record import Run
-from ..stats import NOT_MEASURED, Figure, Results, ratio
+from ..harness import traps
+from ..harness.cpu import idle_case
+from ..harness.machine import BACKGROUND_CORES, IDLE
+from ..harness.record import Run
+from ..harness.stats import NOT_MEASURED, Figure, Results, ratio
 
 WIDTH = 118
 IDLE_CORES = "idle cores"

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ..lab import Lab
-from ..record import Run
-from ..stats import Figure, Results, ratio
+from ..harness.lab import Lab
+from ..harness.record import Run
+from ..harness.stats import Figure, Results, ratio
 from .tables import figure, gaps, made, reflow, span, spread, table
 
 NATIVE, BRIDGE, RELAYED, APPSWITCH = "native loopback", "bridge", "by the relay", Lab.APPSWITCH

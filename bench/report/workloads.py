@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from .. import charts, traps, web
-from ..record import Run
-from ..stats import Results
+from ..harness import traps
+from ..harness.record import Run
+from ..harness.stats import Results
+from ..host import web
+from . import charts
 from .tables import TRAPS_LEGEND, figure, gaps, idle_cores, made, reflow, spread, table, trap_counts
 
 NAME, PLOT = "workload-benchmarks", "workloads.svg"

@@ -1,4 +1,4 @@
-"""Runs the workloads, as root: `python -m bench.workloads [--only NAME,…] [--networks NAME,…]`. See page.py."""
+"""Runs the workloads, as root: `python -m bench.workloads [--only NAME,…] [--networks NAME,…]`. See harness/page.py."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from operator import sub
 
 from appswitch.linux.process import procfs
 
-from .. import machine, page, traps
-from ..cpu import process_times
-from ..lab import Lab
-from ..procs import Unavailable
+from ..harness import machine, page, traps
+from ..harness.cpu import process_times
+from ..harness.lab import Lab
+from ..harness.procs import Unavailable
+from ..harness.stats import Load
+from ..harness.switch import Switch
 from ..report import workloads as report
-from ..stats import Load
-from ..switch import Switch
 from .networks import NETWORKS, Network, Switched
 from .stacks import PYTHON, WORKLOADS, Stack, php_fpm
 

@@ -6,11 +6,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import ExitStack
 
-from .. import bridge, names
-from ..lab import Lab, need
-from ..namespace import Namespace
+from ..harness import bridge, names
+from ..harness.lab import Lab, need
+from ..harness.namespace import Namespace
+from ..harness.switch import Switch
 from ..report.workloads import APPSWITCH, BRIDGE, FLOOR, NATIVE
-from ..switch import Switch
 
 #: The names of the programs on a host. On the bridge and under AppSwitch, each has its own address.
 WEB, APP, STORE, DNS, CLIENT = PROGRAMS = "web", "app", "store", "dns", "client"

@@ -9,10 +9,11 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from .. import stores, throughput, web
-from ..lab import Lab, need, parse_load
-from ..procs import Unavailable, brief, until
-from ..stats import Load
+from ..harness import throughput
+from ..harness.lab import Lab, need, parse_load
+from ..harness.procs import Unavailable, brief, until
+from ..harness.stats import Load
+from ..host import stores, web
 from .networks import APP, CLIENT, OUTSIDE, STORE, WEB, Network
 
 PYTHON = "/usr/bin/python3"

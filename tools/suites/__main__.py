@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from bench.origin import origin
+from bench.harness.origin import origin
 
 from support.command import command_for
 from support.modes import possible

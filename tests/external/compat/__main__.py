@@ -11,8 +11,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from bench.machine import commit
-from bench.origin import origin
+from bench.harness.machine import commit
+from bench.harness.origin import origin
 
 from . import report
 from .lanes import LANES

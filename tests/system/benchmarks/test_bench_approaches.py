@@ -10,8 +10,8 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from bench.approaches import answers
 from bench.approaches.answers import Answer
-from bench.lab import FULL
-from bench.record import Run
+from bench.harness.lab import FULL
+from bench.harness.record import Run
 from bench.report import approaches as report
 
 

@@ -12,10 +12,12 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from bench import __main__ as host
-from bench import allow_list, cpu, footprint, forwarders, peers, stores, transactions, udp, web
-from bench.lab import Lab, Settings
-from bench.procs import Unavailable
-from bench.record import Run
+from bench.features import udp
+from bench.harness import cpu
+from bench.harness.lab import Lab, Settings
+from bench.harness.procs import Unavailable
+from bench.harness.record import Run
+from bench.host import allow_list, footprint, forwarders, peers, stores, transactions, web
 
 SHORT = Settings(rounds=2, transfer_s=0.01, transactions=1, starts=1, idle_s=0)
 #: What programs print, by a word of their command line.

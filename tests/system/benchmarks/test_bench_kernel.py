@@ -5,8 +5,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
-from bench.lab import FULL
-from bench.record import Run
+from bench.harness.lab import FULL
+from bench.harness.record import Run
 from bench.report import kernel as report
 
 

@@ -12,11 +12,13 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from bench import __main__ as host
-from bench import cluster, detection, machine, page, scale_plot, udp
-from bench.lab import FULL, Lab
-from bench.procs import Unavailable
-from bench.record import Run
-from bench.report import scale
+from bench.features import udp
+from bench.harness import machine, page
+from bench.harness.lab import FULL, Lab
+from bench.harness.procs import Unavailable
+from bench.harness.record import Run
+from bench.multihost import cluster, detection
+from bench.report import scale, scale_plot
 
 NATIVE, BRIDGE, OWN = "native loopback", "veth + bridge", "AppSwitch"
 CELL = "Redis, new connections"

@@ -10,9 +10,10 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
-from bench import machine, scale
+from bench.harness import machine
 from bench.report import signing
 from bench.report.tables import section_of
+from bench.simulation import scale
 
 #: What makes a scene short.
 _LESS: dict[str, Any] = {"seconds": 1.0, "count": 1, "deaths": 1, "worlds": 1, "services": 10}
@@ -36,13 +37,13 @@ def _small(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 def test_the_simulation_covers_everything_on_the_page(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(sys, "argv", ["bench.scale", "--workers", "1", "--write", str(tmp_path)])
+    monkeypatch.setattr(sys, "argv", ["bench.simulation.scale", "--workers", "1", "--write", str(tmp_path)])
     assert scale.main() == 0
     text = (tmp_path / "scale.md").read_text()
     own = text.replace(section_of(text, signing.HEADING), "")
     rows = [line for line in own.splitlines() if line.startswith("| ") and "---" not in line]
     assert len(rows) == 3 + 8 + 4 + 5
-    monkeypatch.setattr(sys, "argv", ["bench.scale", "--again", "--write", str(tmp_path / "again")])
+    monkeypatch.setattr(sys, "argv", ["bench.simulation.scale", "--again", "--write", str(tmp_path / "again")])
     assert scale.main() == 0
     assert (tmp_path / "again" / "scale.md").read_text() == text
 
@@ -54,7 +55,7 @@ def test_an_interrupt_ends_the_processes_and_writes_nothing(
         raise KeyboardInterrupt
 
     monkeypatch.setattr(scale, "as_completed", interrupted)
-    monkeypatch.setattr(sys, "argv", ["bench.scale", "--workers", "1", "--write", str(tmp_path)])
+    monkeypatch.setattr(sys, "argv", ["bench.simulation.scale", "--workers", "1", "--write", str(tmp_path)])
     assert scale.main() == 130
     assert "interrupted" in capsys.readouterr().err
     assert multiprocessing.active_children() == []

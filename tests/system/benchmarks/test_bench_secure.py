@@ -7,11 +7,13 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
-from bench import cluster, page, signing
-from bench.lab import FULL, Lab, Settings
-from bench.procs import Procs
-from bench.record import Run
+from bench.harness import page
+from bench.harness.lab import FULL, Lab, Settings
+from bench.harness.procs import Procs
+from bench.harness.record import Run
+from bench.multihost import cluster
 from bench.report import secure
+from bench.simulation import signing
 
 BEFORE, AFTER = "# Title\n\n## First\n\nText.\n", "\n## What is not simulated\n\nMore.\n"
 

@@ -7,8 +7,8 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
-from bench.procs import Unavailable
-from bench.sockperf import arrived, counted, number, received
+from bench.features.sockperf import arrived, counted, number, received
+from bench.harness.procs import Unavailable
 
 PING_PONG = """\
 sockperf: \x1b[2;35m== version #3.7-no.git == \x1b[0m

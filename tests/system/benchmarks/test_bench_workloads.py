@@ -12,9 +12,10 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
-from bench import kubernetes, machine, page, traps
-from bench.lab import FULL, Lab
-from bench.record import Run
+from bench.features import kubernetes
+from bench.harness import machine, page, traps
+from bench.harness.lab import FULL, Lab
+from bench.harness.record import Run
 from bench.report import workloads as report
 from bench.workloads import stacks
 from bench.workloads.__main__ import PAGE

@@ -9,7 +9,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from bench.report.scale import SHARES, columns, serf, suspicion
-from bench.scale_scenes import play
+from bench.simulation.scale_scenes import play
 
 #: Protocol periods until a death is suspected, on average; octets in streams that a newcomer costs each of the others.
 DETECTION, JOINING = 1.6, 250

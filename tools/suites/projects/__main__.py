@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from bench.origin import origin
+from bench.harness.origin import origin
 
 from support.command import installed_command
 from support.hosts import Hosts

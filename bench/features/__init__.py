@@ -1,0 +1,15 @@
+"""Measures what single features cost. `make bench-NAME` runs the module of that name.
+
+These write a page in docs/:
+
+    udp         datagrams, with its own programs and with the standard tools in sockperf
+    containers  containers under AppSwitch and on Docker's bridge
+    kubernetes  a Service through AppSwitch and through kube-proxy
+
+These print a table:
+
+    app         how long `app up` takes
+    flows       the recording of a connection
+    generators  a connection under each generator
+    policy      a connect under many rules
+"""

@@ -1,0 +1,7 @@
+"""The folders that the benchmarks read from and write to."""
+
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+PROGRAMS = ROOT / "bench" / "programs"
+RESULTS_DIR = ROOT / "build" / "bench"

@@ -1,0 +1,11 @@
+"""Measures AppSwitch across hosts, which are network namespaces. `make bench-NAME` runs a benchmark, as root.
+
+The benchmarks are:
+
+    cluster    the overhead between five hosts; its case over a link with latency is in delay
+    secure     a secure cluster compared with WireGuard and stunnel
+    kernel     new connections under the kernel generator
+    gateway    a gateway compared with HAProxy
+    detection  how soon the hosts notice that one of them has failed
+    health     how soon a failing instance is skipped, and the request rate with a slow or hanging one
+"""

@@ -1,0 +1,12 @@
+"""Holds the small programs that the benchmarks run. Those in C are compiled when a run needs them.
+
+The programs are:
+
+    transact.c  a client and server of one-byte transactions
+    peer.py     the same in Python, which needs no compiler
+    udp.c       clients and servers of datagrams
+    lookup.c    a client of name lookups
+    link.c      an emulated link with latency
+    floor.c     runs a command under the bare traps
+    flows.c     times the compiled core's recording of a flow
+"""

@@ -1,0 +1,121 @@
+"""Clusters of 10 to 5,000 simulated hosts: `python -m bench.simulation.scale [--quick] [--again] [--write DIR]`.
+
+Writes docs/scale.md and docs/scale.svg. Each cell is a scene (scale_scenes.py) with its own seed, in a process of its
+own.
+"""
+
+from __future__ import annotations
+
+import argparse
+import datetime
+import json
+import multiprocessing
+import os
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor, as_completed
+from pathlib import Path
+from typing import Any
+
+from ..harness import machine
+from ..harness.paths import RESULTS_DIR, ROOT
+from ..report import scale as report
+from ..report import scale_plot, signing
+from ..report.tables import replace_section, section_of
+from .scale_scenes import play
+
+SIZES = (10, 100, 1000, 5000)
+LOSSES = (0.0, 0.1, 0.3)
+
+Cell = tuple[str, dict[str, Any]]
+_COUNTS = {  # by size; quick runs take a fraction
+    "rows": {10: 100, 100: 40, 1000: 4, 5000: 2},
+    "detection": {10: (1, 100), 100: (1, 40), 1000: (20, 2), 5000: (100, 1)},
+    "everybody": {10: 20, 100: 8, 1000: 1, 5000: 1},
+    "idle": {10: 300.0, 100: 60.0, 1000: 9.0, 5000: 2.0},
+    "whole": {10: 300.0, 100: 60.0, 1000: 4.0, 5000: 0.5},
+    "load": {10: 30.0, 100: 9.0, 1000: 3.0, 5000: 0.5},
+}
+
+
+def cells(quick: bool) -> Iterator[Cell]:
+    """Yield each scenario to simulate with its arguments, slowest first."""
+    for size in reversed([size for size in SIZES if size < 1000 or not quick]):
+        yield "everybody", {"size": size, "deaths": _COUNTS["everybody"][size]}
+        yield "joining", {"size": size}
+        deaths, worlds = _COUNTS["detection"][size]
+        worlds = max(1, worlds // 10) if quick else worlds
+        for loss in (LOSSES[0], LOSSES[-1]):
+            yield "detection", {"size": size, "loss": loss, "deaths": deaths, "worlds": worlds}
+        for loss in LOSSES:
+            yield "rows", {"size": size, "loss": loss, "count": _COUNTS["rows"][size]}
+        yield "load", {"size": size, "services": 10_000, "changes": 10.0, "seconds": _COUNTS["load"][size]}
+        yield "idle", {"size": size, "seconds": _COUNTS["idle"][size]}
+        yield "idle", {"size": size, "seconds": _COUNTS["whole"][size], "whole": True}
+    seconds = 40.0 if quick else 80.0
+    yield "lossy", {"size": 100, "loss": LOSSES[-1], "seconds": seconds}
+    yield "slow", {"size": 50, "lag": 30.0, "seconds": seconds}
+    yield "slow", {"size": 50, "lag": 16.0, "seconds": seconds, "paused": True}
+
+
+def simulate(quick: bool, workers: int) -> report.Run:
+    """Simulate all cells in a process pool."""
+    started_at = time.monotonic()
+    run = report.Run(datetime.date.today().isoformat(), machine.describe())
+    context = multiprocessing.get_context("spawn")
+    # The workers ignore Ctrl-C; this process terminates them.
+    ignore = (signal.SIGINT, signal.SIG_IGN)
+    with ProcessPoolExecutor(workers, context, signal.signal, ignore, max_tasks_per_child=1) as pool:
+        running = {
+            pool.submit(play, name, arguments | {"seed": number + 1}): (name, arguments)
+            for number, (name, arguments) in enumerate(cells(quick))
+        }
+        try:
+            for done in as_completed(running):
+                name, arguments = running[done]
+                run.cells.append((name, arguments, done.result()))
+                print(f"{name} {arguments}: {done.result()['seconds']:.0f} s", file=sys.stderr, flush=True)
+        except BaseException:
+            pool.shutdown(wait=False, cancel_futures=True)
+            for process in multiprocessing.active_children():
+                process.terminate()
+                process.join()
+            raise
+    run.seconds = time.monotonic() - started_at
+    return run
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="bench.simulation.scale", description=__doc__)
+    parser.add_argument("--quick", action="store_true", help="up to 100 hosts, fewer repetitions")
+    parser.add_argument("--again", action="store_true", help="simulate nothing: the page of the last run")
+    parser.add_argument("--workers", type=int, default=min(2, os.cpu_count() or 1))
+    parser.add_argument("--write", type=Path, metavar="DIR", help="default: docs; with --quick, build/bench")
+    options = parser.parse_args()
+    options.write = options.write or (RESULTS_DIR if options.quick else ROOT / "docs")
+    results_file = RESULTS_DIR / f"scale{'-part' if options.quick else ''}.json"
+    if not options.again:
+        try:
+            run = simulate(options.quick, options.workers)
+        except KeyboardInterrupt:
+            print("bench: interrupted; nothing was written", file=sys.stderr)
+            return 130
+        results_file.parent.mkdir(parents=True, exist_ok=True)
+        results_file.write_text(json.dumps(vars(run), indent=1))
+    elif not results_file.exists():
+        print(f"bench: there is no {results_file}: simulate first, without --again", file=sys.stderr)
+        return 1
+    run = report.Run(**json.loads(results_file.read_text()))
+    options.write.mkdir(parents=True, exist_ok=True)
+    (options.write / "scale.svg").write_text(scale_plot.svg(run))
+    signed = section_of((ROOT / "docs" / signing.FILE).read_text(), signing.HEADING)  # signing.py writes it
+    text = replace_section(report.markdown(run), signing.HEADING, signed, signing.NEXT_HEADING)
+    (options.write / "scale.md").write_text(text)
+    print(f"bench: {run.seconds:.0f} s; every figure is in {results_file}", file=sys.stderr)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
