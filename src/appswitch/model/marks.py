@@ -7,6 +7,7 @@ The mark of a drain also has the progress of a stop. Two further causes impose n
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from enum import Enum, auto
 from typing import NamedTuple
 
 from appswitch.model.states import DRAINING, SLOW, STALLED, STARTING, STOPPING, UNHEALTHY, UP
@@ -22,6 +23,19 @@ GATEWAY6 = "gateway 6"
 #: Used in place of a program's number to mark all programs of this host, including future ones.
 HOST = 0
 DEFAULT_GRACE = 15.0  # seconds
+
+
+class StopState(Enum):
+    """How far the stop of a program has come. `switch/supervisor/programs/stopping.py` has the transitions."""
+
+    #: It gets no new connections from the hosts that know of the stop, and its open ones are awaited.
+    DRAINING = auto()
+    #: Its open connections are still awaited, and its ports for other hosts refuse new ones.
+    REFUSING = auto()
+    #: It has got SIGTERM, and its exit is awaited.
+    TERMINATING = auto()
+    #: Nothing is awaited: the program is only drained, or the caller of the stop terminates it.
+    SETTLED = auto()
 
 
 class Mark(NamedTuple):
@@ -44,6 +58,13 @@ class Mark(NamedTuple):
     original: Sequence[str] = ()
     signalled: Sequence[str] = ()
     refusing: bool = False
+
+    @property
+    def stop_state(self) -> StopState:
+        """The progress of the stop that a drain's mark records."""
+        if self.until is not None:
+            return StopState.REFUSING if self.refusing else StopState.DRAINING
+        return StopState.SETTLED if self.overdue_at is None else StopState.TERMINATING
 
 
 Marks = Mapping[str, Mark]

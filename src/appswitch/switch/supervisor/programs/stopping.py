@@ -2,8 +2,13 @@
 
 A host that does not know of the stop yet still sends connections. So a program's *real ports* (host ports for other
 hosts) start refusing before it is signalled, and the connections that reached them by then are awaited, too. Progress
-is saved in the program's `Mark` in the service table: connections are awaited until `until`, and the grace period after
-SIGTERM ends at `overdue_at`.
+is saved in the program's `Mark` in the service table, whose `stop_state` passes through these states:
+
+    DRAINING -> REFUSING        it has no connections, but a real port still accepts
+    either   -> TERMINATING     it has no connections and no real port accepts, or `until` has passed
+    either   -> SETTLED         likewise, if the caller terminates the program itself
+
+While it is TERMINATING, further processes get SIGTERM as they are due (stop_order.py), until the program has exited.
 
 In a cluster, other hosts first get half a second to learn of the stop. Each SIGTERM is followed by SIGCONT.
 """
@@ -19,7 +24,7 @@ from appswitch.linux.isolation import namespace
 from appswitch.linux.process import program_processes
 from appswitch.linux.process.program_processes import ProcessInfo
 from appswitch.linux.sockets import sock_diag
-from appswitch.model.marks import DRAIN, Mark
+from appswitch.model.marks import DRAIN, Mark, StopState
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import STOPPING
 from appswitch.switch.queries.connections import connections
@@ -32,7 +37,8 @@ from appswitch.table.store import Table
 log = logging.getLogger("appswitch.supervisor")
 
 #: The minimum seconds between two polls, and the seconds that gossip gets to spread the stop.
-_POLL_INTERVAL, _GOSSIP_DELAY = 0.05, 0.5
+_POLL_INTERVAL = 0.05
+_GOSSIP_DELAY = 0.5
 #: The fraction of the time that polling may take.
 _MAX_CPU_SHARE = 0.1
 #: Seconds between two polls once all programs have outlived their grace period, because they may never exit.
@@ -42,7 +48,7 @@ _OVERDUE_INTERVAL = 0.5
 def pending(table: Table, entry: ProgramEntry) -> Mark | None:
     """Return a program's drain mark if its connections or processes are still awaited."""
     mark = table.marks.of(entry.number).get(DRAIN)
-    return mark if mark is not None and (mark.until, mark.overdue_at) != (None, None) else None
+    return mark if mark is not None and mark.stop_state is not StopState.SETTLED else None
 
 
 def run(view: View, entries: list[ProgramEntry]) -> None:
@@ -53,8 +59,9 @@ def run(view: View, entries: list[ProgramEntry]) -> None:
     with closing(Table(view.run_dir.table)) as table:
         while marks := [mark for entry in entries if (mark := pending(table, entry))]:
             cpu_before = time.process_time()
-            now, reachable = time.monotonic(), _reachable(table)
-            if all(mark.until is None for mark in marks):
+            now = time.monotonic()
+            reachable = _reachable(table)
+            if all(mark.stop_state is StopState.TERMINATING for mark in marks):
                 busy = {entry.number for entry in entries}  # no connections are awaited, so skip the scan
             else:
                 busy = _busy(view, table) if now >= earliest else {row.program for row in table.services()}
@@ -63,8 +70,8 @@ def run(view: View, entries: list[ProgramEntry]) -> None:
                 idle = entry.number not in busy and entry.number not in busy_before
                 if not (mark := pending(table, entry)):
                     continue
-                expired = now >= (mark.until or 0)  # None: connections are no longer awaited
-                if expired or (idle and entry.number not in reachable):
+                is_due = mark.stop_state is StopState.TERMINATING or now >= (mark.until or 0)
+                if is_due or (idle and entry.number not in reachable):
                     # Without `mark.signal`, the caller terminates the program itself.
                     new_mark = _signal(entry, mark, scan(), now) if mark.signal else Mark(STOPPING)
                 elif idle:  # but a real port still accepts: only make it refuse
@@ -99,7 +106,8 @@ def _reachable(table: Table) -> set[int]:
 def _busy(view: View, table: Table) -> set[int]:
     """Return the programs that have a client connection: at a real port, in a queue, or established."""
     with sock_diag.open_socket() as netlink:
-        connected, queued = sock_diag.tcp_ports_connected(netlink), sock_diag.unix_queues(netlink)
+        connected = sock_diag.tcp_ports_connected(netlink)
+        queued = sock_diag.unix_queues(netlink)
     busy = {row.program for row in _with_real_port(table) if row.real[1] in connected}
     busy |= {row.program for row in table.services() if row.cookie in queued}
     return busy | {end["program"] for end in connections(view) if end["side"] == "server"}
