@@ -4,4 +4,8 @@
 copies files whose owner is checked, and `filter` builds the seccomp filter that traps network calls. `confine` applies
 them all. Every program start waits for these imports, so they use only the standard library. Modules with a NamedTuple
 also avoid postponed annotations, which NamedTuple would compile one by one.
+
+For an allow list, `allow_list_file` reads each `@FILE`, and `model/options/allow_list.py` normalizes the list into one
+string, which is among the program's options. `model/domains.py` has the names and patterns that it shares with
+policies. For a container, `engine_devices` imitates the devices that its engine has assigned.
 """

@@ -1,10 +1,10 @@
 """Implements `--generator kernel` (docs/run.md): BPF hooks answer a program's connect() from maps.
 
 `objects.py` finds the compiled programs of native/bpf/, `hooks.py` loads them, and `layout.py` has the maps' formats.
-The `compiler.py` process keeps the maps current: `clients.py` and `routes.py` write each program's routes,
+The process in `compiler/` keeps the maps current: `clients.py` and `routes.py` write each program's routes,
 `directory.py` lists the listeners that the kernel can reach directly, and `probes.py` tests the paths to other hosts.
 Such a listener has a gate, a BPF program that admits only known clients. Other connections take the fallback, through a
-worker (`trap.kernel`).
+worker (`worker/`). `supervisor.py` attaches the hooks to programs, and runs the compiler.
 
 The program stays in the host's network namespace for TCP, in a control group below the one that it started in. Its
 other sockets are made in its private namespace. The compiler asks the same code as a worker what each program may
