@@ -13,7 +13,7 @@ from appswitch.features.containers.runtime import native, options, placement
 from appswitch.model.address import pack
 from appswitch.model.containers import engine_namespace, engine_tags, namespace_changes
 from appswitch.model.containers.container import Attachment, Container
-from appswitch.model.containers.engine_namespace import PodFacts, Sandbox
+from appswitch.model.containers.engine_namespace import EngineNamespace, PodFacts
 from appswitch.model.identity import MAX_TAGS_SIZE, Identity, Refusal, check_name, check_tags
 from appswitch.model.policy.verdict import Access
 from appswitch.model.virtual_ip import derived_vip
@@ -31,7 +31,7 @@ def of_project(project: str, labels: dict[str, str] | None = None) -> Facts:
 
 
 def start(facts: Facts, running: list, *places: Attachment, scoped: bool = True) -> Identity:
-    found = Container("id", facts.owner, "", None, sandbox=len(running) + 1, attachments=places)
+    found = Container("id", facts.owner, "", None, engine_namespace=len(running) + 1, attachments=places)
     request, container = placement.place(options.decide(facts, scoped=scoped), found, running)
     name = check_name(request["name"])
     tags = namespace_changes.tags(check_tags(request["tags"]), container, None).tags
@@ -123,12 +123,12 @@ def test_a_new_address_is_on_a_neighbours_network_or_on_an_unknown_one() -> None
 
 
 def test_another_hosts_address_counts_only_on_a_network_that_spans_hosts() -> None:
-    own = Sandbox(1, "a", bytes(16), (), (FRONT._replace(address="172.19.0.3"),))
-    far = Sandbox(2, "b", bytes(16), (), (FRONT,), host="far")
-    assert engine_namespace.sandbox_at([far], pack(FRONT.address), own) is None
+    own = EngineNamespace(1, "a", bytes(16), (), (FRONT._replace(address="172.19.0.3"),))
+    far = EngineNamespace(2, "b", bytes(16), (), (FRONT,), host="far")
+    assert engine_namespace.namespace_at([far], pack(FRONT.address), own) is None
     overlay = far._replace(attachments=(FRONT._replace(routed=True),))
-    assert engine_namespace.sandbox_at([overlay], pack(FRONT.address), own) == overlay
-    assert engine_namespace.sandbox_at([overlay], pack(FRONT.address), None) is None
+    assert engine_namespace.namespace_at([overlay], pack(FRONT.address), own) == overlay
+    assert engine_namespace.namespace_at([overlay], pack(FRONT.address), None) is None
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_another_hosts_address_counts_only_on_a_network_that_spans_hosts() -> No
 )
 def test_neighbours_under_runc_are_reached_on_the_engines_network(address: str, egress: str, leaves: bool) -> None:
     container = Container("id", "", "", None, engine_first=True, plain=True)
-    own = Sandbox(1, "a", bytes(16), (), (BACK, FRONT))
+    own = EngineNamespace(1, "a", bytes(16), (), (BACK, FRONT))
     assert engine_namespace.is_left_to_engine(container, own, pack(address), egress=egress, virtual=False) == leaves
 
 
@@ -160,25 +160,25 @@ def test_neighbours_under_runc_are_reached_on_the_engines_network(address: str, 
 def test_a_malformed_record_of_another_host_is_ignored(tmp_path: Path, value: object) -> None:
     with closing(store.Table(str(tmp_path / "table"))) as table:
         table.records.apply("far", {(engine_namespaces.KIND, "1"): packed(value)})
-        assert table.sandboxes.under(bytes(16)) == []
+        assert table.engine_namespaces.under(bytes(16)) == []
 
 
 def test_records_are_found_until_they_go_also_those_that_a_released_version_stored(tmp_path: Path) -> None:
-    far = Sandbox(1, "db.shop", pack("100.64.1.1"), (), (FRONT._replace(routed=True),), (3,), ("db",), pod=True)
+    far = EngineNamespace(1, "db.shop", pack("100.64.1.1"), (), (FRONT._replace(routed=True),), (3,), ("db",), pod=True)
     name = engine_namespaces.KIND, "1"
     with closing(store.Table(str(tmp_path / "table"))) as table:
         index = table.records.on_change.pop(engine_namespaces.KIND)
         table.records.apply("far", {name: packed(far.value())})
         table.records.on_change[engine_namespaces.KIND] = index
-        assert table.sandboxes.with_alias("db") == []
-        table.sandboxes.reindex()
+        assert table.engine_namespaces.with_alias("db") == []
+        table.engine_namespaces.reindex()
         assert (
-            table.sandboxes.with_alias("db")
-            == [table.sandboxes.at(pack(FRONT.address), None)]
+            table.engine_namespaces.with_alias("db")
+            == [table.engine_namespaces.at(pack(FRONT.address), None)]
             == [far._replace(host="far")]
         )
         table.records.apply("far", {name: None})
-        assert table.sandboxes.with_alias("db") == table.sandboxes.under(far.vip) == []
+        assert table.engine_namespaces.with_alias("db") == table.engine_namespaces.under(far.vip) == []
 
 
 def test_on_the_hosts_network_a_key_is_refused_and_not_dropped() -> None:

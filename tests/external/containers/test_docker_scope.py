@@ -49,7 +49,7 @@ def apply_policy(docker: Machine, text: str, options: str = "") -> str:
     return docker.sh(f"appswitch policy apply {options} policy.toml")
 
 
-def in_sandbox(docker: Machine, container: str) -> str:
+def in_engine_namespace(docker: Machine, container: str) -> str:
     return "nsenter --net=" + docker.sh("docker inspect -f {{.NetworkSettings.SandboxKey}} " + container)
 
 
@@ -172,7 +172,7 @@ def test_a_container_that_comes_over_the_engines_network_has_its_identity(
 ) -> None:
     """A process in its engine's namespace is not trapped, so only the server can judge it."""
     front = docker.sh("docker inspect -f {{.NetworkSettings.Networks.front.IPAddress}} shop-app-1")
-    native = f"{in_sandbox(docker, 'shop-proxy-1')} ./probe ask tcp {front} 7"
+    native = f"{in_engine_namespace(docker, 'shop-proxy-1')} ./probe ask tcp {front} 7"
     policy('default = "deny"\nrule = [{ from = { name = "proxy" }, to = { name = "app" }, action = "allow" }]')
     assert docker.sh(native).split()[0] == address(docker, "shop-proxy-1")
     policy('rule = [{ from = { name = "proxy" }, to = { name = "app" }, action = "deny" }]')
@@ -189,7 +189,7 @@ def hold(docker: Machine, container: str, host: str) -> None:
 def test_a_cut_judges_connections_to_engines_addresses(docker: Machine, policy: Callable[..., str]) -> None:
     hold(docker, "shop-proxy-1", "app")
     front = docker.sh("docker inspect -f {{.NetworkSettings.Networks.front.IPAddress}} shop-app-1")
-    docker.sh(f"(echo x; sleep inf) | {in_sandbox(docker, 'shop-proxy-1')} busybox nc {front} 8 >routed &")
+    docker.sh(f"(echo x; sleep inf) | {in_engine_namespace(docker, 'shop-proxy-1')} busybox nc {front} 8 >routed &")
     docker.until("grep x routed")
     allow = 'default = "deny"\nrule = [{ from = { name = "proxy" }, to = { name = "app" }, action = "allow" }]'
     policy(allow, "--cut")
@@ -284,7 +284,7 @@ def test_the_engines_address_can_be_bound(docker: Machine) -> None:
 def test_containers_that_share_a_network_share_loopback_also_with_native_processes(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name first -l appswitch.tag.group=1 {serving('first', '127.0.0.1:80')}")
     docker.sh(f"{RUN} -d --name second --network container:first {serving('second', '81')}")
-    native = in_sandbox(docker, "first")
+    native = in_engine_namespace(docker, "first")
     docker.sh(f"echo native >index.html; {native} busybox httpd -p 82")
     docker.wait_service("first", 2)
     for container in ("first", "second"):
@@ -338,7 +338,7 @@ def test_one_project_on_two_hosts(docker: Machine, hosts: Hosts) -> None:
 def test_a_released_host_cannot_reach_a_containers_loopback(
     docker: Machine, hosts: Hosts, appswitch_command: Callable[[Person], Path], public: Path
 ) -> None:
-    """It knows no sandboxes, so the server's host refuses."""
+    """It knows no engine namespaces, so the server's host refuses."""
     old = Versions(appswitch_command, public, "0.2.0").released(MYSELF)
     with Machine(hosts[1].namespace.enter()) as far:
         far.sh(
