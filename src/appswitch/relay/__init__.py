@@ -1,6 +1,6 @@
 """The relay: the process at the other end of every program's network device. It forwards UDP and answers DNS.
 
-No UDP call is trapped. A program's datagram leaves by its device, and `relay.py` reads it there. Start with
+No call that sends is trapped. A datagram leaves by its device, and `relay.py` reads it there. Start with
 `Relay._on_packet`, which checks the packet's source and passes it to `dns/` if it is a query, or else to `udp/`. Each
 of those two packages tells the rest of the way. Everything runs in one thread, which must never block.
 

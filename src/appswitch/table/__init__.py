@@ -1,7 +1,7 @@
 """The service table: who listens where, under which name and address. All processes of a switch map it.
 
 Start with `store`, which has the `Table`, an LMDB environment. `storage` has its transactions, and `codec` its rows.
-Workers write services, the supervisor writes programs, and the router writes the rows of other hosts. After a write,
+Workers and the relay write services, the supervisor programs, and the router the rows of other hosts. After a write,
 `generations` tells readers which cached results are stale, and `changes` wakes the processes that watch.
 
 For a connect() or a datagram, `routes` gathers the inputs of `model.routing.route`. An address may stand for a part of

@@ -21,7 +21,7 @@ from appswitch.trap.answering import answers
 
 log = logging.getLogger("appswitch.worker")
 
-#: Seconds after which a busy worker that has not completed a loop iteration counts as stuck (supervisor/workers/watchdog.py).
+#: Seconds after which a busy worker that has not completed a loop iteration counts as stuck (see `Watchdog`).
 WATCHDOG_TIMEOUT = 1.0
 _WATCHDOG_RESET_INTERVAL = WATCHDOG_TIMEOUT / 2
 _FIRST_HANDLE = 1 << 24  # smaller handles are the descriptors of seccomp listeners

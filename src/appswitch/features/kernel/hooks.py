@@ -52,7 +52,7 @@ class HookConflict(OSError):
 def load(running: Sequence[int] = ()) -> list[int]:
     """Return new descriptors of the maps and programs, for `Hooks`. Raises OSError on failure.
 
-    `running` is the set that is in use, if any. A released version's set is shorter: only its maps are shared.
+    `running` is the set that is in use, if any. That of 0.3.0 is shorter: only its maps are shared.
     """
     if len(running) == len(layout.MAPS) + len(_PROGRAMS):
         return list(map(os.dup, running))
@@ -167,7 +167,7 @@ class Hooks:
     def open_backstop(self, sock: _socket.socket, port: int) -> int | None:
         """Return a second listener at the real port of the listener `sock`, which gets no clients while that is open.
 
-        Return None if the hooks are those of a released version, whose gates cannot choose. Raises OSError on failure.
+        Return None if the hooks are those of 0.3.0, whose gates cannot choose. Raises OSError on failure.
         """
         if self._listeners is None:
             return None

@@ -60,7 +60,7 @@ MAPS = {
     "used_macs": MapSpec(maps.LRU_HASH, U64.size, 1, 1 << 18),  # against replays of our TCP option
     "flows": MapSpec(maps.HASH, FLOW.size, U64.size, 1 << 14, NO_PREALLOC),  # counts of connects
     "bell": MapSpec(maps.RING, 0, 0, mmap.PAGESIZE),  # wakes the process that writes the maps
-    # Programs' listeners, by real port. This map and the next come last, because released versions lack them.
+    # Programs' listeners, by real port. This map and the next come last, because 0.3.0 lacks them.
     "listeners": MapSpec(maps.REUSEPORT_SOCKETS, U32.size, U32.size, 1 << 16),
     "connections": MapSpec(maps.HASH, 44, 1, 1 << 16, NO_PREALLOC),  # the addresses of bound clients
 }

@@ -75,7 +75,7 @@ class KernelPrograms(SupervisorExtension):
         self._waiting: dict[int, Callable[[], object]] = {}
 
     def _hooks(self) -> list[int]:
-        """Return the newest hooks in use. Those of a released version have fewer maps."""
+        """Return the newest hooks in use. Those of 0.3.0 have fewer maps."""
         return max((each.fds.get("hooks", []) for each in self._registry.attached()), key=len, default=[])
 
     def _is_wanted(self) -> bool:

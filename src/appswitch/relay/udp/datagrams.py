@@ -1,6 +1,6 @@
 """Forwards the UDP datagrams that the fast path leaves: each follows its conversation's hop, or begins a conversation.
 
-No UDP call is intercepted: what programs send arrives here as packets from their devices.
+No call that sends is trapped: what programs send arrives here as packets from their devices.
 """
 
 from __future__ import annotations

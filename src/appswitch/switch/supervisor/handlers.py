@@ -98,7 +98,7 @@ def _sync_settings(
         settings = settings.with_value(Settings.metrics, stored["metrics"].document["address"])
     result = {
         "values": settings.comparable() | actual_socket(context.run_dir),
-        "options": document.get("options"),  # None if an older version has started the switch
+        "options": document.get("options"),  # None if 0.1.0 or 0.2.0 has started the switch
         "cluster": cluster.summary(),
     }
     context.control.reply(client, {"ok": True, "result": result})

@@ -68,7 +68,7 @@ def confine(
     """Tell the helper to confine itself, and return its pid and the listener of its seccomp filter.
 
     It joins the network namespace with the descriptor `shared`, if any. It creates one if that fails, or if it was
-    installed by a released version. Unless it is `guarded` by the switch's cgroup hook, it applies Landlock's rule.
+    installed by 0.2.0 or 0.3.0. Unless it is `guarded` by the switch's cgroup hook, it applies Landlock's rule.
     Raises Refusal if it fails or times out, or if the connection to the runtime wrapper closes first.
     """
     bpf_filter = seccomp_filter()

@@ -73,7 +73,7 @@ class NamespaceTracker:
         return [] if container.is_exec else [*map(_does_not_fit, dropped), *misplaced_labels(tags)]
 
     def resume(self) -> None:
-        """Find the engine namespaces of containers that an older version started. Their loopback stays shared."""
+        """Find the engine namespaces of containers that 0.2.0 or 0.3.0 started. Their loopback stays shared."""
         for entry, container in self._containers():
             if not container.engine_namespace:
                 [engine] = entry.fds["engine"]
