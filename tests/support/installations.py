@@ -14,6 +14,7 @@ from support.upgrading import install
 
 _LIBRARIES = ("_cffi_backend", "cryptography", "dotenv", "h11", "idna", "lmdb", "msgpack")
 _LIBRARY_FOLDER = os.path.relpath(sysconfig.get_path("stdlib"), sys.base_prefix)
+_OTHER_VERSION = "raise SystemExit('another version was loaded')\n"
 _COMMAND = """#!{python} -P
 import sys
 from appswitch.__main__ import main
@@ -36,8 +37,10 @@ class Installation:
     def _copy_python(self) -> None:
         """Make the place a virtual environment, whose base is inside it."""
         base = self.place / "base"
-        ignored = shutil.ignore_patterns("test", "site-packages", "*.pyc.*")
-        shutil.copytree(sysconfig.get_path("stdlib"), base / _LIBRARY_FOLDER, ignore=ignored, copy_function=os.symlink)
+        (base / _LIBRARY_FOLDER).mkdir(parents=True)
+        for entry in Path(sysconfig.get_path("stdlib")).iterdir():
+            if entry.name != "site-packages":
+                (base / _LIBRARY_FOLDER / entry.name).symlink_to(entry)
         for library in Path(sys.base_prefix).glob("lib/*.so*"):  # a Python may find these relative to itself
             (base / "lib" / library.name).symlink_to(library)
         (base / "bin").mkdir()
@@ -63,8 +66,11 @@ class Installation:
         for file in list(self.packages.rglob("*")):
             if file.suffix in (".so", ".bpf"):
                 file.unlink()
-            if file.suffix in (".so", ".bpf", ".py"):
-                file.write_text("raise SystemExit('another version was loaded')\n")
+                file.write_text(_OTHER_VERSION)
+            elif file.suffix == ".py":
+                with file.open("r+") as source:  # ext4 would flush a file that is emptied first, which is slow
+                    source.write(_OTHER_VERSION)
+                    source.truncate()
 
     def move(self) -> None:
         self.place.rename(self.place.with_suffix(".moved"))

@@ -8,12 +8,18 @@ from a file if those imports are carried out, and then those in the functions of
 import ast
 import importlib.util
 import json
+import re
 import sys
+
+INDENTED_IMPORT = re.compile(r"^ +(from \S+ )?import ", re.MULTILINE)
 
 
 def function_imports(module):
     """Yield the names of the modules that the functions of a module import."""
-    tree = ast.parse(module.__loader__.get_source(module.__name__))
+    source = module.__loader__.get_source(module.__name__)
+    if not INDENTED_IMPORT.search(source):  # parsing every module would take seconds
+        return
+    tree = ast.parse(source)
     functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
     for node in (node for function in functions for node in ast.walk(function)):
         if isinstance(node, ast.Import):

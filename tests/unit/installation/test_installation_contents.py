@@ -1,0 +1,31 @@
+"""The lists of what is pinned cover everything that is loaded late."""
+
+from pathlib import Path
+
+import pytest
+
+from appswitch.features.kernel import objects
+from appswitch.installation import contents
+from support.installations import late_imports
+
+#: `appswitch run` imports these only for options or situations that a runner's parts do not have.
+NOT_FOR_PARTS = ("appswitch.switch.settings.spec", "appswitch.switch.program_request")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "pinned"),
+    [
+        (["appswitch.switch.daemon,appswitch.assembly"], contents.SWITCH_MODULES),
+        (["appswitch.cli.app", *NOT_FOR_PARTS], contents.RUN_MODULES),
+    ],
+    ids=["switch", "runner"],
+)
+def test_every_late_import_is_pinned(arguments, pinned):
+    late = late_imports(Path(contents.PATH), *arguments)["all"]
+    assert "idna.core" in late
+    assert [name for name in late if name not in pinned and name.partition(".")[0] not in pinned] == []
+
+
+def test_the_bpf_programs_and_their_sources_are_pinned():
+    files = [*objects.DIRECTORY.glob(f"*{objects.SUFFIX}"), *objects.SOURCES.glob("*.[ch]")]
+    assert sorted(contents.find_data(contents.SWITCH_DATA)) == sorted(map(str, files))
