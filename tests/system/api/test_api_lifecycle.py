@@ -1,6 +1,7 @@
 """The API costs nothing until it is used, and is there whatever happens to the switch."""
 
 import os
+import re
 import signal
 import socket
 from collections.abc import Iterator
@@ -39,12 +40,13 @@ def test_nothing_is_started_or_imported_before_the_first_client(appswitch_comman
         log = switch.run_dir / "switch.log"
         imported = switch.control("up", status=0).stderr + log.read_text()
         assert ".api_sockets" in imported
-        assert "appswitch.switch.api" not in imported
+        # Queries return the types in `documents`, so the supervisor has that one.
+        assert set(re.findall(r"appswitch\.switch\.api\.(\w+)", imported)) == {"documents"}
         assert "api" not in roles(switch)
         assert (switch.run_dir / "api.sock").stat().st_mode & 0o777 == 0o600
         assert Client(switch.run_dir).services() == []
         assert "api" in roles(switch)
-        assert "appswitch.switch.api" in log.read_text()
+        assert "appswitch.switch.api.server" in log.read_text()
 
 
 def test_api_and_metrics_come_back_after_each_death(own: Switch) -> None:
