@@ -11,7 +11,7 @@ from support.policies import apply, rule
 from support.program import wait_until
 from support.released import Versions, use
 from system.policy.cluster import DENY, await_policy
-from system.secure.using import name_of, need_wireguard
+from system.secure.using import join_under_0_3_0, name_of, need_wireguard
 from system.service.loads import roles
 
 TRAFFIC = (Path(__file__).with_name("src") / "traffic.py").read_text()
@@ -139,7 +139,10 @@ def test_a_loaded_cluster_is_upgraded(hosts, actor_on, releases, version, kind, 
         need_wireguard()
     one.up("--node-interface", "eth0", "--node-name", name_of(one), *["--secure"] * has["secure"])
     token = one.token()
-    two.up("--join", token, "--node-name", name_of(two))
+    if version == "0.3.0":
+        join_under_0_3_0(two, token)
+    else:
+        two.up("--join", token, "--node-name", name_of(two))
     lab.await_members(pair)
     assert version == "0.1.0" or one.ask("status")["core"]["compiled"]
     if has["secure"]:

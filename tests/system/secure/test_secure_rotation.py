@@ -121,16 +121,6 @@ def test_rotation_keeps_connections_and_ends_the_old_keys_power(hosts, udp_on):
     admin.token()
 
 
-def join_under_0_3_0(host, token):
-    """Join, and repeat that once as advised if the released version gives up on its tunnel, as it can under load."""
-    try:
-        join(host, token)
-    except AssertionError as error:
-        if "no member answers through the tunnel" not in str(error):
-            raise
-        join(host, token)
-
-
 def test_a_cluster_of_0_3_0_upgrades_host_by_host(hosts, appswitch_command, public):
     admin, two, three = lab = hosts(3)
     for host in lab:
@@ -138,7 +128,7 @@ def test_a_cluster_of_0_3_0_upgrades_host_by_host(hosts, appswitch_command, publ
     using.found(admin)
     token, revoked = admin.token(), admin.token()
     admin.cli("token", "revoke", revoked)
-    join_under_0_3_0(two, token)
+    using.join_under_0_3_0(two, token)
     before = json.loads(trust_path(admin).read_text())
     loaded = using.identity(admin)
     assert (before["format"], len(loaded.ledger.statements)) == (1, len(before["statements"]))
