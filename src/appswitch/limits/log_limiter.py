@@ -11,7 +11,7 @@ BURST = 20  # lines per source and interval
 class LogLimiter:
     """Admits each subject once per interval, and at most `burst` subjects for each source.
 
-    A source is whoever has a share of its own, such as a program or a user. It is None if there is only one.
+    Each source, such as a program or a user, has its own limit. The source is None if there is only one.
     """
 
     def __init__(self, interval: float = INTERVAL, burst: int = BURST) -> None:

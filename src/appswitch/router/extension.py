@@ -1,6 +1,6 @@
 """The interface through which a secure cluster attaches to the router, with its implementation for a shared key.
 
-With a shared key, gossip's encryption is the only check: whoever has the key is a member, and may do everything. A
+With a shared key, gossip's encryption is the only check: any host with the key is a member with all rights. A
 secure cluster (features/secure) overrides every method. The router asks them in this order:
 
 1. Before gossip starts, `prepare`, `obtain_credentials` and `open` may refuse to run this host (router.py).
