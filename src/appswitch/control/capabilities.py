@@ -16,6 +16,7 @@ from appswitch.model.capabilities import (
     HOST_PORTS,
     KERNEL_BIND,
     RESTART_CALLS,
+    SANDBOX,
 )
 from appswitch.model.capabilities import CURRENT as CURRENT
 
@@ -46,6 +47,7 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
         (options.get("host_port"), "--host-port", HOST_PORTS),
         (options.get("egress_allow"), "--egress-allow", ALLOW_LISTS),
         (options.get("egress_audit"), "--egress-audit", ALLOW_LISTS),
+        (options.get("sandbox"), "--sandbox", SANDBOX),
         (options.get("link"), "--link", "apps"),
         (options.get("generator") == "ptrace", "--generator ptrace", "generators"),
         (options.get("generator") == "kernel", "this version's --generator kernel", KERNEL_BIND),

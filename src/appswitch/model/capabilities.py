@@ -17,9 +17,17 @@ INSTANCES = "instances"
 #: The relay says whether its host has the row of a new listener.
 ROW_QUERIES = "row-queries"
 EXCLUSIVE_PORTS = "exclusive-ports"
+SANDBOX = "sandbox"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
-CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, RESTART_CALLS, EXCLUSIVE_PORTS, INSTANCES, ROW_QUERIES)
+_ADDED_IN_0_5 = (
+    RESTART_CALLS,
+    EXCLUSIVE_PORTS,
+    INSTANCES,
+    ROW_QUERIES,
+    SANDBOX,
+)
+CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, *_ADDED_IN_0_5)
 
 
 def of_host(announcement: object) -> frozenset[str]:

@@ -105,6 +105,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         host_port=_host_ports(spec.host_port),
         generator=SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
         restart_calls=spec.restart_calls,
+        sandbox=spec.sandbox,
     )
 
 
@@ -143,6 +144,7 @@ def _gateway_ports(texts: Sequence[str]) -> tuple[GatewayPort, ...]:
 def _check_kernel(options: ProgramOptions) -> None:
     """Raise Refusal for an option that `--generator kernel` (BPF decides, not a worker) cannot guarantee."""
     for used, option, reason in (
+        (options.sandbox, "--sandbox", "the program keeps the host's network"),
         (options.egress == DENY, "--egress deny", "the program keeps the host's network (a policy can restrict it)"),
         (options.egress_audit, "--egress-audit", "the program keeps the host's network"),
         (options.egress_allow, "--egress-allow", "the program keeps the host's network"),

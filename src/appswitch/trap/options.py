@@ -72,6 +72,7 @@ class ProgramOptions:
     #: A program of version 0.4.0 or older is never traced, because its filter does not report its debuggers.
     restart_calls: str = NEVER
     exclusive_ports: bool = False
+    sandbox: bool = False
 
     @property
     def is_confined(self) -> bool:
@@ -101,7 +102,7 @@ class ProgramOptions:
             del message["generator"]
         if self.restart_calls == NEVER:
             del message["restart_calls"]
-        optional = "open", "link", "host_port", "egress_allow", "egress_audit", "exclusive_ports"
+        optional = "open", "link", "host_port", "egress_allow", "egress_audit", "exclusive_ports", "sandbox"
         return {key: value for key, value in message.items() if value or key not in optional}
 
     @classmethod

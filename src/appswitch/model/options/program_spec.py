@@ -160,6 +160,7 @@ class ProgramSpec:
     at = Repeated("gateways|HOST", "publish at all gateways, or at this one, instead of this host")
     open = Repeated("[HOSTPORT:]PORT", "serve its port as http://NAME.localhost:HOSTPORT, for this host only")
     link = Repeated("ALIAS=NAME", "make ALIAS resolve as NAME does, for this program only")
+    sandbox = Flag("confine it to the current folder, and close the network except for --egress-allow")
     egress = OneOf(
         "RULE",
         "connections to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",

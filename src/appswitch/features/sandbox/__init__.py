@@ -1,0 +1,1 @@
+"""`run --sandbox`: confines a program's files, environment and signals, besides its network."""

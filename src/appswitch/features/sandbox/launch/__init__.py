@@ -1,0 +1,1 @@
+"""Builds a sandbox around the process of `appswitch run`, before it becomes the program."""
