@@ -134,6 +134,21 @@ def test_no_new_privs_only_without_the_capability() -> None:
         assert in_child(plain) == ("0", True, "0")
 
 
+@pytest.mark.skipif(landlock.abi() < landlock.SIGNALS_ABI, reason="this kernel cannot confine signals (< 6.12)")
+def test_signals_stay_inside_the_domain() -> None:
+    def work() -> bool:
+        os.kill(os.getppid(), 0)
+        landlock.restrict(signals=True, allow_renames=True)
+        os.kill(os.getpid(), 0)
+        try:
+            os.kill(os.getppid(), 0)
+        except PermissionError:
+            return True
+        return False
+
+    assert in_child(work)
+
+
 def test_an_older_kernel_denies_nothing(server: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(landlock, "abi", lambda: 3)
     address = server.getsockname()
