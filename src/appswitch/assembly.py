@@ -10,6 +10,7 @@ from appswitch.features.kernel.sockets import KernelSockets
 from appswitch.features.kernel.supervisor import KernelPrograms
 from appswitch.features.kernel.worker.programs import KernelCalls
 from appswitch.features.kubernetes.agent_requests import NodeAgent
+from appswitch.features.sandbox.supervisor.extension import Sandboxes
 from appswitch.features.secure.supervisor import extension as secure
 from appswitch.features.secure.supervisor.queries import TrustQueries
 from appswitch.switch.features import Features
@@ -19,8 +20,10 @@ from appswitch.switch.supervisor.extension import ProgramControl, SupervisorExte
 
 def _supervisor(context: SupervisorContext, programs: ProgramControl) -> list[SupervisorExtension]:
     containers = Containers(context, programs)
+    sandboxes = Sandboxes(context)
     return [
         containers,
+        sandboxes,
         NodeAgent(context, containers.namespaces.set_pods),
         Applications(context, programs),
         KernelPrograms(context, programs),

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from appswitch.cli import which_switch
 from appswitch.cli.options import Values
-from appswitch.control import client, last_failure, paths
+from appswitch.control import client, last_failure, paths, restricted
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
 
@@ -19,6 +19,8 @@ _MAX_ATTEMPTS = 3
 
 def connect_switch(values: Values, *, own: bool = False) -> client.ControlConnection:
     """Connect to the selected switch. Raises SwitchError if none is up. With `own`, never fall back to root's."""
+    if restricted.is_inside(os.environ):
+        return client.connect_restricted()
     uid, option = os.geteuid(), values.one("--run-dir")
     run_dir = client.run_dir_for(option, os.environ, uid)
     connection = client.connect(run_dir, uid=uid) if own else client.find(option, os.environ, uid)

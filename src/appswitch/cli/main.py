@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 from appswitch.cli import options, which_switch
 from appswitch.cli.options import VARIABLE_PREFIX, Command, UsageError
-from appswitch.control import paths
+from appswitch.control import paths, restricted
 from appswitch.control.errors import SwitchError
 from appswitch.linux import arch, features
 from appswitch.text import diagnostics
@@ -66,9 +66,11 @@ _SYNONYMS = {
     "dig": "resolve",
     "lookup": "resolve",
 }
+#: The commands that work inside a sandbox. The switch decides what it tells them (features/sandbox/supervisor/).
+_IN_SANDBOX = ("denials", "completion", "version")
 _DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
 #: The APPSWITCH_ variables that do not belong to a setting.
-_OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, _DEBUG_VARIABLE}
+_OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, restricted.VARIABLE, _DEBUG_VARIABLE}
 _OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE", "URL")}
 
 
@@ -105,6 +107,7 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
     try:
         if (values := options.read(command, argv[1:])) is None:
             return _help(command)
+        _check_sandbox(command)
         _warn_of_unknown_variables(command)
         if notice := which_switch.choose(command.name, values):
             print_stderr(notice)
@@ -120,6 +123,15 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
             raise
         problem = f"`appswitch {command.name}` failed unexpectedly ({type(error).__name__}: {error})"
         return print_stderr(f"{problem}: please report it, with what {_DEBUG_VARIABLE}=1 shows", failure_code)
+
+
+def _check_sandbox(command: Command) -> None:
+    """Raise SwitchError if this is inside a sandbox, where the command cannot work."""
+    if command.name not in _IN_SANDBOX and restricted.is_inside(os.environ):
+        raise SwitchError(
+            f"`appswitch {command.name}` does not work inside a sandbox: run it outside. Here, `appswitch denials` "
+            "shows what this program was denied"
+        )
 
 
 def _warn_of_unknown_variables(command: Command) -> None:

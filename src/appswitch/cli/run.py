@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from appswitch.cli.main import disable_features, print_stderr, warn
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
-from appswitch.control import capabilities, client, wire
+from appswitch.control import capabilities, client, restricted, wire
 from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
@@ -183,8 +183,14 @@ def _confine_and_attach(
     )
     trace_fds = _open_trace(trace_to, switch.uid)
     handover = confine_process(plan)
-    counts = handover.counts | {"trace": len(trace_fds), "runner": len(runner_fds)}
-    switch.request(AttachDescriptors(device=handover.device, fds=counts), handover.fds + trace_fds + runner_fds)
+    further = {  # in the order in which the switch expects them
+        "trace": trace_fds,
+        "runner": runner_fds,
+        restricted.FD_KIND: [restricted.new_socket()] if spec.sandbox else [],
+    }
+    counts = handover.counts | {kind: len(fds) for kind, fds in further.items()}
+    all_fds = [*handover.fds, *(fd for fds in further.values() for fd in fds)]
+    switch.request(AttachDescriptors(device=handover.device, fds=counts), all_fds)
 
 
 def _confine_for_kernel(

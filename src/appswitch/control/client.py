@@ -11,7 +11,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
-from appswitch.control import capabilities, paths, wire
+from appswitch.control import capabilities, paths, restricted, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.wire import ControlRequest, GetCapabilities
@@ -19,6 +19,7 @@ from appswitch.control.wire import ControlRequest, GetCapabilities
 #: The timeout of each reply, in seconds.
 TIMEOUT = 20.0
 _UPGRADE_ADVICE = "run `appswitch up --upgrade` as the switch's owner (programs keep running), then try again"
+_NO_ANSWER_INSIDE = "the switch does not answer in this sandbox: run `appswitch status` outside of it"
 
 
 class Disconnected(SwitchError):
@@ -75,7 +76,7 @@ class ControlConnection:
             wire.send_all(self._sock, data, fds)
             return wire.receive_body(self._sock)
         except TimeoutError:
-            raise _timeout_error(self.run_dir) from None
+            raise self._timeout_error() from None
         except (OSError, wire.MalformedMessage) as error:
             raise self._exchange_error(error) from None
 
@@ -84,6 +85,9 @@ class ControlConnection:
             return wire.decode(body)
         except wire.MalformedMessage as error:
             raise self._exchange_error(error) from None
+
+    def _timeout_error(self) -> SwitchError:
+        return _timeout_error(self.run_dir)
 
     def _exchange_error(self, error: Exception) -> SwitchError:
         closed = isinstance(error, (wire.PeerClosed, ConnectionError))
@@ -104,6 +108,24 @@ class ControlConnection:
         with suppress(ConnectionError):
             while self._sock.recv(4096):
                 pass
+
+
+class RestrictedConnection(ControlConnection):
+    """A connection from inside a sandbox, where the switch's run directory does not exist."""
+
+    def _timeout_error(self) -> SwitchError:
+        return SwitchError(_NO_ANSWER_INSIDE)
+
+    def _exchange_error(self, error: Exception) -> SwitchError:
+        return Disconnected(_NO_ANSWER_INSIDE)
+
+
+def connect_restricted() -> RestrictedConnection:
+    """Connect to the switch from inside a sandbox. Raises SwitchError if that fails."""
+    try:
+        return RestrictedConnection(_connected(restricted.ADDRESS), RunDir(paths.SYSTEM_RUN_DIR))
+    except OSError:
+        raise SwitchError(_NO_ANSWER_INSIDE) from None
 
 
 def connect(run_dir: RunDir, *, uid: int) -> ControlConnection | None:
@@ -133,17 +155,25 @@ def connect(run_dir: RunDir, *, uid: int) -> ControlConnection | None:
     return connection
 
 
-def _open(run_dir: RunDir, uid: int) -> ControlConnection | None:
-    """Connect to the control socket. Return None if nothing listens there."""
+def _connected(address: str | bytes) -> socket.socket:
+    """Return a socket that is connected to this address. Raises OSError."""
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
     try:
         # Only a blocking socket waits while the backlog is full (unix(7)), so Python's timeout is set afterwards.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("@ll", int(TIMEOUT), 0))
-        sock.connect(run_dir.control)
+        sock.connect(address)
         sock.settimeout(TIMEOUT)
-        return ControlConnection(sock, run_dir)
-    except OSError as error:
+    except OSError:
         sock.close()
+        raise
+    return sock
+
+
+def _open(run_dir: RunDir, uid: int) -> ControlConnection | None:
+    """Connect to the control socket. Return None if nothing listens there."""
+    try:
+        return ControlConnection(_connected(run_dir.control), run_dir)
+    except OSError as error:
         if isinstance(error, (FileNotFoundError, ConnectionRefusedError)):
             return None
         if isinstance(error, BlockingIOError):

@@ -21,7 +21,7 @@ REQUEST_LIMIT = 1 << 20
 #: Replies can be large: `appswitch services` takes about 200 bytes for each service.
 REPLY_LIMIT = 256 << 20
 #: The maximum number of descriptors in one message.
-FDS_LIMIT = 16
+FDS_LIMIT = 24
 
 _LENGTH = struct.Struct("!I")
 _CREDENTIALS = struct.Struct("=iII")

@@ -13,7 +13,7 @@ from appswitch.model.options import allow_list, exposure, health, host_ports, li
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.options.publication import GatewayPort
 from appswitch.text.number import whole
-from appswitch.trap.options import DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, WaitFor
+from appswitch.trap.options import ALLOW, DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, WaitFor
 
 #: The maximum number of characters of a command line that are stored for `appswitch ps`.
 MAX_COMMAND_LENGTH = 4096
@@ -72,7 +72,8 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
 
 def option_warnings(options: ProgramOptions) -> list[str]:
     """Return warnings about a program's options, once the switch's defaults are filled in."""
-    if options.egress_allow and options.egress == DENY:
+    is_closed_sandbox = options.sandbox and options.is_confined and options.egress_allow == allow_list.NONE
+    if options.egress_allow and options.egress == DENY and not is_closed_sandbox:
         option = "--egress-audit" if options.egress_audit else "--egress-allow"
         return [f"{option} allows nothing, because this program also has --egress deny: give it --egress allow"]
     return []
@@ -100,13 +101,20 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         at=at,
         open=opening.check(map(opening.parse, spec.open)),
         link=links.parse(spec.link),
-        egress_allow=_allow_list(spec.egress_allow) if spec.egress_allow or spec.egress_audit else "",
+        egress_allow=_allow_list(spec.egress_allow) if _has_allow_list(spec) else "",
         egress_audit=spec.egress_audit,
         host_port=_host_ports(spec.host_port),
         generator=SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
         restart_calls=spec.restart_calls,
         sandbox=spec.sandbox,
     )
+
+
+def _has_allow_list(spec: ProgramSpec) -> bool:
+    """Return whether the program gets a list. A sandbox gets an empty one, unless it was given `--egress allow`."""
+    if spec.egress_allow or spec.egress_audit:
+        return True
+    return spec.sandbox and spec.given.get(ProgramSpec.egress) != ALLOW
 
 
 @lru_cache(maxsize=1)  # the parts of an application often have the same long list

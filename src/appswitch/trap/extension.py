@@ -27,6 +27,7 @@ class ProgramFeature(Enum):
     CONTAINERS = "containers"
     KERNEL_GENERATOR = "the kernel generator"
     OPENED_PORTS = "opened ports"
+    SANDBOXES = "sandboxes"
 
 
 def needed_by(message: AttachProgram, options: ProgramOptions) -> set[ProgramFeature]:
@@ -36,7 +37,7 @@ def needed_by(message: AttachProgram, options: ProgramOptions) -> set[ProgramFea
         ProgramFeature.KERNEL_GENERATOR: options.generator == KERNEL,
         ProgramFeature.OPENED_PORTS: any(place.by_host for place in message.places),
     }
-    return {feature for feature in ProgramFeature if is_needed[feature]}
+    return {feature for feature, needed in is_needed.items() if needed}
 
 
 class WorkerExtension:

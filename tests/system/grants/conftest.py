@@ -3,6 +3,7 @@
 import pytest
 
 from support import modes
+from system.grants.sandboxes import start_sandbox
 from system.grants.world import HELPERS, world
 from system.hosts.conftest import actor_file, actor_on
 
@@ -27,3 +28,17 @@ def client_on(actor_on):
         return actor
 
     return start
+
+
+@pytest.fixture
+def sandbox_on(python):
+    """Starts an actor with --sandbox: `sandbox_on(host, "git.test:22", name="agent", options=[...])`."""
+    started = []
+
+    def start(host, *entries, name=None, options=()):
+        started.append(start_sandbox(host, python, name, [*(f"--egress-allow={entry}" for entry in entries), *options]))
+        return started[-1]
+
+    yield start
+    for actor in reversed(started):
+        actor.close()

@@ -248,7 +248,7 @@ def test_a_malformed_request_gets_an_error(switch: Switch) -> None:
     with caller.connect() as sock, open("/dev/null") as null:
         for _ in range(2):
             socket.send_fds(sock, [b"\0"], [null.fileno()] * wire.FDS_LIMIT)
-        assert "more than 16 descriptors" in wire.receive(sock)["error"]
+        assert f"more than {wire.FDS_LIMIT} descriptors" in wire.receive(sock)["error"]
 
 
 @one_mode

@@ -48,7 +48,7 @@ class Desk(Forks):
         class Client:
             sock, busy = socket.socket(), False
 
-        Client.uid = uid  # type: ignore[attr-defined]
+        Client.uid = Client.account = uid  # type: ignore[attr-defined]
         before = len(self.pids)
         self.asking.ask(Client, GetStatus(), lambda view: None)  # type: ignore[arg-type]
         self.asked += [uid] * (len(self.pids) - before)

@@ -25,19 +25,25 @@ log = logging.getLogger("appswitch.supervisor")
 CLIENT_TIMEOUT = 10.0
 #: The maximum number of open connections: in total, and for each user other than root and the switch's owner.
 MAX_CLIENTS, MAX_CLIENTS_PER_USER = 1024, 128
+#: The maximum number of open connections from all sandboxes, and from each. A request from one is at most this long.
+MAX_RESTRICTED_CLIENTS, MAX_CLIENTS_PER_SANDBOX, _RESTRICTED_REQUEST_LIMIT = 256, 16, 64 << 10
 #: Seconds to stop accepting when no descriptor is left.
 _ACCEPT_RETRY_DELAY = 1.0
 
 
 class ControlClient:
-    """One connection. `entry` is the program that it has registered, and `busy` is set while it awaits a reply."""
+    """One connection. `entry` is the program that it has registered, and `busy` is set while it awaits a reply.
 
-    __slots__ = ("busy", "entry", "fds", "incoming", "is_launcher", "pid", "sock", "uid")
+    `sandbox` is the program from whose restricted socket it comes, or None for the control socket.
+    """
 
-    def __init__(self, sock: socket.socket) -> None:
+    __slots__ = ("busy", "entry", "fds", "incoming", "is_launcher", "pid", "sandbox", "sock", "uid")
+
+    def __init__(self, sock: socket.socket, sandbox: ProgramEntry | None = None) -> None:
         self.sock = sock
+        self.sandbox = sandbox
         self.pid, self.uid = wire.peer_credentials(sock)
-        self.incoming = wire.MessageReader()
+        self.incoming = wire.MessageReader(wire.REQUEST_LIMIT if sandbox is None else _RESTRICTED_REQUEST_LIMIT)
         #: The descriptors of the request that is being handled. They are closed unless its handler takes them.
         self.fds: list[int] = []
         self.entry: ProgramEntry | None = None
@@ -46,7 +52,15 @@ class ControlClient:
 
     @property
     def is_owner_or_root(self) -> bool:
-        return self.uid in (0, os.geteuid())
+        return self.sandbox is None and self.uid in (0, os.geteuid())
+
+    @property
+    def account(self) -> int:
+        """Whose limits apply: its user's ID, or a negative number that stands for all sandboxes of that user."""
+        return self.uid if self.sandbox is None else -1 - self.sandbox.identity.uid
+
+
+OnRequest = Callable[[ControlClient, wire.Message], None]
 
 
 def listen(path: str, mode: int, gid: int | None) -> socket.socket:
@@ -70,22 +84,38 @@ class ControlServer:
     """Calls `on_request` with each complete request, and sends any SwitchError or Refusal from it to the client."""
 
     _loop: SupervisorLoop
-    _on_request: Callable[[ControlClient, wire.Message], None]
+    _on_request: OnRequest
     _report_timeout: Callable[[ControlClient], None]
     _on_close: Callable[[ControlClient], None]
     _listener: socket.socket | None = None
     #: Maps each client to the ID of its timeout.
     _clients: dict[ControlClient, int] = field(default_factory=dict)
     _acceptor: Acceptor | None = None
+    #: The acceptor of each sandbox's restricted socket, by program number.
+    _restricted: dict[int, Acceptor] = field(default_factory=dict)
 
     def open(self, listener: socket.socket) -> None:
         self._listener = listener
+        self._acceptor = self._accept_from(listener.fileno(), None, self._on_request)
+
+    def open_restricted(self, fd: int, sandbox: ProgramEntry, on_request: OnRequest) -> None:
+        """Also serve a sandbox's listener, which the caller owns. Its requests go to `on_request` only."""
+        if self._listener is not None and sandbox.number not in self._restricted:
+            self._restricted[sandbox.number] = self._accept_from(fd, sandbox, on_request)
+
+    def close_restricted(self, sandbox: ProgramEntry) -> None:
+        if (acceptor := self._restricted.pop(sandbox.number, None)) is not None:
+            acceptor.stop()
+        for client in [client for client in self._clients if client.sandbox is sandbox]:
+            self.drop(client)
+
+    def _accept_from(self, fd: int, sandbox: ProgramEntry | None, on_request: OnRequest) -> Acceptor:
+        on_accept = partial(self._on_accept, sandbox, on_request)
         warn = partial(log.warning, "no client can be accepted for a while: %s")
         # Accept one client per turn, so that a burst waits in the kernel's queue and does not count against the limits.
-        self._acceptor = Acceptor(
-            self._loop, listener.fileno(), self._on_accept, warn, batch=1, retry_delay=_ACCEPT_RETRY_DELAY
-        )
-        self._acceptor.start()
+        acceptor = Acceptor(self._loop, fd, on_accept, warn, batch=1, retry_delay=_ACCEPT_RETRY_DELAY)
+        acceptor.start()
+        return acceptor
 
     def __contains__(self, client: ControlClient) -> bool:
         return client in self._clients
@@ -135,6 +165,8 @@ class ControlServer:
         """Stop accepting, and refuse the connected clients."""
         if self._acceptor is not None:
             self._acceptor.stop()
+        while self._restricted:
+            self._restricted.popitem()[1].stop()
         if self._listener is not None:
             self._loop.close_later([self._listener.detach()])
             self._listener = None
@@ -148,32 +180,37 @@ class ControlServer:
         if self._listener is not None:
             self._listener.detach()
 
-    def _on_accept(self, fd: int, _address: object) -> None:
+    def _on_accept(self, sandbox: ProgramEntry | None, on_request: OnRequest, fd: int, _address: object) -> None:
         sock = socket.socket(fileno=fd)
         sock.setblocking(False)
-        client = ControlClient(sock)
+        client = ControlClient(sock, sandbox)
         if self._is_over_limit(client):
             self.reply(client, {"ok": False, "error": "the switch has too many requests at once: try again"})
             sock.close()
             return
         self.reset_timeout(client)
-        self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_client, client))
+        self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_client, client, on_request))
 
     def _is_over_limit(self, client: ControlClient) -> bool:
         if len(self._clients) >= MAX_CLIENTS:
             return True
+        if client.sandbox is not None:
+            sandboxes = [other.sandbox.number for other in self._clients if other.sandbox is not None]
+            own = sandboxes.count(client.sandbox.number)
+            return len(sandboxes) >= MAX_RESTRICTED_CLIENTS or own >= MAX_CLIENTS_PER_SANDBOX
         if client.is_owner_or_root:
             return False
-        return sum(other.uid == client.uid for other in self._clients) >= MAX_CLIENTS_PER_USER
+        return sum(other.account == client.account for other in self._clients) >= MAX_CLIENTS_PER_USER
 
-    def _on_client(self, client: ControlClient, _: int) -> None:
+    def _on_client(self, client: ControlClient, on_request: OnRequest, _: int) -> None:
         try:
             client.incoming.receive(client.sock)
             request = client.incoming.take()
         except (BlockingIOError, InterruptedError):
             return
         except wire.MalformedMessage as error:
-            log.warning("a client of user %d sent a malformed request: %s", client.uid, error)
+            if client.sandbox is None:  # a sandbox must not fill the log
+                log.warning("a client of user %d sent a malformed request: %s", client.uid, error)
             self.refuse(client, f"the request is malformed ({error}): use `appswitch`")
             return
         except OSError:
@@ -186,10 +223,11 @@ class ControlServer:
             descriptors.close_all(fds)
             self.drop(client)
             return
-        client.uid = other_hosts.acting_user(client.uid, message)
+        if client.sandbox is None:
+            client.uid = other_hosts.acting_user(client.uid, message)
         client.fds = fds
         try:
-            self._on_request(client, message)
+            on_request(client, message)
         except (SwitchError, Refusal) as error:
             self.refuse(client, str(error))
         except Exception:

@@ -41,7 +41,11 @@ class Dispatcher:
 
     def query(self, kind: type[R], answer: Callable[[View, Table, R], object]) -> None:
         """Add a forked handler that reads the table."""
-        self.forked(kind, lambda view, request: _read_table(answer, view, request))
+        self.on(kind, lambda client, request: self.run_query(client, request, answer))
+
+    def run_query(self, client: ControlClient, request: R, answer: Callable[[View, Table, R], object]) -> None:
+        """Answer one request in a forked process that reads the table. Raises SwitchError if the fork fails."""
+        self._processes.ask(client, request, lambda view: _read_table(answer, view, request))
 
     def listing(self, kind: type[R], answer: Callable[[View, Table], object]) -> None:
         """Add a forked handler that reads the table, for a request without arguments."""

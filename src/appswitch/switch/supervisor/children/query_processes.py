@@ -26,6 +26,7 @@ from appswitch.text.documents import indented
 log = logging.getLogger("appswitch.supervisor")
 
 #: Concurrent queries: in total, for all users but root and the owner together, and for each of those. More are queued.
+#: The sandboxes of one user count as one other user.
 #: A client that does not read its reply holds a slot for `CLIENT_TIMEOUT` seconds.
 _MAX_QUERIES, _MAX_OF_OTHER_USERS, _MAX_PER_USER = 8, 6, 2
 
@@ -37,35 +38,35 @@ class QueryProcesses:
 
     def __init__(self, control: ControlServer, view: Callable[[], View], forks: Forks) -> None:
         self._control, self._view, self._forks = control, view, forks
-        self._running: Counter[int] = Counter()  # by uid
+        self._running: Counter[int] = Counter()  # by `ControlClient.account`
         self._queued: deque[tuple[ControlClient, ControlRequest, Answer]] = deque()
 
     def ask(self, client: ControlClient, request: ControlRequest, answer: Answer) -> None:
         """Start or queue a query. Raises SwitchError if the fork fails."""
         client.busy = True
-        if not self._has_slot(client.uid):
+        if not self._has_slot(client.account):
             self._queued.append((client, request, answer))
             return
         view, fd = replace(self._view(), caller_uid=client.uid), client.sock.fileno()
         work = partial(_answer_in_child, fd, view, request, answer)
-        on_exit = partial(self._on_answered, client.uid)
+        on_exit = partial(self._on_answered, client.account)
         try:
             self._forks.spawn("appswitch-ask", work, [fd, *view.fds], signal.SIGTERM, on_exit)
         except OSError as error:
             raise SwitchError(f"the switch cannot start a process for the answer ({error}): try again") from None
         self._control.drop(client)
-        self._running[client.uid] += 1
+        self._running[client.account] += 1
 
-    def _has_slot(self, uid: int) -> bool:
+    def _has_slot(self, account: int) -> bool:
         running = self._running
         if running.total() >= _MAX_QUERIES:
             return False
         privileged = (0, os.geteuid())
         others = sum(count for user, count in running.items() if user not in privileged)
-        return uid in privileged or (others < _MAX_OF_OTHER_USERS and running[uid] < _MAX_PER_USER)
+        return account in privileged or (others < _MAX_OF_OTHER_USERS and running[account] < _MAX_PER_USER)
 
-    def _on_answered(self, uid: int, _: Exit) -> None:
-        self._running -= Counter([uid])
+    def _on_answered(self, account: int, _: Exit) -> None:
+        self._running -= Counter([account])
         queued, self._queued = self._queued, deque()
         for client, request, answer in queued:
             if client in self._control:

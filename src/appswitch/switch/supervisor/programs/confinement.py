@@ -31,22 +31,26 @@ def check_enforceable(options: ProgramOptions, container: Container | None) -> N
     if container is not None and container.guarded:  # the switch's cgroup hook replaces Landlock
         return
     if options.is_confined and (features.left_out(features.LANDLOCK) or landlock.abi() < landlock.NETWORK_ABI):
+        what = "the network rules of --sandbox" if options.sandbox else "--egress-allow"
         raise Refusal(
-            "--egress-allow cannot be enforced, because without Landlock a program can connect past the switch: use "
+            f"{what} cannot be enforced, because without Landlock a program can connect past the switch: use "
             "Linux 6.7 or later with Landlock enabled. --egress deny holds without it, and --egress-audit records"
         )
 
 
 def check_request(registry: Registry, client: ControlClient, request: ControlRequest) -> None:
-    """Raise SwitchError if a program with an allow list asks for a change, such as joining a cluster or an upgrade."""
+    """Raise SwitchError if a sandbox or a program with an allow list asks for a change, such as an upgrade."""
     if isinstance(request, _READING) or (isinstance(request, requests.ManagePolicy) and request.action != "apply"):
         return
-    confined = [entry.diags.queries for entry in registry.attached() if entry.options.is_confined]
+    entries = registry.attached()
+    confined = [entry.diags.queries for entry in entries if entry.options.is_confined or entry.options.sandbox]
     # An accepted Unix socket is in the network namespace of its client's. A user's program can create another, but only
     # in or below its own user namespace.
     fd = client.sock.fileno()
     if confined and (_namespace(fd) in map(_namespace, confined) or capabilities.is_socket_inside(fd, confined)):
-        raise SwitchError("a program with --egress-allow may only read from the switch: run this command outside of it")
+        raise SwitchError(
+            "a program with --egress-allow or --sandbox may only read from the switch: run this command outside of it"
+        )
 
 
 def _namespace(fd: int) -> bytes:

@@ -16,7 +16,7 @@ _LISTENER_LINK = "anon_inode:seccomp notify"
 #: listener, `device` the program's network device, and `trace` the file to which its calls are logged. `acceptors` (TCP
 #: listeners), `diags` (sock_diag), `dns` and `route` (rtnetlink) are sockets in its network namespace. `runner` leads
 #: to the process that runs its health checks. `cgroup` and `fallback` come with `--generator kernel`, and `engine` is a
-#: socket in a container engine's network namespace.
+#: socket in a container engine's network namespace. `restricted` becomes a sandbox's socket to the switch.
 _COUNTS: dict[str, tuple[int, ...]] = {
     "listener": (1,),
     "device": (1,),
@@ -29,6 +29,7 @@ _COUNTS: dict[str, tuple[int, ...]] = {
     "trace": (0, 1),
     "engine": (0, 1),
     "runner": (0, 1),
+    "restricted": (0, 1),
 }
 _TUN = os.makedev(10, 200)  # /dev/net/tun (Documentation/admin-guide/devices.txt)
 _INET = (socket.AF_INET, socket.AF_INET6)
@@ -41,6 +42,7 @@ _SOCKETS = {
     "diags": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
     "engine": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
     "runner": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
+    "restricted": ((socket.AF_UNIX,), socket.SOCK_STREAM, 0),
     "dns": (_INET, socket.SOCK_DGRAM, socket.IPPROTO_UDP),
     "route": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_ROUTE),
 }

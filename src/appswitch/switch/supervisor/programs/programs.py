@@ -194,6 +194,7 @@ class Programs:
             ProgramFeature.CONTAINERS: container is not None,
             ProgramFeature.KERNEL_GENERATOR: options.generator == KERNEL,
             ProgramFeature.OPENED_PORTS: bool(options.open),
+            ProgramFeature.SANDBOXES: options.sandbox,
         }
         provided = {extension.provides for extension in self.extensions}
         for feature in ProgramFeature:

@@ -1,0 +1,99 @@
+"""Serves the restricted socket of each sandboxed program (`control.restricted`).
+
+The socket identifies the program, because only its network namespace has it. A request is refused unless it was added
+with `on` or `query`, and its handler must confine it to that program.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from appswitch.control import requests, restricted, validation, wire
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ControlRequest
+from appswitch.linux.sockets.view import view
+from appswitch.switch.api import documents
+from appswitch.switch.queries import queries
+from appswitch.switch.queries.view import View
+from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlClient
+from appswitch.switch.supervisor.dispatch import Dispatcher
+from appswitch.switch.supervisor.extension import SupervisorExtension
+from appswitch.table.store import Table
+from appswitch.trap.extension import ProgramFeature
+from appswitch.trap.program import namespace_of
+
+R = TypeVar("R", bound=ControlRequest)
+
+_BACKLOG = 16
+
+
+class Sandboxes(SupervisorExtension):
+    """Opens each sandbox's socket, and passes its requests to their handlers."""
+
+    provides = ProgramFeature.SANDBOXES
+
+    def __init__(self, context: SupervisorContext) -> None:
+        self._registry = context.registry
+        self._control = context.control
+        self._handlers: dict[type[ControlRequest], Callable[[ControlClient, ProgramEntry, Any], None]] = {}
+
+    def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
+        self._dispatcher = dispatcher
+        self.query(requests.ListDenials, _own_denials)
+
+    def on(self, kind: type[R], handler: Callable[[ControlClient, ProgramEntry, R], None]) -> None:
+        """Let sandboxes send a request. `handler` is as in `Dispatcher.on`, and also gets the program that asks."""
+        self._handlers[kind] = handler
+
+    def query(self, kind: type[R], answer: Callable[[View, Table, ProgramEntry, R], object]) -> None:
+        """Let sandboxes send a query. `answer` is as in `Dispatcher.query`, and also gets the program that asks."""
+
+        def handle(client: ControlClient, entry: ProgramEntry, request: R) -> None:
+            self._dispatcher.run_query(client, request, lambda view, table, _: answer(view, table, entry, request))
+
+        self.on(kind, handle)
+
+    def attach(self, entry: ProgramEntry, fds: dict[str, list[int]]) -> None:
+        """Make the unbound socket that `run` has created in the program's network namespace listen."""
+        if not entry.options.sandbox:
+            return
+        sockets = fds[restricted.FD_KIND]
+        if not sockets or namespace_of(view(sockets[0])) != namespace_of(view(fds["diags"][0])):
+            raise SwitchError("the sandbox's socket is missing: use `appswitch run` of the same version")
+        listener = socket.socket(fileno=sockets[0])
+        try:
+            listener.setblocking(False)
+            listener.bind(restricted.ADDRESS)
+            listener.listen(_BACKLOG)
+        except OSError as error:
+            raise SwitchError(f"cannot open the sandbox's socket ({error.strerror}): try again") from None
+        finally:
+            listener.detach()
+
+    def start(self, *, is_takeover: bool) -> None:
+        self.on_programs_changed(self._registry.attached())
+
+    def on_programs_changed(self, entries: list[ProgramEntry]) -> None:
+        for entry in entries:
+            if entry.options.sandbox and entry.number in self._registry.entries:
+                for fd in entry.fds.get(restricted.FD_KIND, ()):
+                    self._control.open_restricted(fd, entry, self._on_request)
+
+    def release(self, entry: ProgramEntry) -> None:
+        if entry.options.sandbox:
+            self._control.close_restricted(entry)
+
+    def _on_request(self, client: ControlClient, message: wire.Message) -> None:
+        assert client.sandbox is not None
+        request = validation.parse(message)
+        if (handler := self._handlers.get(type(request))) is None:
+            raise SwitchError("a sandboxed program cannot ask the switch for this: run the command outside the sandbox")
+        handler(client, client.sandbox, request)
+
+
+def _own_denials(view: View, table: Table, entry: ProgramEntry, _: requests.ListDenials) -> list[documents.Denial]:
+    return [row for row in queries.denials(view, table) if row["program"] == entry.number]

@@ -1,0 +1,54 @@
+"""What `appswitch` can do inside a sandbox, where the restricted socket is the only way to the switch."""
+
+import json
+
+from appswitch.control import restricted, validation
+from appswitch.switch.supervisor.control import MAX_CLIENTS_PER_SANDBOX
+from system.grants.world import DENIED, EVIL, UNKNOWN
+
+SOCKET = f"""
+def dial():
+    sock = socket.socket(socket.AF_UNIX)
+    sock.connect({restricted.ADDRESS!r})
+    return sock
+
+def reply(sock):
+    with sock, sock.makefile("rb") as file:
+        return json.loads(file.read(int.from_bytes(file.read(4), "big")))
+
+def request(**message):
+    sock, data = dial(), json.dumps(message).encode()
+    sock.sendall(len(data).to_bytes(4, "big") + data)
+    return reply(sock)
+"""
+#: The requests that the socket answers.
+ANSWERED = {"denials"}
+
+
+def test_a_sandbox_sees_only_its_own_denials(internet, sandbox_on, client_on):
+    host = internet[0]
+    agent, other = sandbox_on(host, name="agent"), client_on(host, "none", name="agent")
+    assert other("reach('git.test')") == UNKNOWN
+    assert agent("appswitch('denials', '--exit-code', '-o', 'json')") == [0, "[]\n"]
+    assert agent(f"[reach('evil.test'), reach({EVIL!r})]") == [UNKNOWN, DENIED]
+    host.cli("up", "--upgrade")
+    code, text = agent("appswitch('denials', '--exit-code', '-o', 'json', env={})")
+    assert (code, {row["destination"] for row in json.loads(text)}) == (1, {"evil.test", EVIL})
+    host.control("denials", "--exit-code", "--filter", "client=nobody", status=0)
+
+    for words in ("'ps'", "'up', env={}", "'run', '--', 'true'"):
+        code, text = agent(f"appswitch({words})")
+        assert (bool(code), "does not work inside a sandbox" in text) == (True, True), text
+
+
+def test_the_socket_refuses_other_requests_and_limits_its_clients(internet, sandbox_on):
+    host = internet[0]
+    agent, other = sandbox_on(host, options=["--egress=allow"]), sandbox_on(host)
+    agent(SOCKET)
+    other(SOCKET)
+    assert {op for op in validation.TYPES if agent(f"request(op={op!r})")["ok"]} <= ANSWERED
+    assert "cannot ask the switch for this" in agent("request(op='down', force=True, on_behalf_of=0)")["error"]
+
+    agent(f"held = [dial() for _ in range({MAX_CLIENTS_PER_SANDBOX})]")
+    assert "too many requests" in agent("reply(dial())")["error"]
+    assert other("request(op='denials')") == {"ok": True, "result": []}
