@@ -85,6 +85,12 @@ class ForgetPorts(ControlRequest, op="forget_ports"):
     ports: Sequence[int]
 
 
+class CheckNamespace(ControlRequest, op="may_control_apps"):
+    """Returns whether the network namespace with this SO_NETNS_COOKIE is the switch's or an unconfined program's."""
+
+    cookie: int
+
+
 class FindHosts(ControlRequest, op="hosts_running"):
     """Lists the other hosts that run a program with this name or virtual IP."""
 

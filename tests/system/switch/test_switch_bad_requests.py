@@ -201,6 +201,7 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
         "resolve": {"target": "x"},
         "app": {"file": "x", "names": []},
         "forget_ports": {"file": "x", "parts": [], "ports": []},
+        "may_control_apps": {"cookie": 1},
         "focus": {"file": "x"},
         "reserve_names": {"names": []},
         "hosts_running": {"name": "x"},

@@ -15,7 +15,7 @@ from appswitch.cli.app.output import Printer
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import Values
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import diagnosis, leftovers, plan, readiness, status
+from appswitch.features.apps import access, diagnosis, leftovers, plan, readiness, status
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.session import Session, connect_or_lock
@@ -27,6 +27,7 @@ _MAX_TIMEOUT = 86400.0
 def down(values: Values, args: list[str]) -> int:
     timeout = values.seconds("--timeout", STOP_TIMEOUT, _MAX_TIMEOUT)
     copy, record = app_copy.find(values)
+    access.check_caller(copy.run_dir)
     record = app_copy.current_record(copy, record)
     keys = select_parts(values, record, args) if args else None
     is_ours = (stored := copy.read()) is None or stored.digest == record.digest

@@ -45,7 +45,10 @@ class Session:
             wire.send(self._sock, {"op": op, **fields}, limit=MAX_MESSAGE)
 
     def wait(self, is_done: Callable[[], bool] = lambda: False, timeout: float | None = None) -> bool:
-        """Handle events until all requests are answered and `is_done()`, or the runner exits. False means a timeout."""
+        """Handle events until all requests are answered and `is_done()`, or the runner exits. False means a timeout.
+
+        Raises SwitchError if the runner refuses a request.
+        """
         deadline = None if timeout is None else time.monotonic() + timeout
         while not self.is_closed and not (self._answered >= self._sent and is_done()):
             if received := self._incoming.take():
@@ -82,6 +85,8 @@ class Session:
     def _on_event(self, event: wire.Message) -> None:
         if event["event"] == "lines":
             self._on_lines(event["key"], [LogLine(*line) for line in event["lines"]])
+        elif event["event"] == "refused":
+            raise SwitchError(event["reason"])
         elif event["event"] == "status":
             self.rows = [InstanceStatus.from_json(row) for row in event["parts"]]
             self.file, self.survivors, self._answered = event["file"], event["survivors"], event["answered"]

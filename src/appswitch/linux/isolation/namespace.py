@@ -16,6 +16,7 @@ import sys
 from appswitch.linux import features, libc
 from appswitch.linux.process import procfs
 from appswitch.linux.process.capabilities import NET_BIND_SERVICE, SIOCGSKNS
+from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
 
 _CLONE_NEWNS = 0x00020000
 _CLONE_NEWUTS = 0x04000000
@@ -83,6 +84,12 @@ def of_socket(sock: int) -> int:
     """Return the inode of a socket's network namespace. Raises OSError if we may not inspect it."""
     with libc.closing_fd(fcntl.ioctl(sock, SIOCGSKNS)) as namespace_fd:
         return os.fstat(namespace_fd).st_ino
+
+
+def cookie(sock: int) -> int:
+    """Return the cookie of a socket's network namespace. Unlike the inode, it is never reused."""
+    with socket.socket(fileno=os.dup(sock)) as copy:
+        return int.from_bytes(copy.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8), sys.byteorder)
 
 
 def set_hostname(hostname: str) -> None:

@@ -28,11 +28,12 @@ class CommandConnection:
         on_request: Callable[[CommandConnection, wire.Message], None],
         on_close: Callable[[CommandConnection], None],
     ) -> None:
-        self._loop, self._sock, self._on_request, self._on_close = loop, sock, on_request, on_close
+        self._loop, self.sock, self._on_request, self._on_close = loop, sock, on_request, on_close
         self._incoming, self._backlog = wire.MessageReader(MAX_MESSAGE), bytearray()
         self._status: wire.Message | None = None
         self._sent_status: wire.Message | None = None
         self._dropped = 0
+        self.may_control = False  # the command is known not to be confined
         self.holds = False  # the command keeps the application running
         self.answered = 0  # the number of its completed requests
         self.follows: Collection[str] | None = ()  # the keys of the parts whose output it receives, or None for all
@@ -55,15 +56,20 @@ class CommandConnection:
             self._sent_status = self._status
             self._send(self._status)
 
+    def refuse(self, reason: str) -> None:
+        """Answer a request with an error."""
+        if len(self._backlog) <= _MAX_BACKLOG:
+            self._send({"event": "refused", "reason": reason})
+
     def finish(self) -> None:
         """Flush the backlog before the runner exits. This blocks for a limited time."""
         with suppress(OSError):
-            self._sock.settimeout(_FLUSH_TIMEOUT)
-            self._sock.sendall(self._backlog, socket.MSG_NOSIGNAL)
+            self.sock.settimeout(_FLUSH_TIMEOUT)
+            self.sock.sendall(self._backlog, socket.MSG_NOSIGNAL)
 
     def _send(self, message: wire.Message) -> None:
         if not self._backlog:
-            self._loop.change(self._sock.fileno(), select.EPOLLIN | select.EPOLLOUT)
+            self._loop.change(self.sock.fileno(), select.EPOLLIN | select.EPOLLOUT)
         self._backlog += wire.encode(message, MAX_MESSAGE)
 
     def _on_ready(self, events: int) -> None:
@@ -71,7 +77,7 @@ class CommandConnection:
             if events & select.EPOLLOUT and self._backlog:
                 self._write()
             if events & ~select.EPOLLOUT:
-                self._incoming.receive(self._sock)
+                self._incoming.receive(self.sock)
         except BlockingIOError:
             pass
         except (OSError, wire.MalformedMessage):
@@ -84,10 +90,10 @@ class CommandConnection:
             self._close()
 
     def _write(self) -> None:
-        del self._backlog[: self._sock.send(self._backlog, socket.MSG_NOSIGNAL)]
+        del self._backlog[: self.sock.send(self._backlog, socket.MSG_NOSIGNAL)]
         if self._backlog:
             return
-        self._loop.change(self._sock.fileno(), select.EPOLLIN)
+        self._loop.change(self.sock.fileno(), select.EPOLLIN)
         if self._dropped:
             note = LogLine(time.time(), "", f"{self._dropped} lines were not shown, because they came too fast", True)
             self._dropped = 0
@@ -96,7 +102,7 @@ class CommandConnection:
             self.send_status(self._status)
 
     def _close(self) -> None:
-        self._loop.forget(self._sock.fileno())
-        self._sock.close()
+        self._loop.forget(self.sock.fileno())
+        self.sock.close()
         self._incoming.close()
         self._on_close(self)

@@ -8,7 +8,8 @@ The application stops when no command *holds* it any more. Requests are messages
     down     {keys, timeout}; if keys is null, all parts stop and the runner exits
     input    {text}; a typed line, one character for each byte, for one of the parts that the command follows
     watch    {follow}; only subscribes to events
-Each command gets `lines` events, and a `status` event after every request and change.
+Each command gets `lines` events, and a `status` event after every request and change. A confined program may only
+`watch`, and gets a `refused` event for any other request.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ import time
 from contextlib import suppress
 
 from appswitch.control import wire
-from appswitch.features.apps import leftovers, logs
+from appswitch.features.apps import access, leftovers, logs
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
@@ -67,7 +68,7 @@ class _Server:
         self._state, self._listener, self._loop = state, listener, EventLoop()
         self._runner = Runner(self._loop, state.run_dir, plan, self._log)
         self._clients = [CommandConnection(self._loop, first_client, self._on_request, self._on_close)]
-        self._clients[0].holds = True
+        self._clients[0].holds = self._clients[0].may_control = True
         self._is_started = self._is_kept = self._is_ending = False
         self._warning = ""
         self._saved: CopyRecord | None = None
@@ -120,8 +121,14 @@ class _Server:
 
     def _on_request(self, client: CommandConnection, message: wire.Message) -> None:
         runner = self._runner
+        if message.get("op") != "watch" and not client.may_control:
+            client.may_control = access.peer_may_control(self._state.run_dir, client.sock)
+            if not client.may_control:
+                client.refuse(access.REFUSAL)
+                return
         client.answered += 1
-        client.follows = message.get("follow", client.follows)
+        if isinstance(follows := message.get("follow", client.follows), list | None):
+            client.follows = follows
         match message:
             case {"op": "up", "plan": fields, "start": start, "restart": restart, "env": env}:
                 plan = Plan.from_json(fields)

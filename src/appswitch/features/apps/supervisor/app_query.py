@@ -5,9 +5,10 @@ An application is a set of programs that one file describes. Each has the tag `a
 
 from __future__ import annotations
 
+import socket
 from contextlib import closing, suppress
 
-from appswitch.control.requests import ForgetPorts, GetApp
+from appswitch.control.requests import CheckNamespace, ForgetPorts, GetApp
 from appswitch.control.validation import malformed
 from appswitch.linux.isolation import namespace
 from appswitch.linux.sockets import sock_diag
@@ -69,6 +70,15 @@ def forget_ports(view: View, request: ForgetPorts) -> None:
     """Let ports that the caller's application has bound lead to the machine's localhost again (`--host-port`)."""
     with closing(Table(view.run_dir.table)) as table:
         table.own_ports.forget(request.file, view.caller_uid, set(request.parts), set(request.ports))
+
+
+def is_unconfined(view: View, request: CheckNamespace) -> bool:
+    """Return whether a network namespace is the switch's own, or that of a program without allow list and sandbox."""
+    with socket.socket(socket.AF_UNIX) as own:
+        if namespace.cookie(own.fileno()) == request.cookie:
+            return True
+    programs = [entry.options for entry in view.entries if namespace.cookie(entry.diags.queries) == request.cookie]
+    return bool(programs) and not any(options.is_confined or options.sandbox for options in programs)
 
 
 def _focus_row(focus: FocusState, uid: int, file: str) -> Row:

@@ -31,6 +31,7 @@ class Applications(SupervisorExtension):
         dispatcher.on(requests.SetFocus, self._focus.handle)
         dispatcher.on(requests.ReserveNames, self._focus.reserve_names)
         dispatcher.forked(requests.ForgetPorts, app_query.forget_ports)
+        dispatcher.forked(requests.CheckNamespace, app_query.is_unconfined)
         dispatcher.query(requests.GetApp, app_query.application)
 
     def start(self, *, is_takeover: bool) -> None:
