@@ -4,6 +4,7 @@
 #include <arpa/inet.h>
 #include <poll.h>
 #include <stdarg.h>
+#include <strings.h>
 #include <sys/utsname.h>
 
 /* The first timeout is short, because Python would then wait for a stuck switch again. */
@@ -45,8 +46,22 @@ static void start_request(const char *operation)
     add("{\"op\":\"%s\"", operation);
 }
 
+/* Return whether a variable's name ends like those of model/options/proxy_variables.py. */
+static bool has_proxy_variables(void)
+{
+    static const char ENDING[] = "_proxy";
+    const size_t ending_size = sizeof ENDING - 1;
+    for (char **entry = environ; *entry; entry++) {
+        size_t size = strcspn(*entry, "=");
+        if (size > ending_size && !strncasecmp(*entry + size - ending_size, ENDING, ending_size))
+            return true;
+    }
+    return false;
+}
+
 static void add_arguments(const struct launch *launch)
 {
+    add(",\"has_proxy_variables\":%s", has_proxy_variables() ? "true" : "false");
     add(",\"build\":\"%s\",\"run_dir\":\"%s\",\"has_run_dir_option\":%s,\"arguments\":\"", BUILD_ID,
         launch->control.run_dir, launch->control.has_run_dir_option ? "true" : "false");
     for (char **argument = launch->arguments; *argument; argument++)

@@ -78,7 +78,7 @@ RESERVATIONS_FILE = 1
 #: 5: programs have opened ports and links.
 #: 6 (0.3.0): programs have generators other than seccomp.
 #: 7 (0.4.0): the kernel generator has a map of listeners, and workers store their backstops.
-#: 8: programs have `restart_calls`, and their filters trap ptrace(2).
+#: 8: programs have `restart_calls`, and their filters trap ptrace(2). They may have proxies.
 STATE = 8
 #: The earlier formats that this version can take over.
 EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7)

@@ -14,6 +14,7 @@ from appswitch.model.cluster.node import LocalNode
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity, Tags
 from appswitch.model.options.exposure import PublishedSocket
+from appswitch.model.options.proxy import NO_PROXIES, Proxies
 
 # Supervisor to keeper (stable)
 
@@ -237,6 +238,7 @@ class AttachDevice(Message, op="attach_device"):
     answer: bool = False
     egress_allow: str = ""  # as in `ProgramOptions`
     egress_audit: bool = False
+    proxies: Proxies = NO_PROXIES
 
 
 class DetachDevice(Message, op="detach_device"):

@@ -55,6 +55,8 @@ def main(values: Values) -> int:
         if ptrace_filter is not None:
             spec.given[ProgramSpec.generator] = "ptrace"
         request = RegisterProgram(**spec.request(), argv=run_arguments.shortened(argv))
+        if any(name.lower().endswith("_proxy") for name in os.environ):
+            _describe_proxies(request)
         if user:
             request.user = user.uid
         if values.flag("--trace") and values.one("--generator") == _KERNEL:
@@ -96,6 +98,13 @@ def _read_allow_list(values: tuple[str, ...]) -> str:
         return allow_list_file.expand(values)
     except ValueError as error:
         raise SwitchError(f"--egress-allow {error}") from None
+
+
+def _describe_proxies(request: RegisterProgram) -> None:
+    """Tell the switch which proxies the environment names, so that it can warn of them."""
+    from appswitch.model.options import proxy_variables
+
+    request.known_proxies = proxy_variables.urls(os.environ)
 
 
 def _find_user(text: str | None) -> UserAccount | None:

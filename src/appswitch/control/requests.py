@@ -211,6 +211,7 @@ class CheckLaunch(ControlRequest, op="launch-check"):
     run_dir: str
     has_run_dir_option: bool
     arguments: str
+    has_proxy_variables: bool = False
 
 
 class Launch(CheckLaunch, op="launch"):

@@ -63,7 +63,10 @@ class GetCapabilities(ControlRequest, op="capabilities"): ...
 
 
 class RegisterProgram(ControlRequest, op="register"):
-    """Asks for a program's identity. The first five fields are a `ProgramSpec`. Only root may set the last three."""
+    """Asks for a program's identity. The first five fields are a `ProgramSpec`.
+
+    Only root may set `user`, `pid` and `container`.
+    """
 
     name: str | None = None
     ip: str | None = None
@@ -74,6 +77,7 @@ class RegisterProgram(ControlRequest, op="register"):
     user: Annotated[int, (0, 2**32 - 2)] | None = None  # to setresuid(2), the next number means "unchanged"
     pid: int | None = None
     container: Sequence[Any] | None = None
+    known_proxies: Sequence[str] = ()  # the URLs in its environment, without users and passwords
 
 
 class AttachDescriptors(ControlRequest, op="attach"):

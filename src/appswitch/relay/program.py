@@ -72,6 +72,7 @@ class RelayProgram:
         self.egress = message.egress
         self.by_gateway = message.egress == "gateway"
         self.restriction = granting.restriction(message.egress_allow, message.egress_audit)
+        self.proxies = message.proxies
         self.grantee = grantee(self.id, self.container)
         self.balance = message.balance
         self.weight = message.weight
@@ -130,7 +131,7 @@ class RelayProgram:
     def caller(self) -> Caller:
         """The program as an input to the routing decision."""
         assert self.identity is not None
-        return Caller(self.identity, self.egress, self.container, self.id, self.restriction)
+        return Caller(self.identity, self.egress, self.container, self.id, self.restriction, self.proxies)
 
     @property
     def is_confined(self) -> bool:

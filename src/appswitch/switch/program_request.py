@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any
 
 from appswitch.model.apps import opening
 from appswitch.model.identity import MAX_TAG_COUNT, Refusal, Tags, check_address, check_name, check_tags
-from appswitch.model.options import allow_list, exposure, health, host_ports, links, publication
+from appswitch.model.options import (
+    allow_list,
+    exposure,
+    health,
+    host_ports,
+    links,
+    proxy_variables,
+    proxy_warnings,
+    publication,
+)
 from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.model.options.proxy import Proxies
 from appswitch.model.options.publication import GatewayPort
 from appswitch.text.number import whole
 from appswitch.trap.options import ALLOW, DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, WaitFor
@@ -46,6 +56,8 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
     if len(spec.tags) > MAX_TAG_COUNT:
         raise Refusal(f"{len(spec.tags)} tags are too many: give at most {MAX_TAG_COUNT}")
     tags, options = check_tags(spec.tags), _options(spec)
+    if options.egress_allow:
+        options = replace(options, proxies=Proxies(proxy_variables.servers(message.get("known_proxies", ()))))
     if options.generator == KERNEL:
         _check_kernel(options)
     anonymous = spec.name is None and spec.ip is None
@@ -76,7 +88,9 @@ def option_warnings(options: ProgramOptions) -> list[str]:
     if options.egress_allow and options.egress == DENY and not is_closed_sandbox:
         option = "--egress-audit" if options.egress_audit else "--egress-allow"
         return [f"{option} allows nothing, because this program also has --egress deny: give it --egress allow"]
-    return []
+    return proxy_warnings.at_start(
+        options.proxies, options.egress_allow, options.host_port, is_audit=options.egress_audit
+    )
 
 
 def _options(spec: ProgramSpec) -> ProgramOptions:

@@ -16,7 +16,6 @@ from appswitch.model.options.health import COMMAND
 from appswitch.model.routing import balance
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.results import Decision, DirectFirst, Reach
-from appswitch.model.routing.route import Caller
 from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import Flow
 from appswitch.peer.balancer import Balancer, OpenConnections
@@ -76,10 +75,7 @@ class Decisions:
                 if addresses is not None and max(map(self._table.generation, addresses)) <= valid_at_version:
                     self._known[key] = version, decision, dependencies
                     return decision
-        caller = Caller(
-            program.identity, program.options.egress, program.container, program.number, program.restriction
-        )
-        decision, dependencies = self._routes.connect(caller, destination, port)
+        decision, dependencies = self._routes.connect(program.caller, destination, port)
         if len(self._known) >= _MAX_DECISIONS:
             self.forget()
         self._known[key] = version, decision, dependencies

@@ -10,6 +10,7 @@ from appswitch.model.options.exposure import Exposure
 from appswitch.model.options.health import Check
 from appswitch.model.options.host_ports import HostPorts
 from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.model.options.proxy import NO_PROXIES, Proxies
 from appswitch.model.options.publication import GatewayPort
 from appswitch.model.service import KERNEL_LISTENER
 from appswitch.model.virtual_ip import DEFAULT_RANGE
@@ -72,6 +73,7 @@ class ProgramOptions:
     #: A program of version 0.4.0 or older is never traced, because its filter does not report its debuggers.
     restart_calls: str = NEVER
     exclusive_ports: bool = False
+    proxies: Proxies = NO_PROXIES
     sandbox: bool = False
 
     @property
@@ -102,6 +104,8 @@ class ProgramOptions:
             del message["generator"]
         if self.restart_calls == NEVER:
             del message["restart_calls"]
+        if self.proxies == NO_PROXIES:
+            del message["proxies"]
         optional = "open", "link", "host_port", "egress_allow", "egress_audit", "exclusive_ports", "sandbox"
         return {key: value for key, value in message.items() if value or key not in optional}
 

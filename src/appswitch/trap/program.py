@@ -26,6 +26,7 @@ from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity
 from appswitch.model.routing import granting
+from appswitch.model.routing.route import Caller
 from appswitch.trap.addresses.port_range import open_range
 from appswitch.trap.answering import answers
 from appswitch.trap.generators import Generator
@@ -183,6 +184,12 @@ class TrappedProgram:
         #: The user whose privileges apply when options are set for the program.
         self.acting_uid = identity.uid
         self.signal_tracer: SignalTracerHandle | None = None
+
+    @property
+    def caller(self) -> Caller:
+        """The program as an input to the routing decision."""
+        options = self.options
+        return Caller(self.identity, options.egress, self.container, self.number, self.restriction, options.proxies)
 
     def join(self, other: TrappedProgram) -> None:
         """Share the state of the ports with a program of the same network namespace."""

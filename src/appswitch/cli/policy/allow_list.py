@@ -66,6 +66,7 @@ def suggest_list(ask: Ask, wanted: str | None, seconds: float) -> SuggestedList:
         raise _nothing_recorded(program, [*recent, *ask(request)["flows"]])
     if reply["warnings"] or len(reply["flows"]) >= MAX_LIMIT or len(recent) >= MAX_DENIALS:
         warnings.append("older records were overwritten, so entries may be missing: audit it again with this list")
+    warnings += lists.proxy_warnings(denials)
     lookups = lookups_of(ask(ManagePolicy(action="lookups")))
     return SuggestedList(program, *lists.suggest(flows, denials, lookups), warnings)
 

@@ -14,6 +14,7 @@ from appswitch.model.address import is_any, is_loopback, pack
 from appswitch.model.apps import app_tags
 from appswitch.model.options import allow_list
 from appswitch.model.options.allow_list import AllowEntry
+from appswitch.model.options.proxy_warnings import IS_PROXY
 from appswitch.model.routing.granting import NOT_LISTED
 
 Row = Mapping[str, Any]
@@ -36,6 +37,12 @@ def is_about_list(denial: Row) -> bool:
 
 def is_audited(denial: Row) -> bool:
     return bool(denial["rule"].startswith(_AUDITED))
+
+
+def proxy_warnings(denials: Sequence[Row]) -> list[str]:
+    """Return a warning for each proxy that the program has used, or has tried to."""
+    proxies = {row["dns_name"] or row["destination"]: row["rule"] for row in denials if IS_PROXY in row["rule"]}
+    return [f"do not allow {host}: {rule[rule.index(IS_PROXY) :]}" for host, rule in proxies.items()]
 
 
 def reference(row: Row) -> str:

@@ -7,14 +7,17 @@ machine's. A *copy* is one running application of `appswitch app`. `trap.address
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import NamedTuple
 
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
-from appswitch.model.options import host_ports
+from appswitch.model.options import host_ports, proxy_warnings
 from appswitch.model.options.host_ports import HostPorts
+from appswitch.model.options.proxy import NO_PROXIES
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing.egress import OUTSIDE
+from appswitch.model.routing.granting import NOT_LISTED
 from appswitch.model.routing.results import Decision, Deny, Direct, Refuse
 from appswitch.model.routing.route import Caller, Lookup, route_address
 from appswitch.model.service import TCP
@@ -55,9 +58,13 @@ def decide(
         return HostRoute(Refuse(reason), is_notable=allowed != host_ports.ALL)
     if to.binder or not is_allowed:
         return None if to.listener == NOBODY else _explain(caller, allowed, to, also_refused)
-    caller = caller._replace(restriction=None)  # host ports are a list of their own
+    is_audited = caller.restriction is not None and caller.restriction.audit
+    advice = _proxy_advice(caller, to)
+    caller = caller._replace(restriction=None, proxies=NO_PROXIES)  # host ports are a list of their own
     is_by_gateway = caller.egress == "gateway"
     decision = _NOT_BY_GATEWAY if is_by_gateway else route_address(caller, Lookup(to.address, to.port, TCP), access)
+    if is_audited and advice and isinstance(decision, Direct):  # so that the learned list gets a warning
+        decision = replace(decision, unenforced=Deny(f"{NOT_LISTED}: {advice}", OUTSIDE, outside=True))
     # A client that waits for a server of its own expects a refusal, and not EACCES.
     return None if isinstance(decision, Deny) and to.listener == NOBODY else HostRoute(decision)
 
@@ -71,10 +78,19 @@ def _explain(caller: Caller, allowed: HostPorts, to: MachinePort, also_refused: 
             flag = host_ports.show(host_ports.union(() if allowed == host_ports.ALL else allowed, [to.port]))
             reason += f" (for that: `appswitch app down`, then `appswitch app up --host-ports {flag}`)"
         return HostRoute(Refuse(reason), is_notable=host_ports.includes(allowed, to.port))
+    if advice := _proxy_advice(caller, to):
+        return HostRoute(Refuse(f"this machine listens there, but {advice}"), is_notable=is_copy)
     flag = host_ports.show(host_ports.union(allowed, also_refused, [to.port]))
     remedy = f"use `appswitch app up --host-ports {flag}`" if is_copy else f"add --host-port {to.port} to `run`"
     reason = f"this machine listens there, but {'the copy' if is_copy else 'the program'} has a localhost of its own"
     return HostRoute(Refuse(f"{reason}: to reach the machine's, {remedy}"), is_notable=is_copy)
+
+
+def _proxy_advice(caller: Caller, to: MachinePort) -> str | None:
+    """Return what to do instead if the port is that of a proxy, which would defeat the caller's allow list."""
+    return (
+        None if caller.restriction is None else proxy_warnings.for_destination(caller.proxies, to.address, to.port, ())
+    )
 
 
 def for_early_check(route: HostRoute, allowed: HostPorts) -> HostRoute:

@@ -16,6 +16,8 @@ from appswitch.model.containers import detours, engine_namespace
 from appswitch.model.containers.container import Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Identity
+from appswitch.model.options.proxy import NO_PROXIES, Proxies
+from appswitch.model.options.proxy_warnings import for_destination
 from appswitch.model.policy.by_name import has_domains
 from appswitch.model.policy.groups import Verdict, groups
 from appswitch.model.policy.party import Party, outsider
@@ -53,6 +55,7 @@ class Caller(NamedTuple):
     container: Container | None = None
     program: int = 0
     restriction: granting.Restriction | None = None
+    proxies: Proxies = NO_PROXIES
 
 
 class Lookup(NamedTuple):
@@ -171,6 +174,8 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     listed: str | Deny = ""
     if caller.restriction is not None:
         listed = granting.check(caller.restriction.allowed, to.address, to.port, to.names)
+        if isinstance(listed, Deny) and (advice := for_destination(caller.proxies, to.address, to.port, to.names)):
+            listed = replace(listed, rule=f"{granting.NOT_LISTED}: {advice}")
         if isinstance(listed, Deny) and not caller.restriction.audit:
             return listed
     # This comes last, because a container's relay sends all multicast that is not denied.

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model import domains
+from appswitch.model.options import proxy_warnings
 from appswitch.model.options.allow_list import NameMatch
 from appswitch.model.policy import by_name
 from appswitch.model.routing import granting
@@ -45,7 +46,7 @@ class DnsFilter:
     def denial(self, asker: RelayProgram, name: str) -> str | None:
         """Return why a query must not leave the host, or None if it may."""
         if asker.is_confined and not _is_listed(asker, name):
-            return _list_rule(name)
+            return _list_rule(asker, name)
         if not self._is_strict or asker.identity is None:
             return None
         if asker.egress == "deny":
@@ -83,7 +84,7 @@ class DnsFilter:
         """Record a lookup that an audited program's list would have denied."""
         is_unlisted = asker.restriction is not None and not _is_listed(asker, name)
         if is_unlisted and asker.identity is not None and self._limiter.should_log(asker.id, name, time.monotonic()):
-            self._outcomes.denied_lookup(asker.identity, asker.id, name or ".", _list_rule(name), audit=True)
+            self._outcomes.denied_lookup(asker.identity, asker.id, name or ".", _list_rule(asker, name), audit=True)
 
     def forget(self, program: int) -> None:
         for limiter in (self._limiter, self._missing, self._denied):
@@ -115,5 +116,7 @@ def _short_name_rule(stem: str, name: str) -> str:
     return granting.denial_rule(name, f"{granting.NOT_LISTED}, which adds no search domain to {stem}")
 
 
-def _list_rule(name: str) -> str:
+def _list_rule(asker: RelayProgram, name: str) -> str:
+    if advice := proxy_warnings.for_name(asker.proxies, name):
+        return f"{granting.NOT_LISTED}: {advice}"
     return granting.denial_rule(name) if domains.is_name(name) else granting.NOT_LISTED

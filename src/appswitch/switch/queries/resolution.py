@@ -150,7 +150,7 @@ def _caller(client: Identity, entry: ProgramEntry | None) -> Caller:
     if entry is None:
         return Caller(client)
     restriction = granting.restriction(entry.options.egress_allow, entry.options.egress_audit)
-    return Caller(client, entry.options.egress, entry.container, entry.number, restriction)
+    return Caller(client, entry.options.egress, entry.container, entry.number, restriction, entry.options.proxies)
 
 
 def _routes(view: View, table: Table) -> Routes:

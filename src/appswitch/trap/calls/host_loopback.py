@@ -17,7 +17,6 @@ from appswitch.model.options.health import COMMAND
 from appswitch.model.routing import host_loopback
 from appswitch.model.routing.host_loopback import NOBODY, SWITCH, MachinePort
 from appswitch.model.routing.results import Deny, Direct, Refuse
-from appswitch.model.routing.route import Caller
 from appswitch.model.service import TCP
 from appswitch.peer.tcp import has_failed
 from appswitch.table.own_ports import BOUND, USED
@@ -76,8 +75,8 @@ def _decide(
     """Return the machine's port to connect to, or else the rejection, which is explained to the user if notable."""
     if program.container is not None or not (to := worker.machine_ports.lookup(program.identity, destination, port)):
         return refusal
-    caller, access = Caller(program.identity, program.options.egress), worker.table.policy.access()
-    route = host_loopback.decide(caller, program.options.host_port, to, access, program.explained_ports)
+    access = worker.table.policy.access()
+    route = host_loopback.decide(program.caller, program.options.host_port, to, access, program.explained_ports)
     if route is None:
         return refusal
     if _is_early_check(worker, program, thread):

@@ -53,6 +53,7 @@ from appswitch.model.address import pack, unpack
 from appswitch.model.containers import detours, namespace_changes
 from appswitch.model.containers.container import POD, Container, grantee
 from appswitch.model.identity import DOMAIN, Refusal, link_local
+from appswitch.model.options import proxy_variables
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.serving import draining
 from appswitch.switch.program_request import check_request
@@ -355,6 +356,8 @@ class _RuntimeCall:
         argv = check_request({}, config["process"]["args"]).argv
         with self._switch() as switch:
             register = RegisterProgram(**request, argv=argv, pid=pid, container=container)
+            if not container.is_exec:
+                register.known_proxies = proxy_variables.urls(spec.environment(config["process"]))
             registration: wire.Message = switch.request(register)
             vip: str = registration["vip"]
             attachments = [(attachment.address, attachment.prefix) for attachment in container.attachments]

@@ -94,3 +94,9 @@ def mount_at(config: Document, destination: str) -> Document:
 def file_mount(source: str, destination: str, *, writable: bool = False) -> Document:
     options = ["rbind", "rprivate", "nosuid", "nodev", "noexec", "rw" if writable else "ro"]
     return {"destination": destination, "type": "bind", "source": source, "options": options}
+
+
+def environment(process: Document) -> dict[str, str]:
+    """Return the variables of a container's process."""
+    entries = (entry.partition("=") for entry in process.get("env") or ())
+    return {name: value for name, _, value in entries}

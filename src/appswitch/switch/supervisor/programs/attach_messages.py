@@ -25,6 +25,7 @@ def to_relay(entry: ProgramEntry, *, answer: bool) -> AttachDevice:
         egress=entry.options.egress,
         egress_allow=entry.options.egress_allow,
         egress_audit=entry.options.egress_audit,
+        proxies=entry.options.proxies,
         balance=entry.options.balance,
         weight=entry.options.weight,
         since=entry.since,

@@ -44,7 +44,9 @@ class LaunchRequests:
 
     def check(self, client: ControlClient, request: CheckLaunch) -> None:
         registration, command_index = self._parse(request)
-        check_request(registration.message())
+        options = check_request(registration.message()).options
+        if request.has_proxy_variables and options.egress_allow:
+            raise SwitchError("the launcher does not read proxy variables")
         self._reply(client, struct.pack("!I", command_index))
 
     def describe_veth(self, client: ControlClient, request: DescribeVeth) -> None:
