@@ -7,19 +7,18 @@ limits. It gets a systemd scope or a cgroup of its own where possible. Otherwise
 from __future__ import annotations
 
 import os
-import pwd
 import resource
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 
 from appswitch.cli import which_switch
+from appswitch.cli.logout import logout_warning
 from appswitch.control import paths
 from appswitch.linux.isolation import control_groups
 
-_LINGER_DIR = "/var/lib/systemd/linger"
 #: The resource limits that the switch must not inherit.
 _LIMITS = (resource.RLIMIT_CPU, resource.RLIMIT_FSIZE, resource.RLIMIT_AS, resource.RLIMIT_DATA)
 _UNIT_WARNING = (
@@ -92,24 +91,3 @@ def _reset_limits() -> None:
         os.setpriority(os.PRIO_PROCESS, 0, min(0, os.getpriority(os.PRIO_PROCESS, 0)))
     with suppress(OSError), open("/proc/self/oom_score_adj", "w") as oom_score:
         oom_score.write("0")
-
-
-def is_removed_at_logout(run_dir: str, environ: Mapping[str, str], uid: int) -> bool:
-    """Return whether the directory is removed with the user's last session (XDG Base Directory Specification)."""
-    runtime_dir = environ.get("XDG_RUNTIME_DIR", "")
-    if not os.path.isabs(runtime_dir) or not run_dir.startswith(os.path.normpath(runtime_dir) + "/"):
-        return False
-    try:
-        return not os.path.exists(f"{_LINGER_DIR}/{pwd.getpwuid(uid).pw_name}")
-    except KeyError:
-        return True
-
-
-def logout_warning(run_dir: str) -> str:
-    """Return a warning if the run directory is removed when this user logs out, or else ""."""
-    if not is_removed_at_logout(run_dir, os.environ, os.geteuid()):
-        return ""
-    return (
-        f"{run_dir} is removed when you log out, which leaves running programs without network: `loginctl "
-        "enable-linger` prevents that"
-    )

@@ -8,7 +8,7 @@ import time
 from dataclasses import replace
 
 from appswitch import assembly
-from appswitch.cli import autostart
+from appswitch.cli.logout import logout_warning
 from appswitch.cli.main import disable_features, print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.settings import already_up, saved, startup
@@ -85,7 +85,7 @@ def _up(values: Values, run_dir: RunDir, config: Config, uid: int) -> int:
     host_networks = address_range.host_networks()
     if remark := address_range.startup_note(settings.network, host_networks, explicit=has_range, cluster=in_cluster):
         message += f" {remark}"
-    if warning := autostart.logout_warning(run_dir.path):
+    if warning := logout_warning(run_dir.path):
         message += f" {warning}."
     try:
         return _serve(settings, lock, merged.config, values.flag("--foreground"), message, unserved_count)

@@ -15,6 +15,7 @@ PATH = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 #: Names that this Python lacks are ignored. tests/unit/installation checks that the lists are complete.
 RUN_MODULES = (
     "appswitch",
+    "difflib",
     "encodings.ascii",
     "encodings.idna",
     "encodings.latin_1",
@@ -47,6 +48,23 @@ SWITCH_MODULES = (
     # Podman's database.
     "_sqlite3",
     "sqlite3",
+    # Policies and settings.
+    "tomllib",
+    # The containers' runtime, and the standby's directory.
+    "_bz2",
+    "_compression",
+    "_lzma",
+    "_posixsubprocess",
+    "_zstd",
+    "bz2",
+    "compression",
+    "locale",
+    "lzma",
+    "msvcrt",  # subprocess tries it
+    "shutil",
+    "subprocess",
+    "tempfile",
+    "zlib",
 )
 #: The data files that the switch reads late, relative to PATH: the BPF programs, and in a checkout their sources.
 SWITCH_DATA = ("appswitch/features/kernel/bin/*.bpf", "../native/bpf/*.[ch]")

@@ -5,12 +5,12 @@ from __future__ import annotations
 import mmap
 import os
 import sys
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
-from appswitch.installation.snapshot import PinnedFile, fingerprint
+from appswitch.installation.snapshot import Index, PinnedFile, fingerprint
 
 
 class Refusals:
@@ -35,9 +35,7 @@ class PinnedFinder:
     while `has_changed` is false, or for the standard library while that is unchanged.
     """
 
-    def __init__(
-        self, modules: Mapping[str, PinnedFile], covered: Collection[str], has_changed: Callable[[], bool]
-    ) -> None:
+    def __init__(self, modules: Index, covered: Collection[str], has_changed: Callable[[], bool]) -> None:
         self._modules = modules
         self._covered = covered
         self._has_changed = has_changed

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from pathlib import Path
 
 from appswitch.installation import contents, snapshot
@@ -11,6 +11,8 @@ from appswitch.installation.importer import PinnedFinder
 
 
 class _Pin:
+    """The files are kept in packed form, because each object that a forked process reads costs it a page of memory."""
+
     def __init__(self, module_names: Collection[str], data_patterns: Collection[str]) -> None:
         modules = contents.find_modules(module_names)
         data = contents.find_data(data_patterns)
@@ -19,13 +21,14 @@ class _Pin:
         files = snapshot.take([*sources, *data], extensions)
         self.data = [files[path] for path in sorted(data)]
         self.descriptors = snapshot.descriptors(files.values())
-        self.finder = PinnedFinder({name: files[path] for name, path in modules.items()}, module_names, has_changed)
-        self._files = list(files.values())
-        self._loaded = [sys.executable, *_loaded_files()]
-        self._loaded_digest = _digest(self._loaded)
+        index = snapshot.Index({name: files[path] for name, path in modules.items()})
+        self.finder = PinnedFinder(index, module_names, has_changed)
+        loaded = [sys.executable, *_loaded_files()]
+        self._paths = "\0".join([*loaded, *files])
+        self._digest = hash((*map(snapshot.fingerprint, loaded), *(file.original for file in files.values())))
 
     def has_changed(self) -> bool:
-        return _digest(self._loaded) != self._loaded_digest or not all(file.is_in_place() for file in self._files)
+        return hash(tuple(map(snapshot.fingerprint, self._paths.split("\0")))) != self._digest
 
 
 _pin: _Pin | None = None
@@ -66,8 +69,3 @@ def problems() -> tuple[str, ...]:
 def _loaded_files() -> list[str]:
     specs = [getattr(module, "__spec__", None) for module in list(sys.modules.values())]
     return [spec.origin for spec in specs if spec is not None and spec.has_location]
-
-
-def _digest(paths: Iterable[str]) -> int:
-    """Combine the files' fingerprints, which takes less memory than keeping them."""
-    return hash(tuple(map(snapshot.fingerprint, paths)))

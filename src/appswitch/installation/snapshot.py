@@ -7,8 +7,9 @@ its own, so it is held open instead. That preserves it unless it is overwritten 
 from __future__ import annotations
 
 import errno
+import json
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import ExitStack, suppress
 from typing import NamedTuple
 
@@ -64,6 +65,21 @@ class PinnedFile(NamedTuple):
         if fingerprint(self.fd) != self.original:
             raise OSError(errno.ESTALE, "it was overwritten", self.path)
         return f"/proc/self/fd/{self.fd}"
+
+
+class Index:
+    """Finds pinned files by name. It holds one line of text for each, which takes much less memory than objects."""
+
+    def __init__(self, files: Mapping[str, PinnedFile]) -> None:
+        self._lines = "".join(f"\n{name} {json.dumps(file)}" for name, file in files.items()) + "\n"
+
+    def get(self, name: str) -> PinnedFile | None:
+        prefix = f"\n{name} "
+        if (start := self._lines.find(prefix)) < 0:
+            return None
+        end = self._lines.index("\n", start + 1)
+        path, original, fd, offset = json.loads(self._lines[start + len(prefix) : end])
+        return PinnedFile(path, original and tuple(original), fd, offset)
 
 
 def take(copied: Collection[str], held: Collection[str]) -> dict[str, PinnedFile]:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from appswitch.installation import pinning
 from appswitch.linux import libc
+from appswitch.linux.host import allocator
 from appswitch.linux.process import procfs
 
 log = logging.getLogger("appswitch.supervisor")
@@ -69,6 +70,7 @@ def fork(
     """
     parent = os.getpid()
     gc.collect()  # otherwise garbage could close reused descriptors in the child
+    allocator.release_free_memory()
     if pid := os.fork():
         return pid
     gc.freeze()  # the collector then copies no shared pages, and has less to scan at the next fork

@@ -24,6 +24,7 @@ from typing import NoReturn
 
 from appswitch.channel import codec, messages
 from appswitch.linux.events import signalfd
+from appswitch.linux.host import allocator
 from appswitch.linux.process import priority
 from appswitch.linux.process.sink import Sink
 from appswitch.linux.storage import reserve
@@ -385,4 +386,5 @@ def run(control: socket.socket, settings: WorkerSettings, extensions: Sequence[N
     # The fast path creates no reference cycles, so collect rarely, and skip the objects that exist now.
     gc.freeze()
     gc.set_threshold(100_000, 50, 50)
+    allocator.release_free_memory()
     loop.run(terminated)

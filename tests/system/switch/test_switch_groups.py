@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch.cli.autostart import is_removed_at_logout
+from appswitch.cli.logout import is_removed_at_logout
 from appswitch.linux.isolation.control_groups import ControlGroup
 
 

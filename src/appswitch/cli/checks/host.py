@@ -9,8 +9,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from appswitch import __version__
-from appswitch.cli import autostart, which_switch
+from appswitch.cli import which_switch
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message
+from appswitch.cli.logout import logout_warning
 from appswitch.control import capabilities
 from appswitch.control.errors import SwitchError
 from appswitch.features.containers import install
@@ -60,7 +61,7 @@ def permissions(facts: HostFacts) -> Iterator[Finding]:
         yield Finding(OK, f"you may use {folder}")
     if denial := which_switch.access_denial(facts.uid):
         yield from_message(NOTE, denial)
-    if warning := autostart.logout_warning(facts.run_dir.path):
+    if warning := logout_warning(facts.run_dir.path):
         yield from_message(NOTE, warning)
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import stat
-import tomllib
 import unicodedata
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -65,6 +64,8 @@ def read(path: str, required: bool) -> SettingsFile:
         raise SwitchError(f"cannot read {path} ({error.strerror}): fix that, or give --config another file") from None
     if len(data) > _MAX_SIZE:
         raise SwitchError(f"{path} is larger than {_MAX_SIZE >> 20} MiB: give --config a file of settings")
+    import tomllib  # imported late, to save an idle switch's memory
+
     text = decode(path, data)
     try:
         check_limits(text)

@@ -17,3 +17,9 @@ def map_large_blocks() -> None:
     if hasattr(libc, "mallopt"):  # musl has none, and always maps large blocks
         libc.mallopt(_M_MMAP_THRESHOLD, _LARGE_BLOCK)
         libc.mallopt(_M_TRIM_THRESHOLD, 2 * _LARGE_BLOCK)  # the ratio that glibc itself keeps
+
+
+def release_free_memory() -> None:
+    """Return the heap's unused pages to the kernel (malloc_trim(3)). glibc itself returns only those at its end."""
+    if hasattr(libc, "malloc_trim"):
+        libc.malloc_trim(0)

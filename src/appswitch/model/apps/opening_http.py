@@ -6,7 +6,6 @@ The 404 page lists the links only for `localhost`, names below it and loopback a
 
 from __future__ import annotations
 
-import html
 import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
@@ -18,6 +17,8 @@ from appswitch.model.apps.opening import Url
 MAX_HEAD = 32 * 1024
 #: The maximum number of names in a response, which must fit into a new socket's send buffer.
 MAX_LISTED = 50
+#: The module `html` escapes the same characters, but its tables would take 0.5 MiB in every switch.
+_ENTITIES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;", "'": "&#x27;"})
 _REASONS = {
     400: "Bad Request",
     403: "Forbidden",
@@ -111,11 +112,11 @@ class HttpError(NamedTuple):
 
 def _page(text: str, links: Sequence[str]) -> str:
     """Return an HTML page with so little markup that it can also be read in a terminal."""
-    items = "".join(f'<li><a href="{link}">{link}</a>\n' for link in map(html.escape, links))
+    items = "".join(f'<li><a href="{link}">{link}</a>\n' for link in map(_escape, links))
     return (
         '<!DOCTYPE html><html lang="en"><title>AppSwitch: not found</title>\n'
         "<style>html{color-scheme:light dark;font:17px/1.7 system-ui;max-width:40em;margin:12vh auto}</style>\n"
-        f"<h1>Not found</h1>\n<p>AppSwitch: {html.escape(text)}\n" + (f"<ul>\n{items}</ul>\n" if items else "")
+        f"<h1>Not found</h1>\n<p>AppSwitch: {_escape(text)}\n" + (f"<ul>\n{items}</ul>\n" if items else "")
     )
 
 
@@ -148,3 +149,7 @@ def overloaded(name: str) -> HttpError:
 
 def denied(name: str) -> HttpError:
     return HttpError(403, f"The policy denies this connection to {name}: see `appswitch denials`.")
+
+
+def _escape(text: str) -> str:
+    return text.translate(_ENTITIES)

@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import fcntl
 import os
-import shutil
 import socket
-import tempfile
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -40,6 +38,8 @@ class StandbyDirectory:
     def create(cls, switch: RunDir | None) -> StandbyDirectory:
         """Create the standby directory of `switch`. For None, create a temporary one that no switch will adopt."""
         if switch is None:
+            import tempfile  # imported late, to save an idle switch's memory
+
             return cls(tempfile.mkdtemp(prefix="appswitch-standby-"))
         os.mkdir(switch.standby, 0o700)
         return cls(switch.standby)
@@ -83,6 +83,8 @@ class StandbyDirectory:
 
     def remove(self) -> None:
         """Delete the directory, unless another one has replaced it at the same path."""
+        import shutil  # imported late, to save an idle switch's memory
+
         with suppress(OSError):
             if os.path.samestat(os.lstat(self.run_dir.path), os.fstat(self.fd)):
                 shutil.rmtree(self.run_dir.path)

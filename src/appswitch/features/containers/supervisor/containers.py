@@ -9,7 +9,6 @@ from functools import cache, partial
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ServeContainer
-from appswitch.features.containers.runtime import init, network_sharing, operations
 from appswitch.features.containers.supervisor.engine_namespaces import NamespaceTracker
 from appswitch.linux.isolation import socket_guard
 from appswitch.linux.process import program_processes
@@ -26,6 +25,9 @@ def serve_runtime(
     context: SupervisorContext, engine_namespaces: NamespaceTracker, client: ControlClient, request: ServeContainer
 ) -> None:
     """Pass the connection of `appswitch-runc`, the OCI runtime, to a new process. Raises SwitchError if refused."""
+    # Imported late, to save the memory of a switch without containers.
+    from appswitch.features.containers.runtime import init, network_sharing, operations
+
     container_claims.check_root(client)
     if request.firewalled is not None:  # sent by the process forked below, for a network namespace with a firewall
         engine_namespaces.isolate(request.firewalled)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import tomllib
 from bisect import bisect_right
 from collections import Counter
 
@@ -63,6 +62,8 @@ class Positions:
         return path
 
     def _scan_key(self, path: KeyPath) -> KeyPath:
+        import tomllib  # imported late, to save an idle switch's memory
+
         while True:
             quoted = self._token[0] in "'\""
             path = (*path, tomllib.loads(f"key={self._token}")["key"] if quoted else self._token)

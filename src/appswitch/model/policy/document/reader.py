@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import difflib
 import re
-import tomllib
 import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -119,6 +117,8 @@ def read_stored(text: str) -> PolicyDocument:
 
 
 def _read(text: str, *, strict: bool, stored: bool = False) -> PolicyDocument:
+    import tomllib  # imported late, to save an idle switch's memory
+
     text = _normalize_newlines(text)
     try:
         top, positions = tomllib.loads(text), Positions(text)
@@ -154,6 +154,8 @@ def _unknown_keys(top: TomlTable, positions: Positions) -> Iterator[Problem]:
 
 
 def _hint(key: str, known: Sequence[str]) -> str:
+    import difflib  # imported late, to save an idle switch's memory
+
     candidates = _SUGGESTIONS | {name: name for name in known}
     similar = difflib.get_close_matches(key[:80].lower(), candidates, 1)
     return f"did you mean {candidates[similar[0]]}?" if similar else f"the keys here are {', '.join(known)}"
