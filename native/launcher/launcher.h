@@ -19,6 +19,8 @@
 
 /* The descriptors that `attach` sends to the switch, in this order (switch/supervisor/programs/descriptors.py). */
 enum { LISTENER, DEVICE, ACCEPTORS, DIAGS = ACCEPTORS + 3, DNS = DIAGS + 3, ROUTE = DNS + 3, HANDED_OVER };
+/* A sandbox has three more. */
+enum { RESTRICTED = HANDED_OVER, LAYOUT, INOTIFY, HANDED_OVER_BY_SANDBOX };
 /* The maximum size of the arguments, and of /etc/hosts, that the switch accepts. */
 enum { MAX_TEXT = 32 << 10 };
 
@@ -64,7 +66,8 @@ struct launch {
     struct namespaces namespaces;
     struct root_files root_files;
     const char *device_kind;
-    int ifindex, fds[HANDED_OVER];
+    int ifindex, fds[HANDED_OVER_BY_SANDBOX];
+    struct bytes sandbox; /* with --sandbox, the options for its Python part, each followed by a zero byte */
 };
 
 /* find_switch.c */
@@ -96,6 +99,10 @@ bool wait_until_running(int watch, int ifindex);
 bool prepare_namespaces(struct launch *launch);
 bool enter_namespaces(struct launch *launch);
 void confine(struct launch *launch);
+
+/* sandbox.c */
+bool open_sandbox_descriptors(struct launch *launch);
+char **prepare_sandbox(const struct launch *launch, char **argv, char *path, char **command);
 
 /* program.c */
 bool find_program(const char *name, char path[PATH_MAX]);

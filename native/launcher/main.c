@@ -34,9 +34,25 @@ static bool is_ordinary_process(void)
            getgid() == getegid() && has_regular_environment();
 }
 
-/* Returns only if Python is to start the program. */
-static void run(char **arguments)
+/* Execute Python with the script. `argv` is as main() gets it, and is changed. */
+_Noreturn static void exec_python(char **argv)
 {
+    char **python = argv + 1, *space = strchr(argv[1], ' ');
+    if (space) {
+        *space = '\0';
+        argv[0] = argv[1];
+        argv[1] = space + 1;
+        python = argv;
+    }
+    execv(python[0], python);
+    fail(errno == ENOENT ? NOT_FOUND : NOT_EXECUTABLE, "cannot execute %s (%s): reinstall AppSwitch", python[0],
+         strerror(errno));
+}
+
+/* Returns only if Python is to start the program. */
+static void run(char **argv)
+{
+    char **arguments = argv + 4;
     static struct launch launch;
     char path[PATH_MAX];
     launch.arguments = arguments;
@@ -59,6 +75,8 @@ static void run(char **arguments)
         dprintf(STDERR_FILENO, "%.*s", (int)launch.recipe.warnings.size, launch.recipe.warnings.data);
     confine(&launch);
     attach(&launch);
+    if (launch.sandbox.size)
+        exec_python(prepare_sandbox(&launch, argv, path, command));
     exec_program(path, command);
 }
 
@@ -67,15 +85,6 @@ int main(int argc, char **argv)
     if (argc < 3)
         fail(FAILED, "this is the interpreter of the `appswitch` command: run that instead");
     if (argc > 4 && !strcmp(argv[3], "run"))
-        run(argv + 4);
-    char **python = argv + 1, *space = strchr(argv[1], ' ');
-    if (space) {
-        *space = '\0';
-        argv[0] = argv[1];
-        argv[1] = space + 1;
-        python = argv;
-    }
-    execv(python[0], python);
-    fail(errno == ENOENT ? NOT_FOUND : NOT_EXECUTABLE, "cannot execute %s (%s): reinstall AppSwitch", python[0],
-         strerror(errno));
+        run(argv);
+    exec_python(argv);
 }

@@ -154,6 +154,7 @@ bool build_namespaces(struct launch *launch)
 {
     return unshare_with_host_settings() && has_ipv6() && open_device(launch) && set_sysctls() &&
            ask_for_recipe(launch) && configure_network(launch->recipe.netlink) && open_sockets(launch->fds) &&
+           (!launch->sandbox.size || open_sandbox_descriptors(launch)) &&
            mount_host_files(launch->control.run_dir, launch->recipe.hosts) &&
            mount_root_files(launch->control.run_dir, &launch->root_files) && mount_interfaces(launch->control.run_dir);
 }

@@ -85,22 +85,22 @@ static bool receive(int sock, void *into, size_t size, int seconds)
     return true;
 }
 
-/* Completes the request and sends it, with HANDED_OVER descriptors if `fds` is given. Reads the reply. */
-static bool exchange(int sock, const int *fds, int seconds)
+/* Completes the request and sends it, with `count` descriptors. Reads the reply. */
+static bool exchange(int sock, const int *fds, size_t count, int seconds)
 {
     add("}");
     uint32_t length = htonl((uint32_t)(buffer.size - sizeof length));
     memcpy(buffer.data, &length, sizeof length);
-    _Alignas(struct cmsghdr) char rights[CMSG_SPACE(HANDED_OVER * sizeof *fds)] = {0};
+    _Alignas(struct cmsghdr) char rights[CMSG_SPACE(HANDED_OVER_BY_SANDBOX * sizeof *fds)] = {0};
     struct msghdr message = {.msg_iov = &(struct iovec){buffer.data, buffer.size}, .msg_iovlen = 1};
-    if (fds) {
+    if (count) {
         message.msg_control = rights;
-        message.msg_controllen = sizeof rights;
+        message.msg_controllen = CMSG_SPACE(count * sizeof *fds);
         struct cmsghdr *header = CMSG_FIRSTHDR(&message);
-        header->cmsg_len = CMSG_LEN(HANDED_OVER * sizeof *fds);
+        header->cmsg_len = CMSG_LEN(count * sizeof *fds);
         header->cmsg_level = SOL_SOCKET;
         header->cmsg_type = SCM_RIGHTS;
-        memcpy(CMSG_DATA(header), fds, HANDED_OVER * sizeof *fds);
+        memcpy(CMSG_DATA(header), fds, count * sizeof *fds);
     }
     errno = EMSGSIZE;
     if (buffer.is_truncated || sendmsg(sock, &message, MSG_NOSIGNAL) != (ssize_t)buffer.size ||
@@ -140,15 +140,18 @@ static bool split_reply(struct bytes *parts[], size_t count)
 /* Returns where the command begins among the arguments, or NULL. Nothing is registered yet. */
 char **ask_for_command(struct launch *launch)
 {
-    struct bytes part;
+    static char sandbox_options[2 * MAX_TEXT];
+    struct bytes part, sandbox;
     size_t index, count = 0;
     while (launch->arguments[count])
         count++;
     start_request("launch-check");
     add_arguments(launch);
-    if (!exchange(launch->control.sock, NULL, CHECK_SECONDS) || !split_reply((struct bytes *[]){&part}, 1) ||
-        !read_u32(&part, &index) || index >= count)
+    if (!exchange(launch->control.sock, NULL, 0, CHECK_SECONDS) ||
+        !split_reply((struct bytes *[]){&part, &sandbox}, 2) || !read_u32(&part, &index) || index >= count ||
+        sandbox.size > sizeof sandbox_options)
         return NULL;
+    launch->sandbox = (struct bytes){memcpy(sandbox_options, sandbox.data, sandbox.size), sandbox.size};
     return launch->arguments + index;
 }
 
@@ -157,7 +160,7 @@ bool ask_for_veth(struct launch *launch, int namespace_fd, struct veth_recipe *r
     struct bytes *parts[] = {&recipe->hidden_netlink, &recipe->probe, &recipe->own_netlink};
     start_request("launch-veth");
     add(",\"namespace_fd\":%d", namespace_fd);
-    return exchange(launch->control.sock, NULL, CHECK_SECONDS) && split_reply(parts, COUNT(parts));
+    return exchange(launch->control.sock, NULL, 0, CHECK_SECONDS) && split_reply(parts, COUNT(parts));
 }
 
 /* Registers the program. Its hostname and /etc/hosts may differ from those of the switch. */
@@ -175,7 +178,7 @@ bool ask_for_recipe(struct launch *launch)
     add("\"");
     struct recipe *recipe = &launch->recipe;
     struct bytes *parts[] = {&recipe->warnings, &recipe->netlink, &recipe->hosts, &recipe->filter};
-    if (!exchange(launch->control.sock, NULL, REPLY_SECONDS) || !split_reply(parts, COUNT(parts)))
+    if (!exchange(launch->control.sock, NULL, 0, REPLY_SECONDS) || !split_reply(parts, COUNT(parts)))
         return false;
     size_t length = recipe->filter.size / sizeof(struct sock_filter);
     return length && length <= BPF_MAXINSNS && !(recipe->filter.size % sizeof(struct sock_filter));
@@ -194,8 +197,10 @@ void attach(struct launch *launch)
     const char *run_dir = launch->control.run_dir;
     start_request("attach");
     add(",\"device\":{\"kind\":\"%s\",\"ifindex\":%d}", launch->device_kind, launch->ifindex);
-    add(",\"fds\":{\"listener\":1,\"device\":1,\"acceptors\":3,\"diags\":3,\"dns\":3,\"route\":1}");
-    if (!exchange(launch->control.sock, launch->fds, REPLY_SECONDS)) {
+    add(",\"fds\":{\"listener\":1,\"device\":1,\"acceptors\":3,\"diags\":3,\"dns\":3,\"route\":1");
+    add("%s}", launch->sandbox.size ? ",\"restricted\":1,\"sandbox\":2" : "");
+    size_t count = launch->sandbox.size ? HANDED_OVER_BY_SANDBOX : HANDED_OVER;
+    if (!exchange(launch->control.sock, launch->fds, count, REPLY_SECONDS)) {
         if (errno == ETIMEDOUT)
             fail(FAILED,
                  "the switch in %s does not answer: see %s/switch.log, or stop it with `appswitch down --force`",

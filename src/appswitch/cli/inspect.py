@@ -55,6 +55,7 @@ def main(values: Values) -> int:
         _table(f"{part} ID PID USER TAGS PORTS AGE COMMAND", programs),
         _table(f"{part} PORT PROTOCOL HOST PROGRAM BOUND ADDRESS PUBLISHED TRANSPORT BALANCE WEIGHT AGE", services),
         (("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), list(not_up)),
+        (("PROGRAM", "ACCESS", "PATH"), [row for program in programs for row in _sandbox_rows(program)]),
         _table("PROGRAM LOCAL PEER SIDE TRANSPORT", result["connections"]),
         _table("TIME CLIENT SERVICE DESTINATION PORT RULE", result["denials"], denials.CELLS),
     ]
@@ -67,6 +68,11 @@ def _allow_list_lines(options: Row) -> list[tuple[str, str]]:
     more = f" and {len(entries) - _MAX_ENTRIES:,} more: -o json lists all" if len(entries) > _MAX_ENTRIES else ""
     title = "allow list (audit)" if options["egress_audit"] else "allow list"
     return [(title, (" ".join(entries[:_MAX_ENTRIES]) or "none") + more)]
+
+
+def _sandbox_rows(program: Row) -> list[tuple[int, str, str]]:
+    paths_by_access = program["options"].get("sandbox") or {}
+    return [(program["id"], access, path) for access, paths in paths_by_access.items() for path in paths]
 
 
 def _restart_lines(program: Row) -> list[tuple[str, str]]:
@@ -89,6 +95,7 @@ COMMAND = Command(
 It shows the identity, the programs and connections on this host, the listeners on all hosts, the state of
 each one that is not up, and the last 20 denials. Only an instance's own host shows the reason for its state.
 For a container of this host, it shows whether its path is direct or its engine's network, and why.
+For a sandbox, it shows the access to each path: write, read, private (empty and in memory) or hidden.
 
 JSON: {name, part, vip, owners: [uid], tags: [text], engine_tags: [text], programs: [as `ps`, with options,
 interrupted_call, path and path_reason], services: [as `services`], connections: [as `ps --connections`],

@@ -14,6 +14,7 @@ from appswitch.cli.options import VARIABLE_PREFIX, Command, UsageError
 from appswitch.control import paths, restricted
 from appswitch.control.errors import SwitchError
 from appswitch.linux import arch, features
+from appswitch.model.sandbox.environment import MARKER
 from appswitch.text import diagnostics
 
 #: The summary of each command. The module of the same name in this package defines its `COMMAND`.
@@ -70,7 +71,7 @@ _SYNONYMS = {
 _IN_SANDBOX = ("denials", "completion", "version")
 _DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
 #: The APPSWITCH_ variables that do not belong to a setting.
-_OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, restricted.VARIABLE, _DEBUG_VARIABLE}
+_OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, MARKER, _DEBUG_VARIABLE}
 _OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE", "URL")}
 
 

@@ -21,16 +21,17 @@ from appswitch.control import capabilities, client, restricted, wire
 from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
-from appswitch.launch import confine
+from appswitch.launch import confine, execution
 from appswitch.launch.namespace_setup import NamespacePlan, source4
 from appswitch.model.options import run_arguments
 from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.model.sandbox import request as sandbox_request
 
 if TYPE_CHECKING:
+    from appswitch.features.sandbox.launch.enter import Sandbox
     from appswitch.launch.check_runner import CheckRunner
     from appswitch.linux.process.user import UserAccount
 
-_EXIT_FAILURE, _EXIT_NOT_EXECUTABLE, _EXIT_NOT_FOUND = 125, 126, 127
 #: Seconds that a switch may take to start.
 _START_TIMEOUT = 120.0
 _MAX_ATTEMPTS = 3
@@ -45,13 +46,15 @@ def main(values: Values) -> int:
     argv = values.args
     disable_features()
     user = _find_user(values.one("--user"))
+    sandbox_request.check(values, user.uid if user else os.geteuid())
     try:
-        path = confine.find_program(argv[0], os.environ)
+        path = execution.find_program(argv[0], os.environ)
         confine.check_nested()
         spec = run_arguments.spec_of(values)
         if spec.egress_allow:
             spec.given[ProgramSpec.egress_allow] = [_read_allow_list(spec.egress_allow)]
-        ptrace_filter = confine.ptrace_filter_for(str(spec.given.get(ProgramSpec.generator, "auto")))
+        generator = str(spec.given.get(ProgramSpec.generator, "auto"))
+        ptrace_filter = confine.ptrace_filter_for(generator, sandbox=spec.sandbox)
         if ptrace_filter is not None:
             spec.given[ProgramSpec.generator] = "ptrace"
         request = RegisterProgram(**spec.request(), argv=run_arguments.shortened(argv))
@@ -71,23 +74,28 @@ def main(values: Values) -> int:
             attach = partial(_confine_and_attach, switch, registration, spec, values.one("--trace"), runner_fds)
             if spec.generator == _KERNEL:
                 # This needs root, so it precedes the change of user.
-                attach(partial(_confine_for_kernel, stack, user, environment))
+                attach(partial(_confine_for_kernel, stack, user, environment), [])
             if user is not None:
                 environment = _become_user(user, environment)
-                path = confine.find_program(argv[0], os.environ)  # search again, with the new user's permissions
+                path = execution.find_program(argv[0], os.environ)  # search again, with the new user's permissions
             _check_readable(path, switch)
+            sandbox = _plan_sandbox(values, environment, path, switch) if spec.sandbox else None
             if spec.generator != _KERNEL:
-                attach(lambda plan: confine.confine(plan, ptrace_filter))
+                attach(lambda plan: confine.confine(plan, ptrace_filter), sandbox.fds if sandbox else [])
+            if sandbox is not None:
+                for warning in sandbox.enter():
+                    warn(warning)
+                environment = sandbox.environment
             if runner is not None:
                 runner.start(environment)
-            confine.exec_program(path, argv, environment)
-    except confine.NotFound as error:
+            execution.exec_program(path, argv, environment)
+    except execution.NotFound as error:
         hint = ": options go before the program" if "--" in argv and "/" not in argv[0] else ""
-        return print_stderr(f"{error}{hint}", _EXIT_NOT_FOUND)
-    except confine.NotExecutable as error:
-        return print_stderr(str(error), _EXIT_NOT_EXECUTABLE)
-    except confine.LaunchError as error:
-        return print_stderr(str(error), _EXIT_FAILURE)
+        return print_stderr(f"{error}{hint}", execution.EXIT_NOT_FOUND)
+    except execution.NotExecutable as error:
+        return print_stderr(str(error), execution.EXIT_NOT_EXECUTABLE)
+    except (confine.LaunchError, sandbox_request.SandboxError) as error:
+        return print_stderr(str(error), execution.EXIT_FAILURE)
 
 
 def _read_allow_list(values: tuple[str, ...]) -> str:
@@ -135,6 +143,14 @@ def _become_user(account: UserAccount, environment: Mapping[bytes, bytes]) -> di
     return user.environment(account, environment)
 
 
+def _plan_sandbox(values: Values, environment: dict[bytes, bytes], program: str, switch: ControlConnection) -> Sandbox:
+    """Return the sandbox that the options describe. Call this as the program's user. Raises SandboxError."""
+    from appswitch.features.sandbox.launch.enter import Sandbox, open_descriptors
+
+    request = sandbox_request.SandboxRequest(values)
+    return Sandbox(request, environment, program, switch.run_dir.path, open_descriptors())
+
+
 def _health_runner(spec: ProgramSpec) -> CheckRunner | None:
     """Return the runner of the health check for --health cmd:COMMAND, or None without that option."""
     if (command := run_arguments.health_command(spec)) is None:
@@ -177,6 +193,7 @@ def _confine_and_attach(
     trace_to: str | None,
     runner_fds: list[int],
     confine_process: Callable[[NamespacePlan], confine.Handover],
+    sandbox_fds: list[int],
 ) -> None:
     """Confine this process, hand its descriptors to the switch, and wait until a worker has adopted it."""
     plan = NamespacePlan(
@@ -188,6 +205,7 @@ def _confine_and_attach(
         source4=source4(registration["addresses"][0]),
         hostname=spec.hostname or "",
         traps_debuggers=registration.get("traps_debuggers", False),  # up to 0.4.0, the call would fail
+        sandbox=spec.sandbox,
         hostname_address=registration.get("hostname_address", ""),
     )
     trace_fds = _open_trace(trace_to, switch.uid)
@@ -196,6 +214,7 @@ def _confine_and_attach(
         "trace": trace_fds,
         "runner": runner_fds,
         restricted.FD_KIND: [restricted.new_socket()] if spec.sandbox else [],
+        "sandbox": sandbox_fds,
     }
     counts = handover.counts | {kind: len(fds) for kind, fds in further.items()}
     all_fds = [*handover.fds, *(fd for fds in further.values() for fd in fds)]
@@ -293,6 +312,7 @@ COMMAND = Command(
     "Run a program with its own name, virtual IP and tags. This process becomes the program.",
     (
         *run_arguments.OPTIONS,
+        *sandbox_request.OPTIONS,
         Option("--trace", "FILE", "show its trapped calls on standard error, or write them to a file", optional=True),
         Option("--user", "USER[:GROUP]", "as root: run it as this user, by name or number"),
         RUN_DIR,
@@ -320,6 +340,10 @@ All programs may open the same port: the Host header of a connection's first req
 names, for TCP and UDP. *.name covers any depth, but not the name itself. @FILE has up to 20,000 entries, and comments
 after #; `none` is the empty list. To learn a list, use --egress-audit, then `appswitch policy suggest --allow-list`.
 
+--sandbox makes the current folder writable, and the system's folders and the tools on PATH read-only. Home and
+temporary folders are empty, no other file exists, and only harmless environment variables pass. The program reaches
+only the sites and programs that --egress-allow names. `appswitch inspect` shows all this for a running program.
+
 --generator kernel makes new connections without a trap, between programs that both use it. It is for root and for
 trusted services, because the program keeps the host's network namespace.
 
@@ -335,5 +359,5 @@ address then belong to that user, who needs no access to the switch.
 Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be executed; 127 if it is not found.""",
     takes_args=True,
     mixed=False,
-    usage_exit_code=_EXIT_FAILURE,
+    usage_exit_code=execution.EXIT_FAILURE,
 )

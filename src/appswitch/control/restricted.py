@@ -10,11 +10,11 @@ import errno
 import socket
 from collections.abc import Mapping
 
+from appswitch.model.sandbox.environment import MARKER
+
 ADDRESS = b"\0appswitch-sandbox"
 #: The socket's kind among the descriptors that `run` hands to the switch.
 FD_KIND = "restricted"
-#: The environment variable that marks a sandbox.
-VARIABLE = "APPSWITCH_SANDBOX"
 
 
 def new_socket() -> int:
@@ -24,7 +24,7 @@ def new_socket() -> int:
 
 def is_inside(environ: Mapping[str, str]) -> bool:
     """Return whether this process is in a sandbox, even if its environment was cleared. It only chooses messages."""
-    if environ.get(VARIABLE) == "1":
+    if environ.get(MARKER) == "1":
         return True
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
         if sock.connect_ex(ADDRESS) not in (0, errno.EAGAIN):  # EAGAIN means that its queue is full

@@ -1,4 +1,4 @@
-"""Confines the process of `appswitch run` so that its network calls are trapped, then executes the program in it.
+"""Confines the process of `appswitch run` so that its network calls are trapped. `execution` then starts the program.
 
 The switch's settings come in as a `NamespacePlan`, and the descriptors for the switch go out as a `Handover`, so this
 module does not depend on how they travel. It imports as little as possible, because every program start waits for it.
@@ -12,10 +12,9 @@ that brings descriptors before accept() is closed. tests/system/security tries e
 
 import errno
 import os
-import signal
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 from appswitch.launch import filter, namespace_setup, outer_listener, sysfs
 from appswitch.launch.namespace_setup import NamespacePlan
@@ -25,23 +24,11 @@ from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.syscalls import seccomp
 
-_SHELL = "/bin/sh"
-# CPython ignores these signals at startup (Python/pylifecycle.c), whatever their inherited disposition was.
-_IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
-
 _is_environment_replaced = False
 
 
 class LaunchError(Exception):
     """The process cannot be confined. The message gives the cause and the remedy in one sentence."""
-
-
-class NotFound(Exception):
-    """The command does not exist (exit code 127)."""
-
-
-class NotExecutable(Exception):
-    """The command's file exists, but cannot be executed (exit code 126)."""
 
 
 class Handover(NamedTuple):
@@ -69,7 +56,7 @@ def check_nested() -> None:
         )
 
 
-def ptrace_filter_for(generator: str) -> bytes | None:
+def ptrace_filter_for(generator: str, *, sandbox: bool = False) -> bytes | None:
     """Return the ptrace filter if this value of --generator resolves to ptrace, or else None. Raises LaunchError."""
     if generator not in ("auto", "ptrace"):
         return None
@@ -86,7 +73,7 @@ def ptrace_filter_for(generator: str) -> bytes | None:
         return None
     from appswitch.launch import ptrace_filter  # imported late, because few programs need it
 
-    return ptrace_filter.build(intercepted or ())
+    return ptrace_filter.build(intercepted or (), sandbox=sandbox)
 
 
 def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover:
@@ -113,7 +100,7 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         if ptrace_filter is not None:
             seccomp.install(ptrace_filter, listener=False)
             return handover(None, program_namespace, diags)
-        listener = seccomp.install(filter.build(debuggers=plan.traps_debuggers))
+        listener = seccomp.install(filter.build(debuggers=plan.traps_debuggers, sandbox=plan.sandbox))
     except seccomp.AlreadyFiltered:
         raise LaunchError(
             "this process is already under another seccomp supervisor, and the kernel allows only one: use --generator "
@@ -159,26 +146,6 @@ def handover(listener: int | None, namespace: namespace_setup.ProgramNamespace, 
     )
 
 
-def find_program(name: str, environ: Mapping[str, str]) -> str:
-    """Return the file that execvp(3) would execute. Raises NotFound or NotExecutable."""
-    if "/" in name:
-        if not os.path.exists(name):
-            raise NotFound(f"{name}: not found")
-        if os.path.isdir(name) or not os.access(name, os.X_OK):
-            raise NotExecutable(f"{name}: {'a directory' if os.path.isdir(name) else 'not executable'}")
-        return name
-    unusable = ""
-    for directory in environ.get("PATH", os.defpath).split(os.pathsep):
-        path = os.path.join(directory, name)
-        if os.path.isfile(path):
-            if os.access(path, os.X_OK):
-                return path
-            unusable = unusable or path
-    if unusable:
-        raise NotExecutable(f"{unusable}: not executable")
-    raise NotFound(f"{name}: not found on PATH")
-
-
 def replace_environment(environment: Mapping[str, str]) -> None:
     """Make this forked process act as if it had inherited `environment`."""
     global _is_environment_replaced
@@ -198,24 +165,3 @@ def inherited_environment() -> dict[bytes, bytes]:
             else:
                 del environment[b"LC_CTYPE"]
     return environment
-
-
-def exec_program(path: str, argv: Sequence[str], environment: Mapping[bytes, bytes]) -> NoReturn:
-    """Execute the program in this process, with the inherited signal dispositions. Raises NotFound or NotExecutable.
-
-    The two signals that Python ignores are reset to the default, because their inherited disposition is unknown.
-    """
-    for number in _IGNORED_BY_PYTHON:
-        signal.signal(number, signal.SIG_DFL)
-    try:
-        try:
-            os.execve(path, list(argv), environment)
-        except OSError as error:
-            if error.errno != errno.ENOEXEC:
-                raise
-            os.execve(_SHELL, [_SHELL, path, *argv[1:]], environment)  # as execvp(3) does
-    except OSError as error:
-        if error.errno == errno.ENOENT:
-            reason = "its interpreter was not found" if os.path.exists(path) else "not found"
-            raise NotFound(f"{argv[0]}: {reason}") from None
-        raise NotExecutable(f"{argv[0]}: {error.strerror}") from None

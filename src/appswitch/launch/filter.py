@@ -10,7 +10,7 @@ import errno
 import socket
 from collections.abc import Mapping
 
-from appswitch.launch import filter_32_bits
+from appswitch.launch import filter_32_bits, sandbox_filter
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
 from appswitch.linux.isolation.namespace import CLONE_NEWNET
@@ -101,13 +101,18 @@ _INVALID_TYPE_BITS = 0xFFFFFFFF & ~(0xF | socket.SOCK_NONBLOCK | socket.SOCK_CLO
 
 
 def build(
-    trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None, *, raw_icmp: bool = False, debuggers: bool = False
+    trap: int = NOTIFY,
+    exceptions: Mapping[str, int] | None = None,
+    *,
+    raw_icmp: bool = False,
+    debuggers: bool = False,
+    sandbox: bool = False,
 ) -> bytes:
     """Return the filter for this machine's architecture, as an array of struct sock_filter.
 
     `trap` is the verdict for a trapped call, unless `exceptions` has another one under the call's name. `raw_icmp`
     allows raw ICMP sockets, which some builds of ping need, but not that they write their own IP header. `debuggers`
-    adds `add_debugger_trap`.
+    adds `add_debugger_trap`, and `sandbox` the checks of `sandbox_filter`.
     """
     verdicts = {name: (exceptions or {}).get(name, trap) for name in (*TRAPPED, "setsockopt", "getsockopt", "ioctl")}
     asm = FilterAssembler()
@@ -144,7 +149,7 @@ def build(
     asm.label("getsockopt")
     _add_sockopt(asm, "getsockopt", GET_SOCKET, verdicts["getsockopt"])
     add_guards(asm, verdicts["ioctl"])
-    return asm.assemble()
+    return (sandbox_filter.build(trap) if sandbox else b"") + asm.assemble()
 
 
 def add_debugger_trap(asm: FilterAssembler) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 
-from appswitch.linux.isolation import namespace
+from appswitch.linux.isolation import mounts, namespace
 
 RESOLV_CONF, HOSTS = "/etc/resolv.conf", "/etc/hosts"
 _OWN_HOSTS = "/hosts"
@@ -99,7 +99,7 @@ def _file_id(path: str) -> tuple[int, int] | None:
 def _mount_overrides(resolv_conf: str, private_dir: str, host_ids: FileIds) -> None:
     for target, source in ((RESOLV_CONF, resolv_conf), (HOSTS, private_dir + _OWN_HOSTS)):
         if host_ids[target] is not None and _file_id(target) == host_ids[target]:
-            namespace.mount_over(target, source)
+            mounts.mount_over(target, source)
 
 
 def read_hosts() -> bytes:

@@ -18,7 +18,7 @@ NAME = "appswitch-launcher"
 #: The launcher's sources, which exist only in a checkout.
 SOURCES = Path(__file__).parents[3] / "native/launcher"
 #: Increment the number when the launcher's requests or their replies change.
-_BUILD_ID_PREFIX = f"{__version__}/1/"
+_BUILD_ID_PREFIX = f"{__version__}/2/"
 
 
 def build_id() -> str:

@@ -25,7 +25,7 @@ _CLONE_UNTRACED = 0x00800000
 _SET_MODE_FILTER = 1
 
 
-def build(intercepted: Collection[str]) -> bytes:
+def build(intercepted: Collection[str], *, sandbox: bool = False) -> bytes:
     """Return the filter. `intercepted` names the calls that an outer listener intercepts."""
     asm = classic.FilterAssembler()
     asm.load_arch()
@@ -62,4 +62,5 @@ def build(intercepted: Collection[str]) -> bytes:
     asm.fail(errno.EBUSY)
 
     asm.label("main-filter")
-    return asm.assemble() + filter.build(classic.TRACE, dict.fromkeys(intercepted, classic.TRAP | SIGNAL_DATA))
+    exceptions = dict.fromkeys(intercepted, classic.TRAP | SIGNAL_DATA)
+    return asm.assemble() + filter.build(classic.TRACE, exceptions, sandbox=sandbox)

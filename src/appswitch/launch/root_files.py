@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from appswitch.launch import ssh_config
 from appswitch.linux import libc
-from appswitch.linux.isolation import namespace
+from appswitch.linux.isolation import mounts
 
 #: ssh checks ~/.ssh/config and every included file, but not these. openSUSE has the second.
 _SSH_SYSTEM_FILES = ("/etc/ssh/ssh_config", "/usr/etc/ssh/ssh_config")
@@ -61,7 +61,7 @@ def install(copies: dict[str, bytes], private_dir: str) -> None:
             with open(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
                 file.write(text)
                 os.fchmod(file.fileno(), 0o600)  # whatever the umask is
-            namespace.mount_over(path, copy)
+            mounts.mount_over(path, copy)
 
 
 def _read_regular(path: str) -> tuple[os.stat_result, bytes] | None:

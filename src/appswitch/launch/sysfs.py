@@ -6,7 +6,7 @@ A sysfs lists the devices of the network namespace that mounted it, so the inher
 import os
 from contextlib import suppress
 
-from appswitch.linux.isolation import namespace
+from appswitch.linux.isolation import mounts, namespace
 
 _DIRECTORIES = ("class/net", "devices/virtual/net")
 
@@ -28,4 +28,4 @@ def cover_interfaces(mount_point: str) -> None:
     namespace.mount_sysfs(mount_point)
     for directory in _DIRECTORIES:
         with suppress(FileNotFoundError):
-            namespace.mount_over(f"/sys/{directory}", f"{mount_point}/{directory}")
+            mounts.mount_over(f"/sys/{directory}", f"{mount_point}/{directory}")

@@ -22,6 +22,7 @@ from appswitch.model.identity import Claim, Identity, Refusal
 from appswitch.model.options import publication
 from appswitch.model.options.exposure import Exposure, PublishedSocket
 from appswitch.model.options.publication import GatewayPort, Publication
+from appswitch.model.sandbox import layout
 from appswitch.model.virtual_ip import assign, derived_vip, is_shared, resolver_address
 from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
 from appswitch.switch.program_request import ProgramRequest
@@ -124,6 +125,11 @@ class ProgramEntry:
 
     def opens(self, host_port: int) -> bool:
         return any(item.host_port == host_port for item in self.options.open)
+
+    def sandbox_layout(self) -> dict[str, str]:
+        """Return the access of each path in its sandbox (`model.sandbox.layout`), or nothing if it has no sandbox."""
+        fds = self.fds.get("sandbox")
+        return layout.decode(os.pread(fds[0], layout.MAX_ENCODED_SIZE, 0)) if fds else {}
 
     def document(self) -> dict[str, Any]:
         """Return everything except the descriptors themselves, for the next supervisor."""

@@ -24,7 +24,7 @@ import pytest
 
 from appswitch.launch import host_files, namespace_setup
 from appswitch.linux import features, libc
-from appswitch.linux.isolation import namespace
+from appswitch.linux.isolation import mounts, namespace
 from appswitch.linux.network import device, netlink, vnet
 
 NOBODY = 65534
@@ -416,7 +416,7 @@ def test_ipv4_stays_the_first_choice_of_a_program_with_an_ipv4_address(own: str,
         child.call(_drop)
     Path(folder, "hosts").write_text("2001:db8::1 both\n8.8.8.8 both\n")
     child.build(plan_for(Case(True, ""), folder, [own]))
-    child.call(namespace.mount_over, "/etc/hosts", folder + "/hosts")
+    child.call(mounts.mount_over, "/etc/hosts", folder + "/hosts")
     assert child.call(_resolve, "both") == ["8.8.8.8", "2001:db8::1"]
 
 
@@ -709,7 +709,7 @@ def test_the_hostname_resolves_to_the_program(user: bool, child: Inside, folder:
     assert child.call(_overwrite, "/etc/hosts") == errno.EROFS
     assert _text("/etc/hosts") == before
     # A sandbox inside may cover it again.
-    child.call(namespace.mount_over, "/etc/hosts", folder + "/resolv.conf")
+    child.call(mounts.mount_over, "/etc/hosts", folder + "/resolv.conf")
     assert child.call(_text, "/etc/hosts") == f"nameserver {RESOLVER}\n"
 
 
@@ -725,7 +725,7 @@ def test_cover_stays_in_its_namespace(child: Inside, folder: str) -> None:
 
 def _enter_and_cover(target: str, source: str) -> None:
     namespace.enter(user=True)
-    namespace.mount_over(target, source)
+    mounts.mount_over(target, source)
 
 
 @pytest.mark.skipif(not AS_ROOT, reason="needs root to share mounts")
@@ -743,7 +743,7 @@ def _mounts_of_both(folder: str) -> tuple[str, bool, bool]:
     pid = os.fork()
     if pid == 0:
         namespace.enter(user=False)
-        namespace.mount_over(folder + "/target", folder + "/resolv.conf")
+        mounts.mount_over(folder + "/target", folder + "/resolv.conf")
         for _ in range(2):
             there.send(b"x")
             there.recv(1)
@@ -803,7 +803,7 @@ def _after_enter(path: str, *, read_only: bool = False) -> None:
     def then(*, user: bool) -> None:
         enter(user=user)
         if read_only:
-            namespace.mount_over(path, path)
+            mounts.mount_over(path, path)
         else:
             with open(path, "w") as file:
                 file.write("1")

@@ -15,7 +15,7 @@ from typing import IO, NoReturn
 
 from appswitch.control.paths import RunDir
 from appswitch.installation import pinning
-from appswitch.launch import confine, launcher
+from appswitch.launch import confine, execution, launcher
 from appswitch.switch.processes import close_others
 from appswitch.text.system_text import encodable
 
@@ -35,7 +35,7 @@ def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str])
 
 def become(argv: Sequence[str], env: Mapping[str, str]) -> NoReturn:
     """Replace this process with `argv`."""
-    confine.exec_program(argv[0], argv, {os.fsencode(name): os.fsencode(value) for name, value in env.items()})
+    execution.exec_program(argv[0], argv, {os.fsencode(name): os.fsencode(value) for name, value in env.items()})
 
 
 def start(

@@ -1,5 +1,5 @@
 """The event loop of every process but the router (asyncio), with its timers and other sources of events.
 
 Start with `event_loop`. It sleeps for as long as none of its `timers` is due, so an idle switch uses no processor time.
-`acceptor` accepts a listener's connections, and `signalfd`, `timerfd` and `fanotify` wrap those kinds of descriptors.
+`acceptor` accepts a listener's connections. `signalfd`, `timerfd`, `inotify` and `fanotify` wrap such descriptors.
 """

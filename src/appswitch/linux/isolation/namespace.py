@@ -5,16 +5,14 @@ An ordinary user needs a user namespace around them. See namespaces(7), user_nam
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import fcntl
 import os
 import socket
-import struct
 import sys
 
 from appswitch.linux import features, libc
-from appswitch.linux.process import procfs
+from appswitch.linux.process import own_capabilities, procfs
 from appswitch.linux.process.capabilities import NET_BIND_SERVICE, SIOCGSKNS
 from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
 
@@ -24,11 +22,6 @@ _CLONE_NEWUSER = 0x10000000
 CLONE_NEWNET = 0x40000000
 _MS_NOSUID, _MS_NODEV, _MS_BIND, _MS_REC, _MS_SLAVE = 0x2, 0x4, 0x1000, 0x4000, 0x80000
 _MNT_DETACH = 0x2
-# The new mount API. Its numbers are the same on all architectures; glibc has wrappers only since 2.36.
-_OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442
-_OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH, _MOUNT_ATTR_RDONLY = 0x1, 0x4, 0x1
-_AT_FDCWD, _AT_SYMLINK_NOFOLLOW, _AT_EMPTY_PATH = -100, 0x100, 0x1000
-_CAPABILITY_VERSION_3, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 0x20080522, 47, 2
 
 APPARMOR_RESTRICTION = "kernel.apparmor_restrict_unprivileged_userns"
 # Sysctls that can disable user namespaces: the name, the value that disables them, and the value to recommend.
@@ -72,12 +65,7 @@ def enter(*, user: bool) -> None:
 
 def keep_bind_capability() -> None:
     """Keep CAP_NET_BIND_SERVICE across execve(2), after `enter(user=True)`. It applies only in the new namespaces."""
-    header = ctypes.create_string_buffer(struct.pack("=Ii", _CAPABILITY_VERSION_3, 0))
-    sets = ctypes.create_string_buffer(24)  # effective, permitted, inheritable: the low words, then the high ones
-    libc.call("capget", header, sets)
-    struct.pack_into("=I", sets, 8, 1 << NET_BIND_SERVICE)
-    libc.call("capset", header, sets)
-    libc.call("prctl", _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, NET_BIND_SERVICE, 0, 0)
+    own_capabilities.keep_only(NET_BIND_SERVICE)
 
 
 def of_socket(sock: int) -> int:
@@ -117,20 +105,6 @@ def _make_mounts_slave() -> None:
         os.fchdir(cwd)
         for fd in (root, cwd, mount_ns):
             os.close(fd)
-
-
-def mount_over(target: str, source: str, *, follow: bool = True) -> None:
-    """Bind-mount the file `source` read-only over `target` in this mount namespace.
-
-    A symbolic link is itself covered, not followed: a mount on its target would vanish when the host replaces that.
-    Without `follow`, the same holds for `source`.
-    """
-    attributes = _MOUNT_ATTR_RDONLY.to_bytes(8, sys.byteorder) + bytes(24)  # struct mount_attr
-    flags = _OPEN_TREE_CLONE | os.O_CLOEXEC | (0 if follow else _AT_SYMLINK_NOFOLLOW)
-    tree = libc.syscall(_OPEN_TREE, _AT_FDCWD, os.fsencode(source), flags)
-    with libc.closing_fd(tree):
-        libc.syscall(_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, attributes, len(attributes))
-        libc.syscall(_MOVE_MOUNT, tree, b"", _AT_FDCWD, os.fsencode(target), _MOVE_MOUNT_F_EMPTY_PATH)
 
 
 def mount_tmpfs(directory: str) -> None:

@@ -10,6 +10,7 @@ from contextlib import suppress
 NET_BIND_SERVICE, NET_ADMIN = 10, 12
 SIOCGSKNS = 0x894C  # returns a descriptor for the socket's network namespace
 NS_GET_USERNS, _NS_GET_PARENT, _NS_GET_OWNER_UID = 0xB701, 0xB702, 0xB704
+_NS_GET_PID_FROM_PIDNS = 0x8004B706  # Linux 6.11
 
 
 def has(tid: int, capability: int, sock: int) -> bool:
@@ -39,6 +40,20 @@ def is_inside(pid: int, sockets: Iterable[int]) -> bool:
     """Return whether the process is in or below the user namespace of one of these sockets. Raises OSError."""
     owners = _owners(sockets)
     return _descends(os.open(f"/proc/{pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC), owners)
+
+
+def is_target_inside(tid: int, pid: int, sock: int) -> bool:
+    """Like `is_inside`, for the process that thread `tid` calls `pid` in its own PID namespace."""
+    pid_ns = os.open(f"/proc/{tid}/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        if os.path.samestat(os.fstat(pid_ns), os.stat("/proc/self/ns/pid")):
+            return is_inside(pid, [sock])
+        with suppress(PermissionError):  # its owner is above our own user namespace
+            if _descends(fcntl.ioctl(pid_ns, NS_GET_USERNS), _owners([sock])):
+                return True  # the thread sees no other process
+        return is_inside(fcntl.ioctl(pid_ns, _NS_GET_PID_FROM_PIDNS, pid), [sock])
+    finally:
+        os.close(pid_ns)
 
 
 def is_socket_inside(sock: int, sockets: Iterable[int]) -> bool:

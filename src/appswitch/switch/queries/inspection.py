@@ -7,6 +7,7 @@ from appswitch.model.apps import app_tags
 from appswitch.model.containers import detours
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.options import allow_list
+from appswitch.model.sandbox import layout
 from appswitch.switch import short_names
 from appswitch.switch.api import documents
 from appswitch.switch.queries.resolution import known_names, unknown_name_error
@@ -109,6 +110,7 @@ def _options_as_given(entry: ProgramEntry) -> Row:
         "egress": options.egress,
         "egress_allow": allow_list.entries_of(options.egress_allow) if options.egress_allow else None,
         "egress_audit": options.egress_audit,
+        "sandbox": layout.describe(entry.sandbox_layout()) if options.sandbox else None,
         "restart_calls": options.restart_calls,
         "wait_for": [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         "wait_timeout": options.wait_timeout,

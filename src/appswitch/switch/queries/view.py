@@ -53,8 +53,12 @@ class View:
 
     @property
     def fds(self) -> list[int]:
-        """The sockets in programs' and container engines' network namespaces, which a forked query needs."""
-        return [fd for entry in self.entries for fd in (entry.diags.queries, *entry.fds.get("engine", ()))]
+        """The descriptors that a forked query needs: sockets in network namespaces, and the layouts of sandboxes."""
+        return [
+            fd
+            for entry in self.entries
+            for fd in (entry.diags.queries, *entry.fds.get("engine", ()), *entry.fds.get("sandbox", ()))
+        ]
 
 
 def iso(timestamp: float) -> str:

@@ -17,9 +17,21 @@ this copy of the application has bound. `trap/notices.py` explains a refusal to 
 
 from __future__ import annotations
 
+from appswitch.launch import sandbox_filter
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.trap.calls import accept, bind, connect, ioctl, listen, names, nested, options, socket_32_bits
+from appswitch.trap.calls import (
+    accept,
+    bind,
+    connect,
+    ioctl,
+    listen,
+    names,
+    nested,
+    options,
+    other_processes,
+    socket_32_bits,
+)
 from appswitch.trap.calls.nested import or_nested
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Handler, Worker
@@ -53,6 +65,7 @@ HANDLERS: dict[str, Handler] = {
     "epoll_create1": _epoll_create,
     "ioctl": ioctl.ioctl,
     "ptrace": _ptrace,
+    **dict.fromkeys(sandbox_filter.TRAPPED, other_processes.check_target),
 }
 #: The handlers by this architecture's system call numbers.
 BY_NUMBER = {NUMBERS[name]: handler for name, handler in HANDLERS.items() if name in NUMBERS}

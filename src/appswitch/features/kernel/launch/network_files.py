@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from appswitch.launch import sysfs
 from appswitch.linux import libc
-from appswitch.linux.isolation import namespace
+from appswitch.linux.isolation import mounts, namespace
 from appswitch.linux.sockets import tcp_table
 
 #: The only directory of procfs that is always empty. Unlike the run directory, it is reachable wherever /proc is.
@@ -75,7 +75,7 @@ def _install_proc() -> None:
                 file.write(tcp_table.header(families[name]) if name in families else b"")
             os.chmod(path, 0o444)
         if name not in families:
-            namespace.mount_over(path, source)
+            mounts.mount_over(path, source)
     os.symlink(os.path.relpath(_FILES, "/proc"), link := f"{_MOUNT_POINT}/link")
-    namespace.mount_over("/proc/net", link, follow=False)
-    namespace.mount_over("/proc/self/net", _LINKS)  # each later process has a directory of its own, which stays
+    mounts.mount_over("/proc/net", link, follow=False)
+    mounts.mount_over("/proc/self/net", _LINKS)  # each later process has a directory of its own, which stays

@@ -20,7 +20,7 @@ from appswitch.launch.namespace_setup import NamespacePlan
 from appswitch.linux import libc
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
-from appswitch.linux.isolation import namespace, program_cgroup
+from appswitch.linux.isolation import mounts, namespace, program_cgroup
 from appswitch.linux.process import procfs
 from appswitch.linux.syscalls import seccomp
 
@@ -80,7 +80,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
 def _pin_namespace(private_dir: str) -> None:
     """Keep the namespace alive as long as the program, even without a switch, so that its inode is not reused."""
     os.close(os.open(f"{private_dir}/net", os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
-    namespace.mount_over(f"{private_dir}/net", "/proc/self/ns/net")
+    mounts.mount_over(f"{private_dir}/net", "/proc/self/ns/net")
 
 
 def build_filter(*, debuggers: bool) -> bytes:

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from appswitch.control import requests, restricted, validation, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
+from appswitch.features.sandbox.supervisor.replaced_files import ReplacedFiles
 from appswitch.linux.sockets.view import view
 from appswitch.switch.api import documents
 from appswitch.switch.queries import queries
@@ -39,6 +40,7 @@ class Sandboxes(SupervisorExtension):
     def __init__(self, context: SupervisorContext) -> None:
         self._registry = context.registry
         self._control = context.control
+        self._replaced_files = ReplacedFiles(context)
         self._handlers: dict[type[ControlRequest], Callable[[ControlClient, ProgramEntry, Any], None]] = {}
 
     def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
@@ -75,16 +77,20 @@ class Sandboxes(SupervisorExtension):
             listener.detach()
 
     def start(self, *, is_takeover: bool) -> None:
+        for entry in self._registry.attached():
+            self._replaced_files.add(entry, may_have_missed_events=True)
         self.on_programs_changed(self._registry.attached())
 
     def on_programs_changed(self, entries: list[ProgramEntry]) -> None:
         for entry in entries:
             if entry.options.sandbox and entry.number in self._registry.entries:
+                self._replaced_files.add(entry, may_have_missed_events=False)
                 for fd in entry.fds.get(restricted.FD_KIND, ()):
                     self._control.open_restricted(fd, entry, self._on_request)
 
     def release(self, entry: ProgramEntry) -> None:
         if entry.options.sandbox:
+            self._replaced_files.remove(entry)
             self._control.close_restricted(entry)
 
     def _on_request(self, client: ControlClient, message: wire.Message) -> None:

@@ -12,11 +12,13 @@ from appswitch.control.requests import AttachDescriptors
 from appswitch.linux.network import device
 
 _LISTENER_LINK = "anon_inode:seccomp notify"
+_INOTIFY_LINK = "anon_inode:inotify"
 #: The allowed counts for each kind of descriptor, in the order in which they are sent. `listener` is the seccomp
 #: listener, `device` the program's network device, and `trace` the file to which its calls are logged. `acceptors` (TCP
 #: listeners), `diags` (sock_diag), `dns` and `route` (rtnetlink) are sockets in its network namespace. `runner` leads
 #: to the process that runs its health checks. `cgroup` and `fallback` come with `--generator kernel`, and `engine` is a
-#: socket in a container engine's network namespace. `restricted` becomes a sandbox's socket to the switch.
+#: socket in a container engine's network namespace. `restricted` becomes a sandbox's socket to the switch, and
+#: `sandbox` has a memory file with its layout and an inotify instance.
 _COUNTS: dict[str, tuple[int, ...]] = {
     "listener": (1,),
     "device": (1,),
@@ -30,6 +32,7 @@ _COUNTS: dict[str, tuple[int, ...]] = {
     "engine": (0, 1),
     "runner": (0, 1),
     "restricted": (0, 1),
+    "sandbox": (0, 2),
 }
 _TUN = os.makedev(10, 200)  # /dev/net/tun (Documentation/admin-guide/devices.txt)
 _INET = (socket.AF_INET, socket.AF_INET6)
@@ -67,6 +70,7 @@ def group_by_kind(request: AttachDescriptors, fds: list[int], *, has_listener: b
             and all(_is_socket(fd, *allowed) for name, allowed in _SOCKETS.items() for fd in groups[name])
             and _is_device(groups["device"][0], kind)
             and all(map(_is_writable, groups["trace"]))
+            and (not groups["sandbox"] or _are_sandbox_files(*groups["sandbox"]))
         )
     except OSError:  # a socket whose family cannot be read
         is_valid = False
@@ -81,6 +85,12 @@ def _is_device(fd: int, kind: str) -> bool:
         return _is_socket(fd, (socket.AF_PACKET,), socket.SOCK_RAW, None)
     status = os.fstat(fd)
     return stat.S_ISCHR(status.st_mode) and status.st_rdev == _TUN
+
+
+def _are_sandbox_files(layout: int, inotify: int) -> bool:
+    """Check that reading them cannot block the switch on a disk or a FUSE server. Raises OSError."""
+    fcntl.fcntl(layout, fcntl.F_GET_SEALS)  # only a file in memory has seals
+    return os.readlink(f"/proc/self/fd/{inotify}") == _INOTIFY_LINK
 
 
 def _is_writable(fd: int) -> bool:

@@ -11,26 +11,18 @@ import os
 import select
 import signal
 import socket
-import struct
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterable
 from functools import partial
 
 from appswitch.launch import host_files
-from appswitch.linux import libc
-from appswitch.linux.isolation import namespace
-from appswitch.linux.isolation.program_cgroup import namespace_of
-from appswitch.linux.process import procfs
+from appswitch.linux.events import inotify
 from appswitch.model.address import unpack
 from appswitch.switch.processes import Exit
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.programs import mount_namespaces
 
 log = logging.getLogger("appswitch.supervisor")
-
-_IN_CLOSE_WRITE, _IN_MOVED_TO, _IN_CREATE, _IN_Q_OVERFLOW = 0x8, 0x80, 0x100, 0x4000
-_EVENT = struct.Struct("=iIII")  # struct inotify_event: watch, mask, cookie, length of the name
-_CLONE_NEWNS, _CLONE_NEWUSER = 0x00020000, 0x10000000
 
 
 class HostFiles:
@@ -42,10 +34,10 @@ class HostFiles:
 
     def open(self) -> None:
         """Start watching, and catch up with changes that happened while no supervisor was running."""
-        directory = os.fsencode(os.path.dirname(host_files.RESOLV_CONF))
+        directory = os.path.dirname(host_files.RESOLV_CONF)
         try:
-            self._fd = libc.call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
-            libc.call("inotify_add_watch", self._fd, directory, _IN_CLOSE_WRITE | _IN_MOVED_TO | _IN_CREATE)
+            self._fd = inotify.create()
+            inotify.watch(self._fd, directory, inotify.CLOSE_WRITE | inotify.MOVED_TO | inotify.CREATE)
         except OSError as error:
             log.warning("programs lose their names when the host replaces %s: %s", host_files.RESOLV_CONF, error)
             return
@@ -54,7 +46,7 @@ class HostFiles:
 
     def _on_change(self, _: int) -> None:
         wanted = {os.path.basename(path).encode() for path in (host_files.RESOLV_CONF, host_files.HOSTS)}
-        if any(mask & _IN_Q_OVERFLOW or name in wanted for mask, name in events(os.read(self._fd, 65536))):
+        if inotify.concerns(self._fd, wanted):
             self._remount_in_child()
 
     def _remount_in_child(self) -> None:
@@ -78,67 +70,16 @@ class HostFiles:
             self._remount_in_child()
 
 
-def events(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the mask and file name of each inotify(7) event."""
-    offset = 0
-    while offset + _EVENT.size <= len(data):
-        _, mask, _, length = _EVENT.unpack_from(data, offset)
-        offset += _EVENT.size + length
-        yield mask, data[offset - length : offset].rstrip(b"\0")
-
-
 # The rest runs in the forked process.
 
 
 def _remount(entries: Iterable[ProgramEntry], resolv_conf: str, scratch_dir: str) -> None:
-    programs = _by_network(entries)
-    text, file_ids, hostname = host_files.read_hosts(), host_files.file_ids(), socket.gethostname()
-    for pid, entry in _namespaces(programs):
+    text = host_files.read_hosts()
+    file_ids = host_files.file_ids()
+    hostname = socket.gethostname()
+
+    def renew(entry: ProgramEntry) -> None:
         hosts = host_files.hosts(text, entry.hostname or hostname, entry.own_address or unpack(entry.identity.vip))
-        child = os.fork()  # a process cannot leave a user namespace that it has entered
-        if child == 0:
-            try:
-                _enter(pid)
-                host_files.renew(resolv_conf, scratch_dir, hosts, file_ids, entry.identity.uid)
-            except OSError as error:
-                log.info("process %d does not see what the host's files say now: %s", pid, error)
-            finally:
-                os._exit(0)
-        os.waitpid(child, 0)
+        host_files.renew(resolv_conf, scratch_dir, hosts, file_ids, entry.identity.uid)
 
-
-def _by_network(entries: Iterable[ProgramEntry]) -> dict[int, ProgramEntry]:
-    """Return the programs by the inode of their network namespace, which all processes of a program share."""
-    programs = {}
-    for entry in entries:
-        with suppress(OSError):  # it has exited
-            # One that is not attached is still starting, but may already have its mounts.
-            inode = namespace.of_socket(entry.diags.queries) if entry.attached else namespace_of(entry.pid)
-            programs[inode] = entry
-    for invalid in (0, _inode("self", "net")):  # unknown, or the host's own
-        programs.pop(invalid, None)
-    return programs
-
-
-def _namespaces(programs: dict[int, ProgramEntry]) -> Iterator[tuple[int, ProgramEntry]]:
-    """Yield one process for each mount namespace of these programs, with its program."""
-    seen = {_inode("self", "mnt")}
-    for pid in procfs.processes():
-        try:
-            program, mounts = programs.get(namespace_of(pid)), _inode(pid, "mnt")
-        except OSError:
-            continue  # it has exited, or belongs to another user
-        if program is not None and mounts not in seen:
-            seen.add(mounts)
-            yield pid, program
-
-
-def _inode(pid: int | str, kind: str) -> int:
-    return os.stat(f"/proc/{pid}/ns/{kind}").st_ino
-
-
-def _enter(pid: int) -> None:
-    """Enter the mount namespace of a process. Users other than root must enter its user namespace, too."""
-    enter_user = os.geteuid() != 0 and _inode(pid, "user") != _inode("self", "user")
-    with libc.closing_fd(os.pidfd_open(pid)) as pidfd:
-        libc.call("setns", pidfd, _CLONE_NEWNS | (_CLONE_NEWUSER if enter_user else 0))
+    mount_namespaces.run_in_each(entries, renew)

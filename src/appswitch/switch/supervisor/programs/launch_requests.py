@@ -8,6 +8,7 @@ executes Python, which reports the error to the user.
 from __future__ import annotations
 
 import struct
+from functools import cache
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
@@ -18,16 +19,17 @@ from appswitch.linux.network import device
 from appswitch.model.address import unpack
 from appswitch.model.options import run_arguments
 from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.model.sandbox import request as sandbox_request
 from appswitch.switch.program_request import check_request
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.programs.programs import Programs
 from appswitch.text import command_line, diagnostics
-from appswitch.text.command_line import RUN_DIR, UsageError
+from appswitch.text.command_line import RUN_DIR, UsageError, Values
 from appswitch.trap.options import KERNEL, PTRACE
 
 #: Any other option is left to Python.
-_OPTIONS = (*run_arguments.OPTIONS, RUN_DIR)
+_OPTIONS = (*run_arguments.OPTIONS, *sandbox_request.OPTIONS, RUN_DIR)
 #: These bound the work for one request.
 _MAX_ARGUMENTS, _MAX_TEXT, _HOST_NAME_MAX = 1024, 32 << 10, 64
 #: Read at import, because a checkout may change before a supervisor restarts.
@@ -40,20 +42,23 @@ class LaunchRequests:
 
     def __init__(self, context: SupervisorContext, programs: Programs) -> None:
         self._run_dir, self._control, self._programs = context.run_dir, context.control, programs
-        self._filters = {debuggers: filter.build(debuggers=debuggers) for debuggers in (False, True)}
+        self._filter = cache(filter.build)
 
     def check(self, client: ControlClient, request: CheckLaunch) -> None:
-        registration, command_index = self._parse(request)
+        registration, values, command_index = self._parse(request, client.uid)
         options = check_request(registration.message()).options
         if request.has_proxy_variables and options.egress_allow:
             raise SwitchError("the launcher does not read proxy variables")
-        self._reply(client, struct.pack("!I", command_index))
+        # For a sandbox, the launcher passes these on to Python (features/sandbox/launch/after_launcher.py).
+        sandbox_arguments = [*sandbox_request.arguments(values), "--"] if values.flag("--sandbox") else []
+        encoded = "".join(f"{argument}\0" for argument in sandbox_arguments).encode(errors="surrogateescape")
+        self._reply(client, struct.pack("!I", command_index), encoded)
 
     def describe_veth(self, client: ControlClient, request: DescribeVeth) -> None:
         self._reply(client, *device.veth_recipe(namespace_setup.DEVICE, request.namespace_fd))
 
     def register(self, client: ControlClient, request: Launch) -> None:
-        registration, _ = self._parse(request)
+        registration, _, _ = self._parse(request, client.uid)
         hosts, hostname = _bytes(request.hosts), _text(request.nodename)
         if len(hostname) > _HOST_NAME_MAX or not hostname.isascii():
             raise SwitchError(_MALFORMED)
@@ -74,11 +79,11 @@ class LaunchRequests:
             b"".join(diagnostics.line(diagnostics.warning(sentence)) for sentence in warnings),
             namespace_setup.netlink_requests(plan, request.ifindex),
             host_files.hosts(hosts, hostname, address),
-            self._filters[entry.options.allows_signal_tracer],
+            self._filter(debuggers=entry.options.allows_signal_tracer, sandbox=entry.options.sandbox),
         )
 
-    def _parse(self, request: CheckLaunch) -> tuple[RegisterProgram, int]:
-        """Return the `register` request that `appswitch run` would send, and the index of the command's first word."""
+    def _parse(self, request: CheckLaunch, uid: int) -> tuple[RegisterProgram, Values, int]:
+        """Return the request that `appswitch run` would send, its options, and the index of the command's name."""
         if features.left_out(features.LAUNCHER) or not _text(request.build).startswith(_BUILD_ID):
             raise SwitchError("this switch does not serve this launcher")
         arguments = _text(request.arguments).split("\0")[:-1]
@@ -89,6 +94,7 @@ class LaunchRequests:
             if values is None or not values.args:
                 raise UsageError("missing program to run")
             spec = run_arguments.spec_of(values)
+            sandbox_request.check(values, uid)
         except UsageError as error:
             raise SwitchError(str(error)[:200]) from None
         # The launcher has to find a switch before anything is parsed, so it guesses which word is --run-dir.
@@ -98,12 +104,10 @@ class LaunchRequests:
             raise SwitchError("the arguments may mean another switch")
         if spec.hostname is not None or run_arguments.health_command(spec) is not None:
             raise SwitchError("the launcher supports neither --hostname nor health commands")
-        if spec.sandbox:
-            raise SwitchError("the launcher does not support --sandbox")
         if spec.given.get(ProgramSpec.generator) in (PTRACE, KERNEL):
             raise SwitchError("the launcher supports only seccomp")
         registration = RegisterProgram(**spec.request(), argv=run_arguments.shortened(values.args))
-        return registration, len(arguments) - len(values.args)
+        return registration, values, len(arguments) - len(values.args)
 
     def _reply(self, client: ControlClient, *parts: bytes) -> None:
         if not self._control.send(client, wire.encode_parts(*parts)):

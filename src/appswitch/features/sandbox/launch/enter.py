@@ -1,0 +1,123 @@
+"""Moves this process into its sandbox: its own files, IPC objects and environment, and no signals to the outside."""
+
+from __future__ import annotations
+
+import os
+import stat
+
+from appswitch.features.sandbox.launch import paths
+from appswitch.features.sandbox.launch.root import NewRoot
+from appswitch.features.sandbox.launch.survey import Survey
+from appswitch.linux import libc
+from appswitch.linux.events import inotify
+from appswitch.linux.isolation import landlock
+from appswitch.model.sandbox import environment as variables
+from appswitch.model.sandbox import layout as layouts
+from appswitch.model.sandbox.layout import READ, WRITE
+from appswitch.model.sandbox.request import SandboxError, SandboxRequest
+
+_CLONE_NEWIPC = 0x08000000
+_PR_SET_NO_NEW_PRIVS = 38
+_SIGNALS_WARNING = (
+    "the program can still send signals to your other processes, and end them, because this kernel's Landlock cannot "
+    "prevent that: use Linux 6.12 or later with Landlock enabled"
+)
+
+
+class Sandbox:
+    """One sandbox, planned from the host's files as they are now. Raises SandboxError.
+
+    `environment` is the user's, `program` the file to execute or "", and `run_dir` the directory of the switch.
+    `fds` come from `open_descriptors`.
+    """
+
+    def __init__(
+        self, request: SandboxRequest, environment: dict[bytes, bytes], program: str, run_dir: str, fds: list[int]
+    ) -> None:
+        self.fds = fds
+        decoded = {os.fsdecode(name): os.fsdecode(value) for name, value in environment.items()}
+        survey = Survey(request, decoded, program, run_dir)
+        self._working_folder = survey.working_folder
+        self._layout = survey.layout
+        self._mounts = survey.layout.mounts()
+        self._run_dir, run_dir_links = paths.resolve(run_dir)
+        self._layout.links |= run_dir_links
+        #: The program's environment.
+        self.environment = variables.filtered(environment, request.pass_env) | {b"HOME": os.fsencode(survey.home)}
+        self._warnings = survey.warnings
+
+    def enter(self) -> list[str]:
+        """Confine this process irreversibly, and return warnings for the user. Raises SandboxError.
+
+        The process needs CAP_SYS_ADMIN in the program's user namespace, and the switch must have copies of `fds`.
+        """
+        layout_fd, inotify_fd = self.fds
+        try:
+            _close_folders()
+            libc.call("unshare", _CLONE_NEWIPC)
+            self._change_root()
+            os.write(layout_fd, layouts.encode(self._mounts))
+            self._watch(inotify_fd)
+            libc.call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)  # a file's capabilities would apply to the mounts
+            confines_signals = landlock.restrict(signals=True)
+        except OSError as error:
+            raise SandboxError(
+                f"the sandbox cannot be built ({error.strerror or error}): it needs to mount file systems in a user "
+                "namespace, so allow that in the container or security profile around it"
+            ) from None
+        return self._warnings if confines_signals else [*self._warnings, _SIGNALS_WARNING]
+
+    def _change_root(self) -> None:
+        # The switch needs these two, when the host replaces /etc/resolv.conf or /etc/hosts (`launch.host_files`).
+        private_dir = f"{self._run_dir}/stats"
+        own_files = {private_dir: WRITE, f"{self._run_dir}/resolv.conf": READ}
+        old_umask = os.umask(0o022)
+        root = NewRoot(private_dir)
+        root.add_system()
+        for path, access in sorted((self._mounts | own_files).items()):
+            root.add(path, access)
+        root.add_links(self._layout.links)
+        root.enter()
+        os.umask(old_umask)
+        os.chdir(self._working_folder)
+
+    def _watch(self, inotify_fd: int) -> None:
+        """Let the switch know when a covered file is replaced from outside, which removes the mount on it."""
+        for folder in {os.path.dirname(path) for path in layouts.covers(self._mounts)}:
+            try:
+                inotify.watch(inotify_fd, folder, inotify.CREATE | inotify.MOVED_TO)
+            except PermissionError:
+                continue  # the user cannot list it, and so is not the one who edits its files
+            except OSError as error:
+                raise SandboxError(
+                    f"{folder} cannot be watched ({os.strerror(error.errno or 0)}), so its protected files could "
+                    "become writable: raise fs.inotify.max_user_watches"
+                ) from None
+
+
+def open_descriptors() -> list[int]:
+    """Return a file for the layout and an inotify instance, which go to the switch. Raises SandboxError.
+
+    native/launcher/sandbox.c does the same in C.
+    """
+    try:
+        layout_fd = libc.call("memfd_create", b"appswitch-sandbox", os.MFD_CLOEXEC)
+        return [layout_fd, inotify.create()]
+    except OSError as error:
+        raise SandboxError(
+            f"the sandbox's files cannot be watched ({os.strerror(error.errno or 0)}): raise "
+            "fs.inotify.max_user_instances, or the limit of open files"
+        ) from None
+
+
+def _close_folders() -> None:
+    """Keep the program from inheriting an open folder, through which it would reach all of the host's files."""
+    for fd in map(int, os.listdir("/proc/self/fd")):
+        try:
+            is_folder = stat.S_ISDIR(os.fstat(fd).st_mode)
+        except OSError:
+            continue  # this was the listing's own
+        if is_folder and fd <= 2:
+            raise SandboxError("a standard stream is a folder, which would lead out of the sandbox: redirect it")
+        if is_folder:
+            os.close(fd)

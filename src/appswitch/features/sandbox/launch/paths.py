@@ -1,0 +1,96 @@
+"""Resolves the host's paths for a sandbox's layout.
+
+A program can leave symbolic links in the folders that it may write to. Such a link must not widen the next sandbox that
+starts there, so it is followed only as far as it stays within them.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+
+from appswitch.model.sandbox.layout import READ, Layout
+
+#: The kernel's limit for one lookup.
+_MAX_LINKS = 40
+_MAX_FILE_SIZE = 1 << 20
+
+
+def resolve(path: str) -> tuple[str, dict[str, str]]:
+    """Return a path's real path, and the symbolic links on the way with their targets. Raises OSError."""
+    links: dict[str, str] = {}
+    followed = 0
+    real = "" if path.startswith("/") else os.getcwd().rstrip("/")
+    remaining = path.split("/")[::-1]
+    while remaining:
+        name = remaining.pop()
+        if name == "..":
+            real = real.rpartition("/")[0]
+        elif name not in ("", "."):
+            candidate = f"{real}/{name}"
+            if not stat.S_ISLNK(os.lstat(candidate).st_mode):
+                real = candidate
+                continue
+            followed += 1
+            if followed > _MAX_LINKS:
+                raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
+            target = os.readlink(candidate)
+            links[candidate] = target
+            remaining += target.split("/")[::-1]
+            if target.startswith("/"):
+                real = ""
+    return real or "/", links
+
+
+def find(layout: Layout, path: str) -> str | None:
+    """Return the real path of an automatic entry, and record its links. Return None if it is missing or untrusted."""
+    try:
+        real, links = resolve(path)
+    except OSError:
+        return None
+    if any(map(layout.is_untrusted, (real, *links))):
+        return None
+    layout.links |= links
+    return real
+
+
+def offer(layout: Layout, path: str, access: str = READ) -> str | None:
+    """Add an automatic entry for a path that `find` accepts. Return its real path if the program will see it."""
+    if (real := find(layout, path)) is None:
+        return None
+    layout.offer(real, access)
+    return real if layout.is_visible(real) else None
+
+
+def protect(layout: Layout, path: str) -> None:
+    """Make an existing path read-only, and also each link to it that the program could replace."""
+    try:
+        real, links = resolve(path)
+    except OSError:
+        return
+    for each in (*links, real):
+        layout.protect(each)
+
+
+def read_text(path: str) -> str:
+    """Return the start of a regular file, or "" for anything else. A pipe in its place does not block."""
+    try:
+        if not stat.S_ISREG(os.stat(path).st_mode):
+            return ""
+        fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
+        try:
+            return os.fsdecode(os.read(fd, _MAX_FILE_SIZE))
+        finally:
+            os.close(fd)
+    except OSError:
+        return ""
+
+
+def list_folder(path: str) -> list[os.DirEntry[str]]:
+    """Return a folder's entries, or none if it cannot be read."""
+    try:
+        with os.scandir(path) as entries:
+            return list(entries)
+    except OSError:
+        return []

@@ -1,0 +1,187 @@
+"""Lets git commit in a sandbox, and keeps the files read-only through which git would later run commands outside it.
+
+See gitrepository-layout(5). A program may have written the `.git` of a writable folder, so a repository elsewhere is
+added only if that repository itself names the folder as its worktree.
+"""
+
+from __future__ import annotations
+
+import os
+
+from appswitch.features.sandbox.launch import paths
+from appswitch.model.sandbox import git_config
+from appswitch.model.sandbox.layout import WRITE, Layout
+
+_INCLUDES = ("include.path", "includeif.path")
+#: The limit of git itself.
+_MAX_INCLUDE_DEPTH = 10
+_MAX_SUBMODULE_DEPTH = 12
+
+
+class Repositories:
+    """Adds git's files to a layout. `environment` is the user's, and `home` the user's home folder."""
+
+    def __init__(self, layout: Layout, environment: dict[str, str], home: str) -> None:
+        self._layout = layout
+        self._home = home
+        self._config_home = environment.get("XDG_CONFIG_HOME") or f"{home}/.config"
+        self._seen: set[str] = set()
+        #: The values of core.hooksPath in the user's configuration.
+        self._user_hooks: list[str] = []
+        self.warnings: list[str] = []
+
+    def add_user_configuration(self) -> None:
+        """Add the user's settings, read-only. git keeps passwords in other files."""
+        for path in (f"{self._home}/.gitconfig", f"{self._config_home}/git/config"):
+            for file, text in self._with_includes(path, trusted_only=True):
+                self._user_hooks += git_config.values(text, "core.hookspath")
+                self._add_settings(file)
+                for named in git_config.values(text, "core.excludesfile", "core.attributesfile", "commit.template"):
+                    self._add_settings(self._expand(named, self._home))
+        for name in ("ignore", "attributes"):
+            self._add_settings(f"{self._config_home}/git/{name}")
+
+    def _add_settings(self, path: str) -> None:
+        if os.path.isfile(path):
+            paths.offer(self._layout, path)
+            paths.protect(self._layout, path)
+
+    def add_worktree(self, folder: str) -> None:
+        """Add and protect the repository of a writable folder, if that is the top of a worktree."""
+        dot_git = f"{folder}/.git"
+        if os.path.isdir(dot_git):
+            own = os.path.realpath(dot_git)
+        elif own := _named_folder(dot_git):
+            paths.protect(self._layout, dot_git)
+        else:
+            return
+        if os.path.islink(dot_git):
+            self._layout.protect(dot_git)
+        is_linked = _is_linked_worktree(own, dot_git)
+        common = os.path.dirname(os.path.dirname(own)) if is_linked else own
+        # The program could have forged the evidence in a folder that it may write to.
+        if not self._layout.is_untrusted(own) and (is_linked or _worktree_of(own) == folder):
+            paths.offer(self._layout, _named_folder(dot_git, resolve=False), WRITE)
+            self._layout.offer(common, WRITE)
+        if not self._layout.is_visible(own):
+            self.warnings.append(
+                f"git will not work in the sandbox, because {dot_git} leads to a repository that does not name this "
+                "folder as its worktree: run `git worktree repair`, or add your repository with --write"
+            )
+            return
+        self._protect_repository(common, folder)
+        self._protect_other_worktrees(common, own)
+        if is_linked:
+            self._protect_linked_worktree(common, own, folder)
+
+    def _protect_repository(self, repository: str, worktree: str, depth: int = 0) -> None:
+        """Protect the hooks and the configuration of a repository, and those of its submodules."""
+        if not self._layout.is_writable(repository):
+            return
+        self._protect_folder(f"{repository}/hooks")
+        self._protect_configuration(repository, repository, worktree)
+        self._protect_submodules(f"{repository}/modules", depth)
+
+    def _protect_configuration(self, common: str, own: str, worktree: str) -> None:
+        hooks = list(self._user_hooks)
+        if git_config.values(paths.read_text(f"{common}/config"), "extensions.worktreeconfig"):
+            self._create_file(f"{own}/config.worktree")
+        for path in (f"{common}/config", f"{own}/config.worktree"):
+            for file, text in self._with_includes(path):
+                paths.protect(self._layout, file)
+                hooks += git_config.values(text, "core.hookspath")
+        for path in hooks:
+            # Husky's hooks in .husky/_ only start the scripts in .husky.
+            path = os.path.normpath(self._expand(path, worktree)).removesuffix("/_")
+            if path != worktree:
+                self._protect_folder(path)
+
+    def _protect_submodules(self, folder: str, depth: int) -> None:
+        if depth > _MAX_SUBMODULE_DEPTH or os.path.islink(folder):
+            return
+        for entry in paths.list_folder(folder):
+            if os.path.isfile(f"{entry.path}/HEAD") and not entry.is_symlink():
+                worktree = _worktree_of(entry.path) or entry.path
+                paths.protect(self._layout, f"{worktree}/.git")
+                self._protect_repository(entry.path, worktree, depth + 1)
+            elif entry.is_dir(follow_symlinks=False):  # a submodule's name may have slashes
+                self._protect_submodules(entry.path, depth + 1)
+
+    def _protect_other_worktrees(self, common: str, own: str) -> None:
+        """Protect their metadata, which `git worktree prune` would delete, since they are missing in the sandbox."""
+        is_writable = self._layout.is_writable(own)
+        self._protect_folder(f"{common}/worktrees")
+        if is_writable and own != common:
+            self._layout.entries[own] = WRITE
+        for entry in paths.list_folder(f"{common}/worktrees"):
+            if entry.path != own and (dot_git := _first_line(f"{entry.path}/gitdir")):
+                paths.protect(self._layout, os.path.dirname(os.path.join(entry.path, dot_git)))
+
+    def _protect_linked_worktree(self, common: str, own: str, worktree: str) -> None:
+        for name in ("gitdir", "commondir"):
+            paths.protect(self._layout, f"{own}/{name}")
+        for name in ("HEAD", "index"):  # those of the main worktree
+            paths.protect(self._layout, f"{common}/{name}")
+        self._protect_configuration(common, own, worktree)
+        self._protect_submodules(f"{own}/modules", 0)
+
+    def _protect_folder(self, path: str) -> None:
+        """Protect a folder. A missing one is created, because only what exists can be a mount point."""
+        if self._can_create(path):
+            try:
+                os.mkdir(path)
+            except OSError:
+                return  # the program has the same permissions
+        paths.protect(self._layout, path)
+
+    def _create_file(self, path: str) -> None:
+        if self._can_create(path) and os.access(os.path.dirname(path), os.W_OK):
+            os.mknod(path, 0o666)
+
+    def _can_create(self, path: str) -> bool:
+        return not os.path.lexists(path) and self._layout.is_writable(os.path.realpath(path))
+
+    def _with_includes(self, path: str, *, trusted_only: bool = False, depth: int = 0) -> list[tuple[str, str]]:
+        """Return the path and the text of a configuration file, and of each that it includes under any condition.
+
+        With `trusted_only`, a file that a program could have written counts as empty.
+        """
+        if depth > _MAX_INCLUDE_DEPTH or (depth and path in self._seen) or not os.path.isfile(path):
+            return []
+        self._seen.add(path)
+        is_ignored = trusted_only and paths.find(self._layout, path) is None
+        text = "" if is_ignored else paths.read_text(path)
+        files = [(path, text)]
+        for included in git_config.values(text, *_INCLUDES):
+            included = self._expand(included, os.path.dirname(path))
+            files += self._with_includes(included, trusted_only=trusted_only, depth=depth + 1)
+        return files
+
+    def _expand(self, path: str, base: str) -> str:
+        return self._home + path[1:] if path.startswith("~/") else os.path.join(base, path)
+
+
+def _first_line(path: str) -> str:
+    return paths.read_text(path).partition("\n")[0].strip().partition("\0")[0]
+
+
+def _named_folder(dot_git: str, *, resolve: bool = True) -> str:
+    """Return the folder that a `.git` file names, or "" if it is no such file."""
+    keyword, _, path = _first_line(dot_git).partition(": ")
+    if keyword != "gitdir":
+        return ""
+    path = os.path.join(os.path.dirname(dot_git), path)
+    return os.path.realpath(path) if resolve else path
+
+
+def _is_linked_worktree(own: str, dot_git: str) -> bool:
+    """Return whether `own` is REPOSITORY/worktrees/NAME, and names this `.git` file."""
+    named = os.path.join(own, _first_line(f"{own}/gitdir"))
+    is_named = os.path.realpath(os.path.dirname(named)) == os.path.dirname(dot_git) and named.endswith("/.git")
+    return is_named and os.path.basename(os.path.dirname(own)) == "worktrees"
+
+
+def _worktree_of(repository: str) -> str | None:
+    """Return the worktree that a submodule's repository names."""
+    named = git_config.values(paths.read_text(f"{repository}/config"), "core.worktree")
+    return os.path.realpath(os.path.join(repository, named[-1])) if named else None

@@ -1,0 +1,158 @@
+"""Mounts a sandbox's layout as a new root file system, and leaves the host's behind.
+
+The mounts belong to the program's user namespace, in which it has no capability after execve(2). In a nested user
+namespace the kernel locks them, so the program can neither unmount one nor make it writable.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+
+from appswitch.linux import libc
+from appswitch.linux.isolation import mounts
+from appswitch.linux.isolation.mounts import NO_DEVICES, NO_SETUID, READ_ONLY
+from appswitch.model.sandbox.layout import DEVICES, FIXED, HIDDEN, PRIVATE, READ, WRITE
+from appswitch.model.sandbox.request import SandboxError
+
+_ATTRIBUTES = {READ: READ_ONLY | NO_SETUID | NO_DEVICES, WRITE: NO_SETUID, FIXED: NO_SETUID}
+_DEVICE_LINKS = {
+    "/dev/fd": "/proc/self/fd",
+    "/dev/stdin": "/proc/self/fd/0",
+    "/dev/stdout": "/proc/self/fd/1",
+    "/dev/stderr": "/proc/self/fd/2",
+    "/dev/ptmx": "pts/ptmx",
+}
+#: In the program's private directory: the mount point of the new root, and the file that covers hidden files.
+_NEW_ROOT = "root"
+_EMPTY_FILE = "empty"
+
+
+class NewRoot:
+    """A root file system under construction. `private_dir` is the tmpfs of `launch.host_files`. Raises OSError."""
+
+    def __init__(self, private_dir: str) -> None:
+        self._private_dir = private_dir
+        os.mkdir(f"{private_dir}/{_NEW_ROOT}")
+        os.mknod(f"{private_dir}/{_EMPTY_FILE}", 0o444)
+        self._root = _new_folder("755")
+        with libc.closing_fd(mounts.open_exactly(f"{private_dir}/{_NEW_ROOT}")) as mount_point:
+            mounts.attach(self._root, mount_point)
+        mounts.set_attributes(self._root, 0, propagation=mounts.MS_UNBINDABLE)  # so that no bind mount copies it
+        #: Each mount's tmpfs, in which mount points can be created, or None for the host's files.
+        self._folders: dict[str, int | None] = {"": self._root}
+        self._to_seal = [self._root]
+
+    def add_system(self) -> None:
+        """Add /proc, and a /dev with harmless devices, this process's terminal, and terminals of the sandbox's own."""
+        self._bind("/proc", "/proc", 0)
+        for device in DEVICES:
+            if os.path.exists(device):
+                self._bind(device, device, NO_SETUID)
+        if terminal := _terminal():
+            self._bind("/dev/console", terminal, NO_SETUID)  # ttyname(3) finds it there
+        with libc.closing_fd(mounts.create("devpts", NO_SETUID, mode="620", ptmxmode="666")) as terminals:
+            self._attach("/dev/pts", terminals)
+        self.add_links(_DEVICE_LINKS)
+
+    def add(self, path: str, access: str) -> None:
+        """Mount one entry of a layout, after those above it. Raises SandboxError."""
+        try:
+            if access == PRIVATE or (access == HIDDEN and stat.S_ISDIR(os.lstat(path).st_mode)):
+                folder = _new_folder("700" if access == PRIVATE else "755")
+                self._attach(path, folder)
+                self._folders[path] = folder
+                if access == HIDDEN:
+                    self._to_seal.append(folder)
+            elif access == HIDDEN:
+                self._bind(path, f"{self._private_dir}/{_EMPTY_FILE}", _ATTRIBUTES[READ])
+            else:
+                self._bind(path, path, _ATTRIBUTES[access])
+        except OSError as error:
+            raise SandboxError(
+                f"{path} cannot be mounted in the sandbox ({os.strerror(error.errno or 0)}): check that you can "
+                "open it, and that nothing is replacing it"
+            ) from None
+
+    def add_links(self, links: dict[str, str]) -> None:
+        """Create the symbolic links that no mounted folder of the host has brought along."""
+        for path, target in links.items():
+            if path not in self._folders and (place := self._create_parents(path)):
+                try:
+                    os.symlink(target, place[1], dir_fd=place[0])
+                except FileExistsError:
+                    continue  # the sandbox has its own, as for /dev/stdin
+
+    def enter(self) -> None:
+        """Make it the root of this mount namespace. Only the private folders and the writable mounts stay writable."""
+        for folder in self._to_seal:
+            mounts.set_attributes(folder, READ_ONLY, propagation=mounts.MS_PRIVATE)
+        mounts.make_root(self._root)
+        for own_folder in self._folders.values():
+            if own_folder is not None:
+                os.close(own_folder)
+
+    def _bind(self, path: str, source: str, attributes: int) -> None:
+        with (
+            libc.closing_fd(mounts.open_exactly(source)) as file,
+            libc.closing_fd(mounts.clone(file, attributes)) as tree,
+        ):
+            self._attach(path, tree)
+        self._folders[path] = None
+
+    def _attach(self, path: str, mount: int) -> None:
+        if place := self._create_parents(path):
+            folder, name = place
+            if stat.S_ISDIR(os.fstat(mount).st_mode):
+                _make_folder(name, folder)
+            elif not os.access(name, os.F_OK, dir_fd=folder):
+                os.mknod(name, 0o644, dir_fd=folder)
+        with libc.closing_fd(mounts.open_exactly(path[1:], self._root)) as mount_point:
+            mounts.attach(mount, mount_point)
+
+    def _create_parents(self, path: str) -> tuple[int, str] | None:
+        """Return the tmpfs that holds a path, and the path within it. Return None for a path in a host folder."""
+        top = path.rpartition("/")[0]
+        while top not in self._folders:
+            top = top.rpartition("/")[0]
+        if (folder := self._folders[top]) is None:
+            return None
+        names = path[len(top) + 1 :].split("/")
+        for depth in range(1, len(names)):
+            _make_folder("/".join(names[:depth]), folder)
+        return folder, "/".join(names)
+
+
+def cover_again(path: str, access: str, private_dir: str) -> None:
+    """Restore a read-only or hidden entry in the current root, if the host has replaced its file. Raises OSError."""
+    with libc.closing_fd(mounts.open_exactly(path)) as file:
+        if mounts.is_mount_point(file):
+            return
+        if access == READ:
+            cover = mounts.clone(file, _ATTRIBUTES[READ])
+        elif stat.S_ISDIR(os.fstat(file).st_mode):
+            cover = mounts.create("tmpfs", _ATTRIBUTES[READ], mode="755")
+        else:
+            with libc.closing_fd(mounts.open_exactly(f"{private_dir}/{_EMPTY_FILE}")) as empty_file:
+                cover = mounts.clone(empty_file, _ATTRIBUTES[READ])
+        with libc.closing_fd(cover):
+            mounts.attach(cover, file)
+
+
+def _new_folder(mode: str) -> int:
+    return mounts.create("tmpfs", NO_SETUID | NO_DEVICES, mode=mode)
+
+
+def _make_folder(name: str, parent: int) -> None:
+    if not os.access(name, os.F_OK, dir_fd=parent):
+        os.mkdir(name, 0o755, dir_fd=parent)
+
+
+def _terminal() -> str | None:
+    """Return the device of the terminal on standard input, output or error."""
+    for fd in range(3):
+        try:
+            return os.ttyname(fd)
+        except OSError:
+            continue
+    return None

@@ -1,0 +1,39 @@
+"""Reports changes to the files of a directory (inotify(7))."""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Collection, Iterator
+
+from appswitch.linux import libc
+
+CLOSE_WRITE = 0x8
+MOVED_TO = 0x80
+CREATE = 0x100
+_QUEUE_OVERFLOW = 0x4000
+_EVENT = struct.Struct("=iIII")  # struct inotify_event: watch, mask, cookie, length of the name
+_READ_SIZE = 65536
+
+
+def create() -> int:
+    """Return a new, non-blocking instance."""
+    return libc.call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
+
+
+def watch(instance: int, directory: str, mask: int) -> None:
+    libc.call("inotify_add_watch", instance, os.fsencode(directory), mask)
+
+
+def concerns(instance: int, names: Collection[bytes]) -> bool:
+    """Read a batch of events, and return whether one is about a file with one of these names, or some were lost."""
+    return any(mask & _QUEUE_OVERFLOW or name in names for mask, name in events(os.read(instance, _READ_SIZE)))
+
+
+def events(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the mask and file name of each inotify(7) event."""
+    offset = 0
+    while offset + _EVENT.size <= len(data):
+        _, mask, _, length = _EVENT.unpack_from(data, offset)
+        offset += _EVENT.size + length
+        yield mask, data[offset - length : offset].rstrip(b"\0")

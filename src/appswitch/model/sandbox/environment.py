@@ -1,0 +1,35 @@
+"""Decides which environment variables reach a program in a sandbox. Any other may hold a secret."""
+
+from __future__ import annotations
+
+#: This is set to 1 in every sandbox.
+MARKER = "APPSWITCH_SANDBOX"
+#: These name the certificates that the user trusts. Their files are readable in the sandbox.
+CERTIFICATES = ("SSL_CERT_FILE", "SSL_CERT_DIR", "CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")
+#: These name folders that are private in the sandbox, like the home folder.
+PRIVATE_FOLDERS = ("XDG_RUNTIME_DIR", "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME")
+_SESSION = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "PWD", "EDITOR", "VISUAL", "PAGER", "CI")
+_TERMINAL = ("TERM", "COLORTERM", "TERM_PROGRAM", "COLUMNS", "LINES", "NO_COLOR", "FORCE_COLOR")
+_LOCALE = ("LANG", "LANGUAGE", "TZ", "LOCALE_ARCHIVE")
+_LOCALE_CATEGORIES = (
+    *("LC_ALL", "LC_ADDRESS", "LC_COLLATE", "LC_CTYPE", "LC_IDENTIFICATION", "LC_MEASUREMENT", "LC_MESSAGES"),
+    *("LC_MONETARY", "LC_NAME", "LC_NUMERIC", "LC_PAPER", "LC_TELEPHONE", "LC_TIME"),
+)
+_TOOLS = ("VIRTUAL_ENV", "JAVA_HOME", "GOROOT", "PYENV_ROOT", "PYENV_VERSION", "RUSTUP_HOME", "RUSTUP_TOOLCHAIN")
+_GIT = ("GIT_AUTHOR_NAME", "GIT_AUTHOR_EMAIL", "GIT_COMMITTER_NAME", "GIT_COMMITTER_EMAIL")
+PASSED = (*_SESSION, *_TERMINAL, *_LOCALE, *_LOCALE_CATEGORIES, *PRIVATE_FOLDERS, *CERTIFICATES, *_TOOLS, *_GIT)
+
+
+def check_name(name: str) -> None:
+    """Raise ValueError unless a value of --pass-env is a variable's name. The message follows the option's name."""
+    if "=" in name:  # the value is not shown, because it may be a secret
+        name = name.partition("=")[0][:80]
+        raise ValueError(f"takes a name without a value: export {name!r}, and give only its name")
+    if not name or not name.isprintable() or any(character in name for character in " ,*$"):
+        raise ValueError(f"takes the name of one variable, not {name[:80]!r}: repeat the option for each")
+
+
+def filtered(inherited: dict[bytes, bytes], also: list[str]) -> dict[bytes, bytes]:
+    """Return the program's environment. `also` has the names of --pass-env."""
+    names = {name.encode(errors="surrogateescape") for name in (*PASSED, *also)}
+    return {name: value for name, value in inherited.items() if name in names} | {MARKER.encode(): b"1"}
