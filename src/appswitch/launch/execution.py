@@ -5,10 +5,10 @@ from __future__ import annotations
 import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import errno
 import os
-from collections.abc import Mapping, Sequence
 
-TYPE_CHECKING = False  # `typing` is slow to import
+TYPE_CHECKING = False  # `typing` and `collections` are slow to import
 if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
     from typing import NoReturn
 
 #: The exit codes of `appswitch run` itself, as those of env(1).

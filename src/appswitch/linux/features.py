@@ -4,9 +4,6 @@ Tests can disable features by listing them, separated by commas, in APPSWITCH_WI
 run` read that variable once at startup. Each wrapper checks `left_out` before it first uses its feature.
 """
 
-from collections.abc import Sequence
-from typing import NamedTuple
-
 ENVIRONMENT = "APPSWITCH_WITHOUT"
 
 NOTIFY, ADDFD_SEND, SYNC_WAKE_UP = "seccomp-notify", "addfd-send", "sync-wake-up"
@@ -20,21 +17,22 @@ NFTABLES = "nftables"
 CORE, LAUNCHER = "core", "launcher"
 
 
-class Feature(NamedTuple):
+class Feature:
     """A kernel feature. `since` says what provides it, and `without` what happens in its absence.
 
-    `needed` means that nothing works without it. `guard` means that it serves to contain hostile programs.
+    `needed` means that nothing works without it. `guard` means that it serves to contain hostile programs. `fix` is
+    the remedy, if that is not a newer kernel. This is no named tuple, because `typing` is slow to import.
     """
 
-    since: str
-    without: str
-    needed: bool = False
-    guard: bool = False
-    #: The remedy, if it is not a newer kernel.
-    fix: str = ""
+    def __init__(self, since: str, without: str, *, needed: bool = False, guard: bool = False, fix: str = "") -> None:
+        self.since = since
+        self.without = without
+        self.needed = needed
+        self.guard = guard
+        self.fix = fix
 
 
-def refusal(calls: Sequence[str]) -> str:
+def refusal(calls: list[str] | tuple[str, ...]) -> str:
     """Return the error message for calls that `linux.process.access` has found to be forbidden."""
     named = f"{', '.join(calls[:-1])} and {calls[-1]}" if calls[1:] else calls[0]
     return (

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import ctypes
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 libc = ctypes.CDLL(None, use_errno=True)
 """The library's handle, for calls whose argument types must be declared."""
@@ -41,13 +39,19 @@ def last_error() -> OSError:
     return OSError(errno, os.strerror(errno))
 
 
-@contextmanager
-def closing_fd(fd: int) -> Iterator[int]:
-    """Close a raw descriptor at the end of the block, like `contextlib.closing`."""
-    try:
-        yield fd
-    finally:
-        os.close(fd)
+class closing_fd:
+    """Closes a raw descriptor at the end of the block, like `contextlib.closing`."""
+
+    __slots__ = ("_fd",)
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+
+    def __enter__(self) -> int:
+        return self._fd
+
+    def __exit__(self, *_: object) -> None:
+        os.close(self._fd)
 
 
 def _as_longs(args: tuple[Argument, ...]) -> list[object]:

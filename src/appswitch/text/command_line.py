@@ -3,7 +3,11 @@
 It is small and avoids named tuples, because every `appswitch run` waits for its import.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from __future__ import annotations
+
+TYPE_CHECKING = False  # `typing` and `collections` are slow to import
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
 
 
 class UsageError(Exception):

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Collection, Iterator
 
 from appswitch.linux import libc
+
+TYPE_CHECKING = False  # `typing` and `collections` are slow to import
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
 
 CLOSE_WRITE = 0x8
 MOVED_TO = 0x80
