@@ -20,7 +20,7 @@ from .modes import MYSELF, ORDINARY, Person
 
 _SCRIPT = """#!{python}
 import sys
-from appswitch.cli.main import main
+from appswitch.__main__ import main
 sys.exit(main())
 """
 
