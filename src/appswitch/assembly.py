@@ -1,6 +1,7 @@
 """Lists the features that each process of a switch runs, in the order in which the core calls them."""
 
 from appswitch.features.apps.supervisor.extension import Applications
+from appswitch.features.apps.worker.forwarded_listeners import ForwardedListeners
 from appswitch.features.apps.worker.localhost_routing import OpenedPorts
 from appswitch.features.containers.relay.extension import ContainerRelay
 from appswitch.features.containers.supervisor.extension import Containers
@@ -34,7 +35,7 @@ def _supervisor(context: SupervisorContext, programs: ProgramControl) -> list[Su
 FEATURES = Features(
     supervisor=_supervisor,
     relay=ContainerRelay,
-    worker=(ContainerNetworks, KernelCalls, OpenedPorts),
+    worker=(ContainerNetworks, ForwardedListeners, KernelCalls, OpenedPorts),
     load_cluster_security=secure.load_cluster_security,
     host_identity=secure.CertifiedIdentity,
     policy_security=secure.SignedPolicies,

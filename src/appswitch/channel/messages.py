@@ -117,6 +117,13 @@ class CallInterrupted(Message, op="call_interrupted"):
     call: str
 
 
+class Listening(Message, op="listening"):
+    """A program with `--forward` has a new listener. Its listen() waits for `Forwarded` with this `request` ID."""
+
+    number: int
+    request: int
+
+
 class Tagged(Message, op="tagged"):
     """Acknowledges the `SetTags` with this `request` ID."""
 
@@ -188,6 +195,14 @@ class ClosePorts(Message, op="close_ports"):
 
     number: int
     places: list[PublishedSocket]
+
+
+class Forwarded(Message, op="forwarded"):
+    """Answers `Listening`. `notices` tell the program's user which of its ports are not forwarded."""
+
+    number: int
+    request: int
+    notices: list[str]
 
 
 class Synchronize(Message, op="synchronize"):

@@ -83,7 +83,7 @@ def main(values: Values) -> int:
             if spec.generator != _KERNEL:
                 attach(lambda plan: confine.confine(plan, ptrace_filter), sandbox.fds if sandbox else [])
             if sandbox is not None:
-                for warning in sandbox.enter():
+                for warning in sandbox.enter(allow_renames=spec.allow_renames):
                     warn(warning)
                 environment = sandbox.environment
             if runner is not None:
@@ -206,6 +206,7 @@ def _confine_and_attach(
         hostname=spec.hostname or "",
         traps_debuggers=registration.get("traps_debuggers", False),  # up to 0.4.0, the call would fail
         sandbox=spec.sandbox,
+        allow_renames=spec.allow_renames,
         hostname_address=registration.get("hostname_address", ""),
     )
     trace_fds = _open_trace(trace_to, switch.uid)
@@ -336,6 +337,9 @@ name may share it. With --at it is opened at gateways, and may be UDP: --expose 
 --open 5173 serves http://NAME.localhost:5173 on this host's loopback, even if the program listens only on its own.
 All programs may open the same port: the Host header of a connection's first request chooses one.
 
+--forward opens each TCP port of the program at this machine's localhost while it listens, for login callbacks and
+development servers. Only the program's user gets in. If a port is taken, a warning says so.
+
 --egress-allow git.example.com:22,443 --egress-allow '*.example.org' denies all other outside destinations and DNS
 names, for TCP and UDP. *.name covers any depth, but not the name itself. @FILE has up to 20,000 entries, and comments
 after #; `none` is the empty list. To learn a list, use --egress-audit, then `appswitch policy suggest --allow-list`.
@@ -349,6 +353,9 @@ trusted services, because the program keeps the host's network namespace.
 
 --restart-calls: a signal handler without SA_RESTART can make a trapped call fail with EINTR. A tracer prevents that,
 from the start (always) or after the first such failure (auto). Debuggers cannot attach from outside while it does.
+
+--allow-renames is for programs that confine their own files with Landlock, as coding agents do. Without it, moving or
+linking a file to another folder fails there with EXDEV. With it, nothing in the program can mount, as bubblewrap does.
 
 --trace prints a line for each call that the switch answers: time, thread, call, result, decision, and the
 microseconds that the switch took. If the reader is too slow, lines are dropped and counted.

@@ -89,7 +89,8 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         if plan.private_dir:
             sysfs.install(plan.private_dir)
         diags = diag_sockets()
-        landlock.deny_tcp_connect()
+        if not (plan.sandbox and plan.allow_renames):  # that sandbox applies the ban itself, after its mounts
+            landlock.deny_tcp_connect(allow_renames=plan.allow_renames)
     except namespace_setup.SetupError as error:
         raise LaunchError(_explain(error)) from None
     except OSError as error:

@@ -18,6 +18,7 @@ INSTANCES = "instances"
 ROW_QUERIES = "row-queries"
 EXCLUSIVE_PORTS = "exclusive-ports"
 SANDBOX = "sandbox"
+FORWARD = "forward"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
 _ADDED_IN_0_5 = (
@@ -26,6 +27,7 @@ _ADDED_IN_0_5 = (
     INSTANCES,
     ROW_QUERIES,
     SANDBOX,
+    FORWARD,
 )
 CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, *_ADDED_IN_0_5)
 

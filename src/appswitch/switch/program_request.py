@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any
 
-from appswitch.model.apps import opening
+from appswitch.model.apps import app_tags, forwarding, opening
 from appswitch.model.identity import MAX_TAG_COUNT, Refusal, Tags, check_address, check_name, check_tags
 from appswitch.model.options import (
     allow_list,
@@ -60,6 +60,8 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
         options = replace(options, proxies=Proxies(proxy_variables.servers(message.get("known_proxies", ()))))
     if options.generator == KERNEL:
         _check_kernel(options)
+    if options.forward and app_tags.file_digests(tags):
+        raise Refusal(forwarding.NOT_FOR_PARTS)
     anonymous = spec.name is None and spec.ip is None
     if spec.expose and anonymous:
         raise Refusal("--expose publishes a service, and a program without a name offers none: give it one with --name")
@@ -121,6 +123,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         generator=SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
         restart_calls=spec.restart_calls,
         sandbox=spec.sandbox,
+        forward=spec.forward,
     )
 
 
@@ -171,6 +174,7 @@ def _check_kernel(options: ProgramOptions) -> None:
         (options.egress_audit, "--egress-audit", "the program keeps the host's network"),
         (options.egress_allow, "--egress-allow", "the program keeps the host's network"),
         (options.host_port, "--host-port", "its hooks cannot tell the machine's ports from other programs'"),
+        (options.forward, "--forward", "its listeners are sockets of the host"),
         (options.wait_for, "--wait-for", "the kernel cannot hold a connect() back"),
         (options.transport == UNIX, "--transport unix", "its connections are always TCP"),
         (options.balance == "least-connections", "--balance least-connections", "the kernel does not count them"),

@@ -19,6 +19,7 @@ import socket
 from collections.abc import Container, Iterable, Mapping
 
 from appswitch.linux.sockets import ports
+from appswitch.model.apps import forwarding
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.apps.link_names import assigned_host
 from appswitch.model.apps.opening import Opening, Url
@@ -31,6 +32,8 @@ from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 
 _BACKLOG = 1024
+#: Seconds after which a listener that is not forwarded counts as a problem.
+_FORWARDING_DELAY = 1.0
 
 
 def conflicting_programs(entry: ProgramEntry, entries: Iterable[ProgramEntry]) -> list[ProgramEntry]:
@@ -105,6 +108,12 @@ def leading_to(
     ]
 
 
+def wants_forwarding(entry: ProgramEntry, row: Service) -> bool:
+    """Return whether `--forward` applies to a program's listener. It does not if that is exposed at the same port."""
+    is_exposed = any(item.host_port == item.port == row.port for item in entry.options.expose)
+    return entry.options.forward and not is_exposed and Opening(row.port, row.port).is_for(row)
+
+
 def gateway_warnings(at: tuple[str, ...], table_path: str) -> list[str]:
     """Return a warning for each gateway in --at that is not up, because its name may be mistyped."""
     if not at:
@@ -131,9 +140,13 @@ def problem(entry: ProgramEntry, rows: Iterable[Service], now: float) -> str | N
     # A part of an application gets its ports of `--expose` when they are free, or with the focus.
     if (entry.options.open or (entry.options.expose and not entry.copy)) and not entry.places:
         return "its published ports were not available when this switch adopted it: free them, and restart it"
+    own_rows = [row for row in rows if row.program == entry.number]
+    held = {place.host_port for place in entry.places if place.by_host}
+    for row in own_rows:
+        if wants_forwarding(entry, row) and row.port not in held and now - row.since > _FORWARDING_DELAY:
+            return forwarding.notice(row.port, "it is taken or requires root")
     if now - entry.since < LISTEN_WARNING_DELAY:
         return None
-    own_rows = [row for row in rows if row.program == entry.number]
     for port in entry.options.publish:
         if not any((row.port, row.proto) == (port.inner, port.proto) for row in own_rows):
             return f"nothing answers at port {port.name} of the gateways: it does not listen on its port {port.inner}"
@@ -219,6 +232,11 @@ def _shared(place: PublishedSocket, entry: ProgramEntry, others: list[ProgramEnt
 def _conflict_error(place: PublishedSocket, taken: PublishedSocket, other: ProgramEntry) -> Refusal:
     holder = f"{other.identity.label} (program {other.number}, at {taken})"
     use = f"opened with --open, by {holder}" if taken.by_host else f"published, for port {taken.port} of {holder}"
+    if taken in other.forwarded_places and other.options.forward:
+        return Refusal(
+            f"port {place.host_port} of this host is forwarded to {other.identity.label} (program {other.number}): "
+            "choose another, or stop that program"
+        )
     if taken in other.forwarded_places:
         return Refusal(
             f"port {place.host_port} of this host is forwarded to {other.identity.label}: choose another, or end "

@@ -111,7 +111,7 @@ class ProgramEntry:
 
     @property
     def forwarded_places(self) -> list[PublishedSocket]:
-        """The places that it has only because its application is focused."""
+        """The places that it has only because its application is focused, or because of `--forward`."""
         return [place for place in self.places if place.by_host and not self.opens(place.host_port)]
 
     @property

@@ -489,6 +489,17 @@ class Table:
             txn.put(b"focus", pack(document), db=self._meta)
             txn.put(_OPENINGS, pack(txn.id()), db=self._meta)
 
+    def forwards(self) -> dict[tuple[int, int], int]:
+        """Return the program that `--forward` leads to, by user and port of the machine's localhost."""
+        with self._env.begin() as txn:
+            value = txn.get(b"forwards", db=self._meta)
+        return {} if value is None else {(uid, port): program for uid, port, program in unpack(value)}
+
+    def set_forwards(self, forwards: dict[tuple[int, int], int]) -> None:
+        with self._storage.transaction() as txn:
+            txn.put(b"forwards", pack([[*key, program] for key, program in forwards.items()]), db=self._meta)
+            txn.put(_OPENINGS, pack(txn.id()), db=self._meta)
+
     def openings_version(self) -> int:
         """Return a number that changes with the focus, and with programs that may have opened or forwarded ports."""
         with self._env.begin() as txn:

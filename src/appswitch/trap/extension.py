@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum
 from typing import ClassVar
 
+from appswitch.channel.codec import Message
 from appswitch.channel.messages import AttachProgram
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.options.exposure import PublishedSocket
@@ -35,7 +36,7 @@ def needed_by(message: AttachProgram, options: ProgramOptions) -> set[ProgramFea
     is_needed = {
         ProgramFeature.CONTAINERS: message.container is not None,
         ProgramFeature.KERNEL_GENERATOR: options.generator == KERNEL,
-        ProgramFeature.OPENED_PORTS: any(place.by_host for place in message.places),
+        ProgramFeature.OPENED_PORTS: options.forward or any(place.by_host for place in message.places),
     }
     return {feature for feature, needed in is_needed.items() if needed}
 
@@ -57,6 +58,9 @@ class WorkerExtension:
     def handlers(self, program: TrappedProgram) -> Mapping[int, Handler] | None:
         """Return the handlers of an attached program by system call number, or None for the usual ones."""
         return None
+
+    def on_message(self, message: Message) -> None:
+        """Handle a message from the supervisor, if it is one of the feature's."""
 
     # ports and listeners ----------------------------------------------------------------------------
 

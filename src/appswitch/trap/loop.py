@@ -220,6 +220,9 @@ class WorkerLoop:
                 self._worker.splices.set_events(self._events)
             case messages.Forgotten(key):
                 self._worker.listeners.reserved_ports.forgotten(key)
+            case _:
+                for extension in self._extensions:
+                    extension.on_message(message)
 
     def _set_node(self, node: LocalNode) -> None:
         """Apply this host's cluster membership, at the worker's start and on every change."""

@@ -75,6 +75,7 @@ class ProgramOptions:
     exclusive_ports: bool = False
     proxies: Proxies = NO_PROXIES
     sandbox: bool = False
+    forward: bool = False
 
     @property
     def is_confined(self) -> bool:
@@ -106,6 +107,8 @@ class ProgramOptions:
             del message["restart_calls"]
         if self.proxies == NO_PROXIES:
             del message["proxies"]
+        if not self.forward:
+            del message["forward"]
         optional = "open", "link", "host_port", "egress_allow", "egress_audit", "exclusive_ports", "sandbox"
         return {key: value for key, value in message.items() if value or key not in optional}
 

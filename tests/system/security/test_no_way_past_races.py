@@ -31,7 +31,7 @@ _UNGUARDED = """
 import sys
 from appswitch.linux.isolation import landlock
 from appswitch.cli.main import main
-landlock.deny_tcp_connect = lambda: False
+landlock.deny_tcp_connect = lambda **_: False
 sys.argv[0] = "appswitch"
 sys.exit(main())
 """

@@ -159,6 +159,7 @@ class ProgramSpec:
     expose = Repeated("[[ADDRESS:]HOSTPORT:]PORT", "publish its port at a port of this host")
     at = Repeated("gateways|HOST", "publish at all gateways, or at this one, instead of this host")
     open = Repeated("[HOSTPORT:]PORT", "serve its port as http://NAME.localhost:HOSTPORT, for this host only")
+    forward = Flag("offer each TCP port that it listens on at this machine's localhost, to its own user only")
     link = Repeated("ALIAS=NAME", "make ALIAS resolve as NAME does, for this program only")
     sandbox = Flag("confine it to the current folder, and close the network except for --egress-allow")
     egress = OneOf(
@@ -171,6 +172,7 @@ class ProgramSpec:
     )
     egress_audit = Flag("allow every outside destination, and record those that --egress-allow would deny")
     host_port = Repeated("PORT|all", "let it connect to this TCP port of the machine's own localhost, or to all")
+    allow_renames = Flag("let it move files between folders inside a Landlock sandbox; it then cannot mount anything")
     generator = OneOf(
         "KIND",
         "how its calls are trapped: auto, seccomp, ptrace or kernel (auto: ptrace only if seccomp is unavailable)",

@@ -116,5 +116,6 @@ def _options_as_given(entry: ProgramEntry) -> Row:
         "wait_timeout": options.wait_timeout,
         "expose": [f"{endpoint}:{endpoint.port}" for exposure in options.expose for endpoint in exposure.places()],
         "open": [f"{host_port}:{port}" for host_port, port in options.open],
+        "forward": options.forward,
         "link": [f"{alias}={name}" for alias, name in options.link.items()],
     }

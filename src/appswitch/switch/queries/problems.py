@@ -47,7 +47,7 @@ def problems(view: View, table: Table, rows: list[Service], status: StatusRow) -
         *_blocked_hosts(table),
         *_summarize("hosts with another policy", other_policy, "members"),
         *_summarize("services that are not up", not_up, "services"),
-        *_summarize("programs that do not listen on their published ports", unused_ports, "ps"),
+        *_summarize("programs with a published port that does not work", unused_ports, "ps"),
         *_summarize("programs that were killed because their tracer died", view.killed_with_tracer, "logs"),
         *_summarize("ports that the gateway cannot open", (status["gateway"] or {}).get("problems", ()), "services"),
     ]

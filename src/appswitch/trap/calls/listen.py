@@ -166,7 +166,7 @@ def _create_listener(
             if other_holder is not None and held is sock:
                 shared_listeners.detach_original(listener)
             publish(worker, listener)
-            worker.listeners.watch_for_close(listener, unix_listener.fileno())
+            worker.listeners.watch_for_close(listener, unix_listener.fileno(), is_forwarded=program.options.forward)
             try:
                 program.exchange(call, number, held.fileno(), unix_listener.fileno())
             except (FileNotFoundError, ProcessLookupError):  # after a signal, the restarted call adopts the listener

@@ -223,9 +223,9 @@ class Listeners:
         listener_options.publish_window(listener.cookie, listener.options)
         self.sweep_soon()
 
-    def watch_for_close(self, listener: Listener, fd: int) -> None:
-        """Notice the close of the Unix listener `fd` at once if it has a real port, which would go on accepting."""
-        if self._hosts.node.host:
+    def watch_for_close(self, listener: Listener, fd: int, *, is_forwarded: bool) -> None:
+        """Notice the close of the Unix listener `fd` at once if a port of the host would go on accepting for it."""
+        if self._hosts.node.host or is_forwarded:
             self._closes.add(fd, listener.cookie)
 
     def _on_close(self, cookie: int) -> None:

@@ -28,8 +28,8 @@ from appswitch.text.similar import similar_names
 from appswitch.text.toml_limits import TooComplex, check_limits
 
 _KINDS = (RUN, ONCE, INCLUDE)
-#: A file cannot choose its own sandbox, because the program in it can edit the file.
-_OPTIONS = {field.option: field for field in FIELDS if field is not ProgramSpec.sandbox}
+#: A file cannot choose its own sandbox, because the program in it can edit the file. The focus forwards ports.
+_OPTIONS = {field.option: field for field in FIELDS if field not in (ProgramSpec.sandbox, ProgramSpec.forward)}
 _PART_KEYS = (*_KINDS, "needs", "dir", "env", "env-file", "instances", "restart", "ready", "stop-signal", *_OPTIONS)
 _SHARED_OPTIONS = (allow_lists.ALLOW, allow_lists.AUDIT, ProgramSpec.exclusive_ports.option)
 _TOP_KEYS = ("name", "ip", "strict", "env", "env-file", "host-ports", *_SHARED_OPTIONS)

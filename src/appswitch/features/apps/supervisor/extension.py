@@ -8,6 +8,7 @@ from appswitch.control import requests
 from appswitch.features.apps.supervisor import app_query
 from appswitch.features.apps.supervisor.focus import Focus
 from appswitch.features.apps.supervisor.open_request import OpenRequests
+from appswitch.features.apps.supervisor.program_ports import ProgramPorts
 from appswitch.model.options.exposure import Exposure
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.children.child import Child
@@ -23,7 +24,8 @@ class Applications(SupervisorExtension):
     provides = ProgramFeature.OPENED_PORTS
 
     def __init__(self, context: SupervisorContext, programs: ProgramControl) -> None:
-        self._focus = Focus(context, programs.save)
+        self._program_ports = ProgramPorts(context, programs.save)
+        self._focus = Focus(context, programs.save, self._program_ports.update)
         self._open_requests = OpenRequests(context, programs.save, programs.remove, self._focus.update)
 
     def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
@@ -36,13 +38,18 @@ class Applications(SupervisorExtension):
 
     def start(self, *, is_takeover: bool) -> None:
         self._focus.open()
+        self._program_ports.update()
 
     def withheld_ports(self, entry: ProgramEntry) -> dict[Exposure, str]:
         return self._focus.withheld(entry)
 
     def on_programs_changed(self, entries: list[ProgramEntry]) -> None:
         self._focus.on_change(entries)
+        if any(entry.options.forward for entry in entries):
+            self._program_ports.update()
 
     def on_message(self, child: Child, message: Message) -> None:
         if isinstance(message, messages.Synchronized):
             self._focus.barrier.on_answer(child, message.request)
+        elif isinstance(message, messages.Listening):
+            self._program_ports.on_listening(child, message)

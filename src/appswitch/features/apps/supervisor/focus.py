@@ -40,9 +40,12 @@ _RETRY_DELAY = 1.0
 
 
 class Focus:
-    """`save` stores a program's entry for the next supervisor."""
+    """`save` stores a program's entry for the next supervisor. `on_moved` is called after the focus has changed."""
 
-    def __init__(self, context: SupervisorContext, save: Callable[[ProgramEntry], None]) -> None:
+    def __init__(
+        self, context: SupervisorContext, save: Callable[[ProgramEntry], None], on_moved: Callable[[], None]
+    ) -> None:
+        self._on_moved = on_moved
         self._context, self._loop = context, context.loop
         self._ports = FocusPorts(context, save)
         self.barrier = WorkerBarrier(context)
@@ -96,6 +99,7 @@ class Focus:
 
     def update(self) -> None:
         """Rank the running copies, move ports to where they belong, and write the result to the table."""
+        stored = self._stored
         try:
             with closing(Table(self._context.run_dir.table)) as table:
                 self._update(table)
@@ -104,6 +108,8 @@ class Focus:
             self._timer.start(_RETRY_DELAY)
             reason = f"the switch cannot record the focus ({error.strerror}): free space in {self._context.run_dir}"
             self._answer({"ok": False, "error": reason})
+        if self._stored is not stored:
+            self._on_moved()
         if not self._unfinished:
             self._answer({"ok": True})
 

@@ -1,9 +1,11 @@
 """Accepts clients at opened and forwarded ports, peeks at their Host header, and hands each to the right program.
 
 A link's host, in HTTP or TLS, selects a program by name. Plain `localhost` and other protocols lead to the focused copy
-of the client's own user. The supervisor binds such a port and listens. Every worker with a program that holds it
-accepts there, for all names. No data is consumed, so the program reads the whole request. A client that cannot be
-delivered gets an HTTP error. A `row` describes a listener, and a `Note` has the addresses that its program will see.
+of the client's own user, or else to that user's program of `--forward`. The supervisor binds such a port and listens.
+Every worker with a program that holds it accepts there, for all names. No data is consumed, so the program reads the
+whole request. A client that cannot be delivered gets an HTTP error.
+
+A `row` describes a listener, and a `Note` has the addresses that its program will see.
 
 A silent client may wait for its server's greeting, or be a browser's spare connection that will name any host later. So
 the focused server first gets a *stand-in* connection, which the client is spliced to if the server speaks.
@@ -316,6 +318,7 @@ class OpenedPorts(WorkerExtension):
             service = self._targets.named_copy(client.host, client.host_port, self._user(client))
         else:
             service = self._targets.named(client.host, client.host_port, lambda: self._user(client))
+        service = service or self._targets.unnamed(client.host, client.host_port, self._user(client))
         if service is None:
             urls = self._targets.urls(client.host_port, lambda: self._user(client))
             self._refuse(client, opening_http.unknown_host(client.host, urls))

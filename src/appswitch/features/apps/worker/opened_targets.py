@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from appswitch.model.address import pack
 from appswitch.model.apps import app_tags, focus, link_names
 from appswitch.model.apps.focus import CopyKey, FocusState, RankedCopy
+from appswitch.model.apps.forwarding import UserPort
 from appswitch.model.apps.opening import Opening, Url
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
@@ -38,6 +39,8 @@ class OpenedTargets:
         #: The programs of all workers by host port and name: those that opened it, and those that it is forwarded to.
         self._opened: dict[int, dict[str, list[_Target]]] = {}
         self._forwarded: dict[int, dict[str, list[_Target]]] = {}
+        #: The programs of `--forward`, by user and port.
+        self._programs: dict[UserPort, OpenedService] = {}
         self._winners: dict[tuple[int, int], RankedCopy] = {}
         self._labels: dict[str, str] = {}
         self._reserved: set[str] = set()
@@ -52,7 +55,13 @@ class OpenedTargets:
         self._winners = state.winners()
         self._labels = state.labels
         self._reserved = {link_names.link_label(name) for names in state.known.values() for name in names}
-        for number, record in self._table.programs().items():
+        records = self._table.programs()
+        self._programs = {
+            (uid, port): _program_service(number, records[number], port)
+            for (uid, port), number in self._table.forwards().items()
+            if number in records
+        }
+        for number, record in records.items():
             name = record["name"]
             tags = app_tags.pairs(record["tags"])
             key = focus.key_of(record["uid"], tags)
@@ -82,15 +91,25 @@ class OpenedTargets:
         return OpenedService(service.name, own) if own else None
 
     def focused(self, host_port: int, uid: int | None) -> OpenedService | None:
-        """Return what plain `localhost` leads to for a user, who only ever reaches their own copies."""
+        """Return what plain `localhost` leads to for a user, who only ever reaches their own copies and programs."""
         self._refresh()
-        if uid is None or (copy := self._winners.get((uid, host_port))) is None:
+        if uid is None:
             return None
+        if (copy := self._winners.get((uid, host_port))) is None:
+            return self._programs.get((uid, host_port))
         for index in (self._opened, self._forwarded):
             for name, targets in sorted(index.get(host_port, {}).items(), key=lambda item: (len(item[0]), item[0])):
                 if own := [target for target in targets if target.copy == copy.key]:
                     return OpenedService(name, own)
         return OpenedService(copy.name, [])
+
+    def unnamed(self, host: str, host_port: int, uid: int | None) -> OpenedService | None:
+        """Return the user's program of `--forward` for a host that selects no name, unless it may be a link."""
+        self._refresh()
+        has_links = host_port in self._opened or host_port in self._forwarded
+        if uid is None or (has_links and host.endswith(link_names.SUFFIX)):
+            return None
+        return self._programs.get((uid, host_port))
 
     def urls(self, host_port: int, user: Callable[[], int | None]) -> list[Url]:
         """Return the links of the programs that have opened a port to the client of this `user`."""
@@ -106,6 +125,11 @@ class OpenedTargets:
             for row in self._table.lookup(vip, port)[0]
             if not row.remote and row.state in OPEN and row.program in openings and openings[row.program].is_for(row)
         ]
+
+
+def _program_service(number: int, record: dict[str, Any], port: int) -> OpenedService:
+    target = _Target(number, pack(record["vip"]), None, Opening(port, port), record["uid"])
+    return OpenedService(record["name"] or f"program {number}", [target])
 
 
 def _admitting(targets: Iterable[_Target], user: Callable[[], int | None]) -> list[_Target]:

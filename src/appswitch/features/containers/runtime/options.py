@@ -24,7 +24,14 @@ from appswitch.text.number import whole
 _PREFIX, _TAG = "appswitch.", "tag."
 #: Tags have one label each, the engine sets the hostname and the files, and the machine's localhost is not for
 #: containers.
-_WITHOUT_LABEL = (ProgramSpec.tags, ProgramSpec.hostname, ProgramSpec.sandbox, ProgramSpec.host_port)
+_WITHOUT_LABEL = (
+    ProgramSpec.tags,
+    ProgramSpec.hostname,
+    ProgramSpec.sandbox,
+    ProgramSpec.allow_renames,
+    ProgramSpec.host_port,
+    ProgramSpec.forward,
+)
 #: The fields that a label of the same name sets.
 _LABELS = {field.option: field for field in FIELDS if field not in _WITHOUT_LABEL}
 _KEYS = (*_LABELS, "ports", "drain", "path")

@@ -46,10 +46,11 @@ class Sandbox:
         self.environment = variables.filtered(environment, request.pass_env) | {b"HOME": os.fsencode(survey.home)}
         self._warnings = survey.warnings
 
-    def enter(self) -> list[str]:
+    def enter(self, *, allow_renames: bool = False) -> list[str]:
         """Confine this process irreversibly, and return warnings for the user. Raises SandboxError.
 
         The process needs CAP_SYS_ADMIN in the program's user namespace, and the switch must have copies of `fds`.
+        With `allow_renames`, the ban on TCP connects is applied here, because that layer would forbid the mounts.
         """
         layout_fd, inotify_fd = self.fds
         try:
@@ -59,7 +60,9 @@ class Sandbox:
             os.write(layout_fd, layouts.encode(self._mounts))
             self._watch(inotify_fd)
             libc.call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)  # a file's capabilities would apply to the mounts
-            confines_signals = landlock.restrict(signals=True)
+            if allow_renames:
+                landlock.deny_tcp_connect(allow_renames=True)
+            confines_signals = landlock.restrict(signals=True, allow_renames=allow_renames)
         except OSError as error:
             raise SandboxError(
                 f"the sandbox cannot be built ({error.strerror or error}): it needs to mount file systems in a user "

@@ -104,6 +104,8 @@ class LaunchRequests:
             raise SwitchError("the arguments may mean another switch")
         if spec.hostname is not None or run_arguments.health_command(spec) is not None:
             raise SwitchError("the launcher supports neither --hostname nor health commands")
+        if spec.allow_renames:
+            raise SwitchError("the launcher does not support --allow-renames")
         if spec.given.get(ProgramSpec.generator) in (PTRACE, KERNEL):
             raise SwitchError("the launcher supports only seccomp")
         registration = RegisterProgram(**spec.request(), argv=run_arguments.shortened(values.args))

@@ -193,7 +193,7 @@ class Programs:
         is_needed = {
             ProgramFeature.CONTAINERS: container is not None,
             ProgramFeature.KERNEL_GENERATOR: options.generator == KERNEL,
-            ProgramFeature.OPENED_PORTS: bool(options.open),
+            ProgramFeature.OPENED_PORTS: bool(options.open) or options.forward,
             ProgramFeature.SANDBOXES: options.sandbox,
         }
         provided = {extension.provides for extension in self.extensions}
