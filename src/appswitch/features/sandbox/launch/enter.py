@@ -120,7 +120,5 @@ def _close_folders() -> None:
             is_folder = stat.S_ISDIR(os.fstat(fd).st_mode)
         except OSError:
             continue  # this was the listing's own
-        if is_folder and fd <= 2:
-            raise SandboxError("a standard stream is a folder, which would lead out of the sandbox: redirect it")
         if is_folder:
             os.close(fd)

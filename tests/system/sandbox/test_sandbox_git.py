@@ -1,0 +1,99 @@
+"""git commits in a sandbox, but the program cannot change what git would later run outside it."""
+
+import pytest
+
+from support.needs import need
+from support.program import wait_until
+
+COMMIT = "echo $$ > file; git add file; git commit -qm inside; git checkout -qb topic; echo > file; git stash -q"
+
+
+@pytest.fixture(autouse=True)
+def repository(laptop):
+    need("git")
+    laptop.link(laptop.home / ".gitconfig", laptop.file(laptop.home / "dotfiles/git", "[include]\npath = ~/.who\n"))
+    laptop.file(laptop.home / ".who", '[user]\nname = "Test User"\nemail = user@example.com # work\n')
+    laptop.file(laptop.home / ".git-credentials", "secret")
+    laptop.native("git init -q -b main --template= && git commit -qm first --allow-empty")
+
+
+def refused(actor, *scripts):
+    """Return those of the scripts that fail."""
+    return [script for script in scripts if actor(f"shell({script!r})")[0]]
+
+
+def test_commits_work_and_hooks_and_configuration_are_read_only(laptop):
+    actor = laptop.actor()
+    assert actor(f"shell({COMMIT!r})") == [0, ""]
+    assert actor("shell('git gc -q')") == [0, ""]
+    assert laptop.native("git log -1 --format='%s by %an'") == "inside by Test User\n"
+    attempts = [
+        "touch .git/hooks/pre-commit",
+        "git config core.fsmonitor ./run",
+        "echo >> .git/config",
+        "mv .git/hooks .git/old",
+        "mv .git old",
+        "echo >> ~/.gitconfig",
+        "cat ~/.git-credentials",
+    ]
+    assert refused(actor, *attempts) == attempts
+    laptop.native("git config branch.main.remote origin")
+    wait_until(lambda: not actor("os.access('.git/config', os.W_OK)"), lambda: "the new configuration's mount")
+    laptop.run("touch .git/hooks/mine", "--write", ".git/hooks")
+
+
+def test_hooks_and_settings_that_the_configuration_names_are_read_only(laptop):
+    laptop.script(laptop.project / ".husky/_/pre-commit", "touch hook-ran")
+    laptop.file(laptop.project / "shared.gitconfig")
+    laptop.native("git config core.hooksPath .husky/_; git config include.path ../shared.gitconfig")
+    laptop.native("git config extensions.worktreeConfig true")
+    actor = laptop.actor()
+    attempts = ["touch .husky/pre-push", "echo >> shared.gitconfig", "git config --worktree core.pager ./run"]
+    assert refused(actor, "git commit -qm hooked --allow-empty", *attempts) == attempts
+    assert (laptop.project / "hook-ran").exists()
+
+
+def test_a_linked_worktree_commits_and_leaves_the_others_alone(laptop):
+    laptop.native("git worktree add -q ../mine; git worktree add -q ../other; git worktree add -q inner; git add -N .")
+    actor = laptop.actor(cwd=laptop.project.with_name("mine"))
+    assert actor(f"shell({COMMIT!r})") == [0, ""]
+    common = laptop.project / ".git"
+    attempts = [
+        f"touch {common}/hooks/pre-commit",
+        "git config core.fsmonitor ./run",
+        "echo gitdir: . > .git",
+        f"echo . > {common}/worktrees/mine/commondir",
+        f"rm {common}/worktrees/other/HEAD",
+        f"echo >> {common}/HEAD",
+        f"ls {laptop.project}/inner",
+    ]
+    assert refused(actor, *attempts) == attempts
+    actor("shell('git worktree prune')")
+    assert len(laptop.native("git worktree list").splitlines()) == 4
+    assert laptop.native("git log -1 --format=%s mine") == "inside\n"
+    assert refused(laptop.actor(), "touch outer", "touch inner/file") == ["touch inner/file"]
+
+
+def test_submodules_commit_and_keep_their_hooks(laptop):
+    laptop.native(
+        "git clone -q . ../library; git -c protocol.file.allow=always submodule -q add ../library deps/library"
+    )
+    attempts = ["touch $(git rev-parse --git-dir)/hooks/post-merge", "git config core.pager ./run", "echo > .git"]
+    for actor in (laptop.actor(), laptop.actor(cwd=laptop.project / "deps/library")):
+        actor(f"os.chdir('{laptop.project}/deps/library')")
+        assert refused(actor, "git commit -qm more --allow-empty", *attempts) == attempts
+
+
+@pytest.mark.parametrize("target", [".git", ".git/worktrees/other"])
+def test_a_forged_git_file_does_not_open_another_repository(laptop, target):
+    laptop.native("git worktree add -q ../other")
+    folder = laptop.file(laptop.home / "scratch/.git", f"gitdir: {laptop.project}/{target}\n").parent
+    done = laptop.run(f"test ! -e {laptop.project}", cwd=folder)
+    assert "git will not work in the sandbox" in done.stderr
+
+
+def test_a_forged_worktree_does_not_open_the_folder_above_it(laptop):
+    folder = laptop.folder(laptop.home / "src/worktrees")
+    laptop.file(folder / "forged/gitdir", f"{folder}/.git\n")
+    laptop.file(folder / ".git", f"gitdir: {folder}/forged\n")
+    laptop.run(f"test ! -e {laptop.project}", cwd=folder)
