@@ -15,6 +15,7 @@ Files that outlive a switch:
     reservations.json        0.4.0   RESERVATIONS_FILE   features/secure/files/reservation_file.py
     unserved programs        0.2.0                       switch/unserved_programs.py
     an application's state   0.3.0                       features/apps/state.py
+    an application's sandbox after 0.4.0   SANDBOX_FILE  features/apps/sandbox/store.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
 
@@ -67,6 +68,8 @@ POLICY_FILE = 1
 TRUST_FILES = (1, 2)
 #: Written since 0.4.0.
 RESERVATIONS_FILE = 1
+#: Written after 0.4.0. Earlier releases do not read the file, and start the application without its sandbox.
+SANDBOX_FILE = 1
 
 #: The format of the keeper's documents, and of everything in the run directory that outlives a process: the table,
 #: `state/`, `stats/`, and the connections in listeners' queues. Increment it when the previous version could not read

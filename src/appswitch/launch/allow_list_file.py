@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from appswitch.model.options import allow_list
 from appswitch.text import saved_text
@@ -11,7 +11,7 @@ from appswitch.text import saved_text
 MAX_FILE_SIZE = 8 << 20
 
 
-def expand(values: Iterable[str], folder: str = "") -> str:
+def expand(values: Iterable[str], folder: str = "", opener: Callable[[str, int], int] = os.open) -> str:
     """Return the normalized list for values of `--egress-allow`. Relative paths start at `folder`.
 
     Raises ValueError with a message that follows the option's name.
@@ -19,15 +19,16 @@ def expand(values: Iterable[str], folder: str = "") -> str:
     texts = []
     for value in values:
         if value.startswith("@"):
-            texts += _entries(os.path.join(folder, os.path.expanduser(value[1:])) if value[1:] else "")
+            texts += _entries(os.path.join(folder, os.path.expanduser(value[1:])) if value[1:] else "", opener)
         else:
             texts.append(value)
     return allow_list.normalize(texts)
 
 
-def _entries(path: str) -> list[str]:
+def _entries(path: str, opener: Callable[[str, int], int]) -> list[str]:
     entries: list[str] = []
-    for number, line in enumerate(_read(path).replace("\r\n", "\n").replace("\r", "\n").split("\n"), 1):
+    text = _read(path, opener)
+    for number, line in enumerate(text.replace("\r\n", "\n").replace("\r", "\n").split("\n"), 1):
         for word in allow_list.split_entries(line.partition("#")[0]):
             if word.lower() == allow_list.NONE:
                 continue
@@ -40,11 +41,11 @@ def _entries(path: str) -> list[str]:
     return entries
 
 
-def _read(path: str) -> str:
+def _read(path: str, opener: Callable[[str, int], int]) -> str:
     if not path:
         raise ValueError("needs the name of a file after @, as in @allowed.txt")
     try:
-        with open(path, "rb") as file:
+        with open(path, "rb", opener=opener) as file:
             data = file.read(MAX_FILE_SIZE + 1)
     except OSError as error:
         raise ValueError(f"cannot read {path} ({error.strerror}): name a file with one entry on each line") from None

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from appswitch.cli.app import focus, start, stop, units, view
+from appswitch.cli.app import focus, sandbox, start, stop, units, view
 from appswitch.cli.app.output import OutputClosed
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
@@ -24,8 +24,9 @@ class _Subcommand(NamedTuple):
     failure_code: int = 1
 
 
+_SANDBOX_OPTIONS = tuple(option.name for option in sandbox.OPTIONS)
 _SUBCOMMANDS = {
-    "up": _Subcommand(start.up, ("--env-file", "--detach", "--host-ports", "--only", "--timeout")),
+    "up": _Subcommand(start.up, ("--env-file", "--detach", "--host-ports", "--only", "--timeout", *_SANDBOX_OPTIONS)),
     "down": _Subcommand(stop.down, ("--timeout",)),
     "restart": _Subcommand(start.restart, ("--env-file", "--timeout")),
     "logs": _Subcommand(view.show_logs, ("--follow", "--tail")),
@@ -76,6 +77,7 @@ COMMAND = Command(
             "up, run, exec: TCP ports of this machine's localhost to reach: 5432,6379, all or none; up remembers them",
             many=True,
         ),
+        *sandbox.OPTIONS,
         Option("--timeout", "TIME", "timeout for the parts to be ready (default: 5m); down: to exit (default: 10s)"),
         Option("--follow", "", "logs: keep printing new lines", short="-f"),
         Option("--tail", "N", "logs: only the last N lines of each part", short="-n"),

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from appswitch.cli.app import host_ports
+from appswitch.cli.app.sandbox import Confiner, opener_for
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.run import find_or_start_switch
@@ -27,7 +28,7 @@ from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.launch import confine
 from appswitch.model.apps.focus import MAX_REMEMBERED
-from appswitch.model.capabilities import EXCLUSIVE_PORTS, HOST_PORTS
+from appswitch.model.capabilities import EXCLUSIVE_PORTS, HOST_PORTS, SANDBOX
 from appswitch.model.identity import Refusal, check_name
 
 #: Matches the paths that mean something only to one command, such as those of a shell's `<(…)`.
@@ -41,19 +42,28 @@ def environment() -> dict[str, str]:
 
 def load(values: Values) -> Plan:
     """Load the plan of the copy that --as names, or else of this folder's default copy. Raises SwitchError."""
+    return load_with_confiner(values, is_up=False)[0]
+
+
+def load_with_confiner(values: Values, *, is_up: bool) -> tuple[Plan, Confiner]:
+    """Like `load`, but also return what has applied the folder's sandbox. With `is_up`, the options change that."""
     file = _require_file(values)
-    return _load(values, file, _chosen_name(values) or loader.default_name(file))
+    confiner = Confiner(values, file, _search_start(values), is_up=is_up)
+    return _load(values, file, _chosen_name(values) or confiner.default_name(), confiner), confiner
 
 
 def load_running(values: Values) -> Plan:
     """Like `load`, but without --as prefer a running copy of this file, even if it has another name."""
     file = _require_file(values)
-    name = _chosen_name(values) or loader.default_name(file)
+    confiner = Confiner(values, file, _search_start(values))
+    name = _chosen_name(values) or confiner.default_name()
     live = [record.name for copy, record in known_copies(values) if record.file == str(file) and is_live(copy, record)]
-    return _load(values, file, name if values.flag("--as") or not live or name in live else _single_name(live))
+    if live and name not in live and not values.flag("--as"):
+        name = _single_name(live)
+    return _load(values, file, name, confiner)
 
 
-def _load(values: Values, file: Path, name: str) -> Plan:
+def _load(values: Values, file: Path, name: str, confiner: Confiner) -> Plan:
     """Load a plan and print its warnings. Without --env-file, a running copy keeps the files that it was given."""
     known = ((copy, record) for copy, record in known_copies(values) if (record.file, record.name) == (str(file), name))
     running = next((copy for copy, _ in known if copy.has_runner()), None)
@@ -65,8 +75,7 @@ def _load(values: Values, file: Path, name: str) -> Plan:
         for path in files:
             if _INHERITED_FILE.match(str(path)) or not (os.path.exists(path) or env_files.is_optional(path)):
                 raise SwitchError(f"{name} was started with --env-file {path}, which is gone: give --env-file again")
-    plan = loader.load(file, name, environment(), loader.LoadOptions(files, warn, print_stderr))
-    return host_ports.apply(values, plan)
+    return confiner.load(name, environment(), loader.LoadOptions(files, warn, print_stderr))
 
 
 def chosen_env_files(values: Values) -> list[Path] | None:
@@ -88,6 +97,8 @@ def chosen_env_files(values: Values) -> list[Path] | None:
 
 def create_folders(plan: Plan, keys: Iterable[str]) -> None:
     """Create the parts' missing folders, which are those that are named after the copy. Raises SwitchError."""
+    if plan.sandbox:  # `run` creates them inside, where a link leads nowhere else
+        return
     for part in (plan.parts[key] for key in keys):
         try:
             os.makedirs(part.folder, exist_ok=True)
@@ -113,7 +124,7 @@ def find(values: Values) -> tuple[StateDir, CopyRecord]:
     if name is not None and file is None:
         raise SwitchError(f"no application is called {name}: `appswitch app ps --all` lists those that run")
     file = _require_file(values)
-    name = name or loader.default_name(file)
+    name = name or loader.default_name(file, opener_for(file))
     for copy, record in candidates:
         if record.name == name:
             return copy, record
@@ -170,6 +181,7 @@ def ensure_switch(values: Values, plan: Plan) -> RunDir:
     option = next((copy.run_dir.path for copy in running), values.one("--run-dir"))
     with find_or_start_switch(option) as switch:
         needed = {"`appswitch app`": "apps"} | ({"host ports": HOST_PORTS} if in_use(plan) else {})
+        needed |= {"--sandbox": SANDBOX} if plan.sandbox else {}
         client.require(switch.run_dir, needed)
         if any(part.has_exclusive_ports for part in plan.parts.values()):
             try:
@@ -181,6 +193,17 @@ def ensure_switch(values: Values, plan: Plan) -> RunDir:
                 )
         _reserve_names(switch.run_dir)
         return switch.run_dir
+
+
+def check_other_copies(values: Values, plan: Plan) -> None:
+    """Before a folder is confined, raise SwitchError if another copy runs in it."""
+    folder = Path(plan.file).parent
+    for copy, record in known_copies(values):
+        if Path(record.file).is_relative_to(folder) and record.digest != plan.digest and is_live(copy, record):
+            raise SwitchError(
+                f"{record.name} runs from {record.file}, which the sandbox could rewrite: stop it first, with "
+                f"`appswitch app down --file {shlex.quote(record.file)} --as {record.name}`"
+            )
 
 
 def _reserve_names(run_dir: RunDir) -> None:

@@ -25,8 +25,8 @@ FLAG = "--host-ports"
 
 def chosen(values: Values, plan: Plan) -> HostPorts:
     """Return the ports of the option, or else the remembered ones."""
-    if (given := _given(values)) is not None:
-        return given
+    if (ports := given(values)) is not None:
+        return ports
     try:
         return RememberedPorts(plan.file, os.environ).read()
     except SwitchError as error:
@@ -43,17 +43,17 @@ def prepare_up(values: Values, plan: Plan, run_dir: RunDir) -> None:
 
     If the copy is down, it gives up the ports that the option names, and those of parts that its file no longer has.
     """
-    remembered, given = RememberedPorts(plan.file, os.environ), _given(values)
-    if given is not None:
-        remembered.write(given)
+    remembered, named = RememberedPorts(plan.file, os.environ), given(values)
+    if named is not None and plan.sandbox is None:  # a sandbox has its own, apart from the other worktrees
+        remembered.write(named)
     if not StateDir(run_dir, plan.name, os.environ).has_runner():
         labels = [part.label for part in plan.parts.values()]
         with suppress(client.Unsupported):  # a switch up to 0.3.0 remembers no ports
-            client.request(run_dir, ForgetPorts(file=plan.digest, parts=labels, ports=list(given or ())))
+            client.request(run_dir, ForgetPorts(file=plan.digest, parts=labels, ports=list(named or ())))
     if ports := in_use(plan):
         origin = ""
         with suppress(SwitchError):  # `chosen` has reported it
-            if saved := remembered.read():
+            if plan.sandbox is None and (saved := remembered.read()):
                 which = "" if saved == ports else f"{_listed(saved)} "
                 origin = f" ({which}remembered until `{FLAG} none`)"
         print_stderr(f"host ports, on this machine's own localhost: {_listed(ports)}{origin}")
@@ -63,7 +63,8 @@ def _listed(ports: HostPorts) -> str:
     return host_ports.show(ports).replace(",", ", ")
 
 
-def _given(values: Values) -> HostPorts | None:
+def given(values: Values) -> HostPorts | None:
+    """Return the ports of the option, or None without it."""
     try:
         return host_ports.parse(values.all(FLAG)) if values.flag(FLAG) else None
     except ValueError as error:

@@ -41,6 +41,7 @@ class Phase(Enum):
     CONNECTING -> CHECKING     a runner is up
     CHECKING   -> SENDING      that runner has this application, and no name is in conflict
     CHECKING   -> CONNECTING   it has exited
+    CHECKING   -> WAITING      its sandbox differs, so it was told to stop
     SENDING    -> ACCEPTED     the runner has replied
     SENDING    -> WAITING      a runner that was already up has begun to exit meanwhile
     WAITING    -> CONNECTING   it has exited
@@ -131,7 +132,7 @@ class StartRequest:
             app_copy.create_folders(self.plan, self.keys)
             if self._env_files is not None or not self.has_joined:
                 self.state.write_env_files(self._env_files)
-            request = {"plan": self.plan, "start": self.keys, "restart": self._restart}
+            request = {"plan": self.plan.to_json(), "start": self.keys, "restart": self._restart}
             session.send("up", **request, distributed=self._distributed, env=app_copy.environment(), follow=follow)
         session.wait(lambda: True)  # for the reply
         return Phase.WAITING if self.has_joined and session.is_ending else Phase.ACCEPTED
@@ -174,6 +175,10 @@ class StartRequest:
                 f"the name {self.plan.name} is in use by {session.file}: give this copy another name with --as NAME, "
                 "or stop that one"
             )
+        if not self._for_command and session.sandbox_digest != self.plan.sandbox_digest:
+            print_stderr(f"stopping {self.plan.name} first, because its sandbox has changed")
+            session.send("down", keys=None, timeout=STOP_TIMEOUT)
+            return Phase.WAITING
         if not self._for_command:
             observed = self._ask_switch()
             self._check_conflicts(observed, distributed=self._distributed or not session.is_distributed)

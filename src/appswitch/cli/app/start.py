@@ -10,7 +10,7 @@ import os
 import signal
 import subprocess
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from urllib.parse import urlsplit
 
 from appswitch.cli.app import copy as app_copy
@@ -20,15 +20,15 @@ from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, StartRequest, ha
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.features.apps import diagnosis, readiness, status
 from appswitch.features.apps.command import become, run_command
 from appswitch.features.apps.keyboard import Keyboard
 from appswitch.features.apps.logs import LogLine
-from appswitch.features.apps.plan import APP_VARIABLE
+from appswitch.features.apps.plan import APP_VARIABLE, Plan
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.model.apps.link_names import link_url
-from appswitch.text import system_text
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
 #: Seconds. The list of links follows a pause in the output, so that it comes after the servers' own greetings.
@@ -40,7 +40,8 @@ def up(values: Values, args: list[str]) -> int:
     distributed = values.flag("--only")
     if distributed and not args:
         raise UsageError("--only needs the parts that run on this host: appswitch app up --only PART...")
-    timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load(values)
+    timeout = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT)
+    plan, confiner = app_copy.load_with_confiner(values, is_up=True)
     keys = plan.select(args, with_needs=not distributed)
     request = StartRequest(
         app_copy.ensure_switch(values, plan),
@@ -49,10 +50,24 @@ def up(values: Values, args: list[str]) -> int:
         distributed=distributed,
         env_files=app_copy.chosen_env_files(values),
     )
+    if confiner.is_new:
+        _check_unconfined_programs(values, plan, request.state.run_dir)
+    confiner.save(plan.name)
     host_ports.prepare_up(values, plan, request.state.run_dir)
     if values.flag("--detach"):
         return _start_detached(request, timeout)
     return _start_attached(request, all_parts=not args)
+
+
+def _check_unconfined_programs(values: Values, plan: Plan, run_dir: RunDir) -> None:
+    """Raise SwitchError if a folder that is about to be confined has programs that would stay outside the sandbox."""
+    app_copy.check_other_copies(values, plan)
+    for program in readiness.observe(run_dir, plan.digest).own_programs(plan.digest):
+        if not program.managed:
+            raise SwitchError(
+                f"{program.label} (pid {program.pid}) would stay outside the sandbox, because systemd, `app exec` or "
+                "`app run` has started it: stop it first"
+            )
 
 
 def restart(values: Values, args: list[str]) -> int:
@@ -95,11 +110,14 @@ def run(values: Values, command: list[str]) -> int:
         raise UsageError("missing command: appswitch app run -- CMD [ARG]...")
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
     run_dir = app_copy.ensure_switch(values, plan)
-    argv = run_command(run_dir, plan.options, command)
-    env = system_text.environment(app_copy.environment() | plan.env | {APP_VARIABLE: plan.name})
     request = StartRequest(
         run_dir, plan, plan.select([]), distributed=False, for_command=True, env_files=app_copy.chosen_env_files(values)
     )
+    launch = plan.launch(plan.options, _command_folder(plan), app_copy.environment(), plan.env | {APP_VARIABLE: plan.name})
+    argv = run_command(run_dir, launch.options, command)
+    env = launch.env
+    if plan.sandbox:
+        os.chdir(launch.folder)
     if not request.state.has_runner() and any(
         diagnosis.is_part(program) and not program.managed
         for program in readiness.observe(run_dir, plan.digest).own_programs(plan.digest)
@@ -119,6 +137,14 @@ def run(values: Values, command: list[str]) -> int:
     if code is None:
         become(argv, env)
     return code
+
+
+def _command_folder(plan: Plan) -> str:
+    """Return the current folder for a command of `app run`, or the application's if its sandbox lacks that."""
+    with suppress(OSError):
+        if plan.sandbox is None or plan.sandbox.shows(os.getcwd()):
+            return os.getcwd()
+    return os.path.dirname(plan.file)
 
 
 def _start_detached(request: StartRequest, timeout: float, *, outlive_foreground: bool = True) -> int:

@@ -48,6 +48,11 @@ def export(values: Values, args: list[str]) -> int:
     if values.flag("--only") and not args[1:]:
         raise UsageError("--only needs the parts that run on this host")
     plan, settings = app_copy.load(values), _unit_settings(values)
+    if plan.sandbox:
+        raise SwitchError(
+            f"{plan.name} runs in a sandbox, which is stored for you alone, so units could lose it: use `appswitch app "
+            "up`, or end the sandbox with `appswitch app up --no-sandbox`"
+        )
     if settings.user is not None and (ports := host_ports.chosen(values, plan)):  # that user cannot read our file
         settings = settings._replace(host_ports=show_ports(ports))
     units = systemd.units(plan, plan.select(args[1:], with_needs=not values.flag("--only")), settings)
@@ -135,20 +140,23 @@ def exec_part(values: Values, args: list[str]) -> int:
     if number is None:
         raise UsageError("--instance takes a number from 1")
     _wait_for_system_switch(values)
-    run_dir, env = app_copy.ensure_switch(values, plan), part.environment(app_copy.environment(), number)
+    run_dir = app_copy.ensure_switch(values, plan)
     if values.flag("--marker"):
         if part.marker is None:
             raise SwitchError(f"{part.key} no longer needs a marker: export the units again")
         if part.kind != ONCE:
             _wait_for_parts(run_dir, plan, lambda observed: [] if readiness.is_ready_here(part, observed) else [part])
-        argv = run_command(run_dir, identity_options(part.marker, plan.digest), ["sleep", "2147483647"])  # forever
+        options = identity_options(part.marker, plan.digest)
+        command = ["sleep", "2147483647"]  # forever
     else:
         _wait_for_parts(run_dir, plan, lambda observed: _unmet_needs(run_dir, plan, part, observed))
         open_options = [f"--open={procfile.expected_port(part.command, part.env['PORT'])}"] if part.opens_any else []
-        argv = run_command(run_dir, [*part.arguments(), *open_options], args[1:] or part.command)
+        options = [*part.arguments(), *open_options]
+        command = args[1:] or part.command
+    launch = plan.launch(options, part.folder, app_copy.environment(), part.variables(number))
     app_copy.create_folders(plan, keys)
-    os.chdir(part.folder)
-    become(argv, env)
+    os.chdir(launch.folder)
+    become(run_command(run_dir, launch.options, command), launch.env)
 
 
 def _wait_for_system_switch(values: Values) -> None:

@@ -11,4 +11,5 @@ ready.
 
 Later commands find the runner through its directory (`state.py`), and talk to it with `session.py`. If it was killed,
 `leftovers.py` stops its parts. `systemd.py` generates units that run the parts without a runner.
+`sandbox/` confines a copy, and `access.py` keeps confined programs from controlling any.
 """

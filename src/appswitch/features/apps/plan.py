@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file.document import EXTERNAL, LISTEN, ONCE
+from appswitch.features.apps.sandbox.settings import Sandbox, prefixed
 from appswitch.model.apps import app_tags
 from appswitch.text import system_text
 from appswitch.text.similar import similar_names
@@ -84,11 +85,20 @@ class Part(NamedTuple):
         has_transport = any(option.startswith("--transport=") for option in self.options)
         return [*self.options, *link_options(self.links), *([] if has_transport else [TRANSPORT_OPTION])]
 
-    def environment(self, base: Mapping[str, str], instance: int) -> dict[str, str]:
+    def variables(self, instance: int) -> dict[str, str]:
+        """Return the variables that an instance gets in addition to the shell's."""
         variables = {APP_VARIABLE: self.host, PART_VARIABLE: self.key, INSTANCE_VARIABLE: str(instance)}
         if self.env.get(PROCESS_VARIABLE) == f"{(name := self.key.rpartition('/')[2])}.1":
             variables[PROCESS_VARIABLE] = f"{name}.{instance}"
-        return system_text.environment({**base, "PWD": self.folder, **self.env, **variables})
+        return {"PWD": self.folder, **self.env, **variables}
+
+
+class Launch(NamedTuple):
+    """The options, the current folder and the environment with which to start `appswitch run`."""
+
+    options: list[str]
+    folder: str
+    env: dict[str, str]
 
 
 class Plan(NamedTuple):
@@ -99,11 +109,33 @@ class Plan(NamedTuple):
     parts: dict[str, Part]
     env: dict[str, str]
     options: list[str]
+    sandbox: Sandbox | None = None
 
     @classmethod
     def from_json(cls, fields: Sequence[Any]) -> Plan:
-        name, file, parts, env, options = fields
-        return cls(name, file, {key: Part(*part) for key, part in parts.items()}, env, options)
+        name, file, parts, env, options, *rest = fields
+        sandbox = Sandbox(*rest[0]) if rest else None
+        return cls(name, file, {key: Part(*part) for key, part in parts.items()}, env, options, sandbox)
+
+    def to_json(self) -> Sequence[object]:
+        """Return the fields for `from_json`. A runner up to 0.4.0 takes none for the sandbox."""
+        return self if self.sandbox else self[:-1]
+
+    def launch(
+        self, options: Sequence[str], folder: str, shell: Mapping[str, str], variables: Mapping[str, str]
+    ) -> Launch:
+        """Return how to start a program of this copy, which runs in `folder` and adds `variables` to the shell's.
+
+        The folder and the variables may come from files that a sandbox can write, so they apply only inside it.
+        """
+        if self.sandbox is None:
+            return Launch(list(options), folder, system_text.environment({**shell, **variables}))
+        env = system_text.environment({**shell, **prefixed(variables)})
+        return Launch([*options, *self.sandbox.options(folder)], self.sandbox.folder, env)
+
+    @property
+    def sandbox_digest(self) -> str:
+        return self.sandbox.digest if self.sandbox else ""
 
     @property
     def digest(self) -> str:

@@ -36,6 +36,7 @@ class Session:
         self.survivors: list[int] = []
         self.is_distributed = self.is_kept = self.is_ending = self.has_ended = self.is_closed = False
         self.takes_input = False  # released runners do not
+        self.sandbox_digest = ""
         self.keyboard: Keyboard | None = None  # is read during `wait`
 
     def send(self, op: str, **fields: object) -> None:
@@ -93,6 +94,7 @@ class Session:
             self.is_distributed, self.warning = event["distributed"], event["warning"]
             self.is_kept, self.is_ending, self.has_ended = event["kept"], event["ending"], event["ended"]
             self.takes_input = event.get("input", False)
+            self.sandbox_digest = event.get("sandbox", "")
 
     def _on_closed(self) -> None:
         self.is_closed = True

@@ -29,9 +29,10 @@ class Outbound(NamedTuple):
 
     def options(self) -> dict[str, list[str]]:
         """Return the values of the two options of `appswitch run`. A long list is split, to fit into arguments."""
-        chunks = [chunk for text in self.entries for chunk in _split(text)]
+        chunks = [chunk for text in self.entries for chunk in split(text)]
         return {key: values for key, values in ((ALLOW, chunks), (AUDIT, ["true"] * self.audit)) if values}
 
 
-def _split(text: str) -> list[str]:
+def split(text: str) -> list[str]:
+    """Split a normalized list into pieces that each fit into an argument."""
     return textwrap.wrap(text, MAX_VALUE, break_on_hyphens=False) if len(text) > MAX_VALUE else [text]

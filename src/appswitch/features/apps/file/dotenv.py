@@ -8,7 +8,7 @@ from __future__ import annotations
 import io
 import re
 from collections import ChainMap
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import NamedTuple
 
 from dotenv.parser import parse_stream
@@ -32,17 +32,18 @@ class _Assignment(NamedTuple):
     is_literal: bool  # `${NAME}` stays as it is
 
 
-def parse(path: str, text: str, known: Mapping[str, str], warn: Callable[[str], object]) -> dict[str, str]:
+def parse(path: str, text: str, known: Mapping[str, str], warn: Callable[[str], object], withheld: Collection[str] = ()) -> dict[str, str]:
     """Return the variables of a .env file, and warn of the lines that are skipped. Raises FileError.
 
-    `${NAME}` is expanded from earlier lines or from `known`, except in single quotes.
+    `${NAME}` is expanded from earlier lines or from `known`, except in single quotes. It is an error to name one of
+    `withheld`, the shell's variables that a sandbox must not get.
     """
     variables: dict[str, str] = {}
     visible, total = ChainMap(variables, dict(known)), 0
     incomplete: dict[int, str] = {}
     for line, key, value, is_literal in _assignments(path, text, warn):
         try:
-            expanded, has_unset = (value, False) if is_literal else _expand(document.check_value(value), visible)
+            expanded, has_unset = (value, False) if is_literal else _expand(document.check_value(value), visible, withheld)
             variables[key] = document.check_value(expanded)
         except ValueError as problem:
             raise FileError(path, line, f"{key[:80]} {problem}") from None
@@ -99,11 +100,17 @@ def _unquote(value: str) -> str:
     return re.sub(r"\\(.)", lambda match: "\n" if match[1] == "n" else match[1], value[1:-1])
 
 
-def _expand(value: str, known: Mapping[str, str]) -> tuple[str, bool]:
-    """Return the expanded value, and whether it names an unset variable without a default."""
+def _expand(value: str, known: Mapping[str, str], withheld: Collection[str]) -> tuple[str, bool]:
+    """Return the expanded value, and whether it names an unset variable without a default. Raises ValueError."""
     expanded, has_unset = "", False
     for atom in parse_variables(value):
-        has_unset |= isinstance(atom, Variable) and atom.default is None and atom.name not in known
+        if isinstance(atom, Variable) and atom.name not in known:
+            if atom.name in withheld:
+                raise ValueError(
+                    f"uses ${{{atom.name}}} of your shell, which the sandbox does not get: undo that, or add "
+                    f"--pass-env {atom.name} to `appswitch app up`"
+                )
+            has_unset |= atom.default is None
         expanded += atom.resolve(known)
         if len(expanded) > document.MAX_VALUE:
             break

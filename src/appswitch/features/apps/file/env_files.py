@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file import dotenv
 from appswitch.features.apps.file.document import format_names
-from appswitch.features.apps.file.reading import display_path, read_text
+from appswitch.features.apps.file.reading import Opener, display_path, read_text
 
 DEFAULT_NAME = ".env"
 #: Vite, Next.js and Rails rank these above .env, the last one highest, but rank exported variables above all files.
@@ -47,9 +47,11 @@ class EnvFiles:
     """Reads each file only once, because a FIFO gives its text only once."""
 
     def __init__(
-        self, environment: Mapping[str, str], warn: Callable[[str], object], on_wait: Callable[[str], object]
+        self, environment: Mapping[str, str], warn: Callable[[str], object], on_wait: Callable[[str], object], opener: Opener, withheld: Collection[str]
     ) -> None:
         self._environment, self._warn, self._on_wait = environment, warn, on_wait
+        self._opener = opener
+        self._withheld = withheld
         self._texts: dict[str, str] = {}
         self._results: dict[object, dict[str, str]] = {}
 
@@ -59,7 +61,8 @@ class EnvFiles:
             variables: dict[str, str] = {}
             for path in paths:
                 known = {**self._environment, **own, **variables}
-                variables |= dotenv.parse(display_path(path), self._text(path), known, _ignore if quiet else self._warn)
+                warn = _ignore if quiet else self._warn
+                variables |= dotenv.parse(display_path(path), self._text(path), known, warn, self._withheld)
             self._results[key] = variables
         return self._results[key]
 
@@ -90,7 +93,7 @@ class EnvFiles:
 
     def _text(self, path: Path) -> str:
         if (key := os.path.realpath(path)) not in self._texts:
-            self._texts[key] = read_text(path, on_wait=self._on_wait)
+            self._texts[key] = read_text(path, self._opener, on_wait=self._on_wait)
         return self._texts[key]
 
 

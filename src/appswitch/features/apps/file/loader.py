@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -24,7 +24,7 @@ from appswitch.features.apps.file.document import (
 )
 from appswitch.features.apps.file.foreman_options import ForemanOptions
 from appswitch.features.apps.file.planner import Planner, Source
-from appswitch.features.apps.file.reading import display_path, read_text
+from appswitch.features.apps.file.reading import Opener, display_path, read_text
 from appswitch.features.apps.plan import APP_VARIABLE, URL_VARIABLE, Plan
 from appswitch.launch import allow_list_file
 from appswitch.model.containers.engine_tags import as_label
@@ -50,25 +50,33 @@ class Checkout(NamedTuple):
 
 
 class LoadOptions(NamedTuple):
-    """`env_files` replaces those of the outermost file. `warn` gets warnings, and `on_wait` explains a delay."""
+    """`env_files` replaces those of the outermost file. `warn` gets warnings, and `on_wait` explains a delay.
+
+    The others are for sandboxes. `opener` opens every file, and `on_include` gets each included one before that. Both
+    may raise SwitchError. `withheld` has the variables that no env file may use.
+    """
 
     env_files: Sequence[Path] | None = None
     warn: Callable[[str], object] = lambda _: None
     on_wait: Callable[[str], object] = lambda _: None
+    opener: Opener = os.open
+    on_include: Callable[[Path], object] = lambda _: None
+    withheld: Collection[str] = ()
 
 
 def load(path: Path, name: str | None, environment: Mapping[str, str], options: LoadOptions | None = None) -> Plan:
     """Return the plan of the application at `path`, under `name` if given. Raises SwitchError, such as FileError."""
     path = canonical(path)
-    name = name or default_name(path)
-    return Planner(_Loader(environment, options or LoadOptions()).read(path, name, ()), str(path), name).plan()
+    options = options or LoadOptions()
+    name = name or default_name(path, options.opener)
+    return Planner(_Loader(environment, options).read(path, name, ()), str(path), name).plan()
 
 
-def default_name(path: Path) -> str:
+def default_name(path: Path, opener: Opener = os.open) -> str:
     """Return the name of a file's copy, without reading its env files or includes. Raises SwitchError."""
     name, worktree = checkout(path.parent)
     if not is_procfile(path):
-        name = _parse_toml(path).name or name
+        name = _parse_toml(path, opener).name or name
     return f"{worktree}.{name}" if worktree else name
 
 
@@ -98,7 +106,7 @@ def development_file(folder: Path) -> Path | None:
 def _foremans_file(folder: Path) -> Path | None:
     """Return the Procfile of this folder that its .foreman names, if that exists."""
     with suppress(SwitchError):  # reported when a Procfile is loaded
-        name = encodable(_foreman_options(folder, lambda _: None).procfile or "")
+        name = encodable(_foreman_options(folder, lambda _: None, os.open).procfile or "")
         if "/" not in name.removeprefix("./") and name and is_procfile(folder / name) and os.path.isfile(folder / name):
             return folder / name
     return None
@@ -200,8 +208,8 @@ def is_procfile(path: Path) -> bool:
     return "procfile" in path.name.lower() and path.suffix != ".toml"
 
 
-def _parse_toml(path: Path) -> AppFile:
-    text = read_text(path)
+def _parse_toml(path: Path, opener: Opener) -> AppFile:
+    text = read_text(path, opener)
     try:
         return app_toml.parse(display_path(path), text)
     except FileError:
@@ -211,23 +219,24 @@ def _parse_toml(path: Path) -> AppFile:
         raise
 
 
-def _read_allow_lists(document: AppFile, folder: Path) -> None:
+def _read_allow_lists(document: AppFile, folder: Path, opener: Opener) -> None:
     """Replace each `egress-allow` by its normalized list, with the entries of each @FILE."""
     tables: list[AppFile | AppEntry] = [document, *document.entries.values()]
     for table in tables:
         if (values := table.options.get(allow_lists.ALLOW)) is not None:
             try:
-                table.options[allow_lists.ALLOW] = [allow_list_file.expand(map(encodable, values), str(folder))]
+                entries = allow_list_file.expand(map(encodable, values), str(folder), opener)
+                table.options[allow_lists.ALLOW] = [entries]
             except ValueError as error:
                 reason = f"{allow_lists.ALLOW} {error}".replace(" --", " ")
                 raise FileError(document.path, table.lines[allow_lists.ALLOW], reason) from None
 
 
-def _foreman_options(folder: Path, warn: Callable[[str], object]) -> ForemanOptions:
+def _foreman_options(folder: Path, warn: Callable[[str], object], opener: Opener) -> ForemanOptions:
     path = folder / foreman_options.FILE_NAME
-    return (
-        foreman_options.parse(display_path(path), read_text(path), warn) if os.path.isfile(path) else ForemanOptions()
-    )
+    if not os.path.isfile(path):
+        return ForemanOptions()
+    return foreman_options.parse(display_path(path), read_text(path, opener), warn)
 
 
 class _Loader:
@@ -235,7 +244,7 @@ class _Loader:
 
     def __init__(self, environment: Mapping[str, str], options: LoadOptions) -> None:
         self._environment, self._options = environment, options
-        self._env_files = env_files.EnvFiles(environment, self._warn, options.on_wait)
+        self._env_files = env_files.EnvFiles(environment, self._warn, options.on_wait, options.opener, options.withheld)
         self._warnings: set[str] = set()
         self._entry_count = 0
 
@@ -246,10 +255,10 @@ class _Loader:
         if is_procfile(path):
             document, paths = self._read_procfile(path, host, chosen)
         else:
-            document = _parse_toml(path)
+            document = _parse_toml(path, self._options.opener)
             line = document.lines.get("env-file", 1)
             paths = self._env_paths(folder, document.env_files, document.path, line) if chosen is None else chosen
-        _read_allow_lists(document, folder)
+        _read_allow_lists(document, folder, self._options.opener)
         own = copy_variables.of(document, host)
         copy_variables.expand_tables(document, own)
         name = document.name or checkout(folder).name
@@ -262,6 +271,7 @@ class _Loader:
             if entry.kind == INCLUDE:
                 chain = (*includers, path)
                 included = _included_file(document, entry, chain)
+                self._options.on_include(included)
                 source.included[entry.name] = self.read(included, entry.host_below(host), chain)
             elif entry.kind in (RUN, ONCE):
                 working_folder = source.folders[entry.name] = _working_folder(document, entry, folder, own)
@@ -275,7 +285,8 @@ class _Loader:
     def _read_procfile(self, path: Path, host: str, paths: Sequence[Path] | None) -> tuple[AppFile, Sequence[Path]]:
         """Return the parsed Procfile and its env files, which are `paths` if those are given."""
         folder = path.parent
-        options = _foreman_options(folder, self._warn)
+        opener = self._options.opener
+        options = _foreman_options(folder, self._warn, opener)
         if paths is None:
             options_path = display_path(folder / foreman_options.FILE_NAME)
             paths = self._env_paths(folder, options.env_files, options_path, options.env_line)
@@ -283,10 +294,10 @@ class _Loader:
         port = options.port or variables.get("PORT", self._environment.get("PORT"))
         if not port and path.name == DEVELOPMENT_FILE and os.path.isfile(script := folder / "bin/dev"):
             with suppress(SwitchError):
-                if other := procfile.port_of_script(read_text(script)):
+                if other := procfile.port_of_script(read_text(script, opener)):
                     advice = f"set PORT={other}, or write port: {other} into {foreman_options.FILE_NAME}"
                     self._warn(f"{display_path(script)} starts at port {other}, but this does not run it: {advice}")
-        return procfile.parse(display_path(path), read_text(path), port, options.formation, self._warn), paths
+        return procfile.parse(display_path(path), read_text(path, opener), port, options.formation, self._warn), paths
 
     def _env_paths(self, folder: Path, names: Sequence[str] | None, file: str, line: int) -> list[Path]:
         """Return the env files that this line of `file` names, or the default one if `names` is None."""

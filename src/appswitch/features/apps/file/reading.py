@@ -18,15 +18,17 @@ MAX_FILE_SIZE = 1 << 20
 #: Seconds for which a FIFO's writer is awaited. A password manager may first ask its user for approval.
 FIFO_TIMEOUT = 30.0
 _NOTICE_DELAY = 1.0
+#: Takes a path and flags, as `os.open` does. It may refuse a file with SwitchError.
+Opener = Callable[[str, int], int]
 
 
-def read_text(path: Path, *, on_wait: Callable[[str], object] | None = None) -> str:
+def read_text(path: Path, opener: Opener = os.open, *, on_wait: Callable[[str], object] | None = None) -> str:
     """Return a file's text, with Unix line ends. Raises SwitchError.
 
     With `on_wait`, the file may also be a FIFO or /dev/null. It is called with a message if the FIFO's writer is slow.
     """
     try:
-        with libc.closing_fd(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)) as fd:
+        with libc.closing_fd(opener(str(path), os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)) as fd:
             status = os.fstat(fd)
             if on_wait and stat.S_ISFIFO(status.st_mode):
                 data = _read_fifo(fd, display_path(path), on_wait)

@@ -21,7 +21,7 @@ from appswitch.features.apps import readiness, servers, status
 from appswitch.features.apps.command import run_arguments
 from appswitch.features.apps.file.document import AUTO, ONCE, format_names
 from appswitch.features.apps.logs import LogLine
-from appswitch.features.apps.plan import MANAGED_OPTION, Plan
+from appswitch.features.apps.plan import MANAGED_OPTION, Launch, Plan, needed
 from appswitch.features.apps.process_tree import STEP_INTERVAL, STOP_TIMEOUT
 from appswitch.features.apps.readiness import Observation, ObservedProgram
 from appswitch.features.apps.runner import dependencies, exits, notices, polling, warnings
@@ -103,6 +103,13 @@ class Runner:
         self._markers.retry([program.pid for program in self._observation.programs])
         self._raise_file_limit()
         self._mark_dirty()
+
+    def restart(self, keys: Collection[str]) -> None:
+        """Restart those of these parts that were started on this host, with the plan and the variables in use."""
+        restart = [key for key in self._instances if key in keys]
+        needs = needed(self.plan.graph, restart)
+        start = [key for key in self._instances if key in restart or key in needs]
+        self.apply(self.plan, start, restart, self._environment)
 
     def stop(self, keys: Collection[str] | None, timeout: float) -> None:
         """Stop the parts in `keys`, or all parts if it is None."""
@@ -281,7 +288,7 @@ class Runner:
             instance: names
             for instance in self._all_instances()
             if instance.child and instance.part.key in keys
-            if (names := warnings.changed_variables(instance.child.env, self._environment_of(instance)))
+            if (names := self._changed_variables(instance.child.env, self._launch_of(instance).env))
         }
         if first := next(iter(changes), None):
             variables = format_names(name for names in changes.values() for name in names)
@@ -345,24 +352,32 @@ class Runner:
         instance.slow_start_reported = False
         instance.opened = {}
         instance.notices.clear()
+        launch = self._launch_of(instance)
         try:
             instance.child = PartProcess(
                 self._loop,
-                run_arguments(self._run_dir, [*part.arguments(), MANAGED_OPTION], part.command),
-                part.folder,
-                self._environment_of(instance),
+                run_arguments(self._run_dir, launch.options, part.command),
+                launch.folder,
+                launch.env,
                 open_stdin=part.kind != ONCE,
                 on_lines=partial(self._on_lines, instance),
                 on_exit=self._mark_dirty,
             )
         except OSError as error:
-            detail = f"it cannot be started in {part.folder}: {error.strerror}"
+            detail = f"it cannot be started in {launch.folder}: {error.strerror}"
             self._set_state(instance, status.FAILED, detail, f"failed: {detail}")
         else:
             self._set_state(instance, status.STARTING, "", f"started, pid {instance.child.pid}")
 
-    def _environment_of(self, instance: PartInstance) -> dict[str, str]:
-        return instance.part.environment({**self._environment, "PAGER": "cat", "GIT_PAGER": "cat"}, instance.number)
+    def _launch_of(self, instance: PartInstance) -> Launch:
+        part = instance.part
+        variables = {"PAGER": "cat", "GIT_PAGER": "cat", **part.variables(instance.number)}
+        return self.plan.launch([*part.arguments(), MANAGED_OPTION], part.folder, self._environment, variables)
+
+    def _changed_variables(self, old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
+        if sandbox := self.plan.sandbox:
+            return warnings.changed_variables(sandbox.passed(old), sandbox.passed(new))
+        return warnings.changed_variables(old, new)
 
     def _after_exit(self, instance: PartInstance) -> None:
         part = instance.part

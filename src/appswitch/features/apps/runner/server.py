@@ -132,7 +132,8 @@ class _Server:
         match message:
             case {"op": "up", "plan": fields, "start": start, "restart": restart, "env": env}:
                 plan = Plan.from_json(fields)
-                if not self._is_ending and plan.digest == runner.plan.digest:
+                is_same_copy = (plan.digest, plan.sandbox_digest) == (runner.plan.digest, runner.plan.sandbox_digest)
+                if is_same_copy and not self._is_ending:
                     self._is_started = client.holds = True
                     runner.distributed = bool(message.get("distributed"))
                     runner.apply(plan, start, restart, env)
@@ -183,6 +184,7 @@ class _Server:
             "ending": self._is_ending or (self._is_started and not (runner.is_active or runner.is_dirty)),
             "ended": ended,
             "input": True,
+            "sandbox": runner.plan.sandbox_digest,
             "survivors": runner.stopper.survivors[:],
         }
         for client in self._clients:

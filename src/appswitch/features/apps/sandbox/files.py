@@ -1,0 +1,93 @@
+"""Checks the paths that an unconfined command uses for a copy in a sandbox, whose programs can create any link."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from collections.abc import Collection, Mapping
+from pathlib import Path
+
+from appswitch.control import paths
+from appswitch.control.errors import SwitchError
+from appswitch.features.apps.file.reading import Opener, display_path
+from appswitch.features.apps.sandbox.settings import Sandbox
+from appswitch.installation import contents
+from appswitch.linux import libc
+from appswitch.model.sandbox.layout import contains
+
+
+def opener(sandbox: Sandbox, chosen: Collection[str] = ()) -> Opener:
+    """Return a function that opens only files that the sandbox can read, and raises SwitchError for others.
+
+    It also opens the `chosen` paths, which the user has typed, unless the sandbox could have redirected them.
+    """
+    trusted = {path for path in chosen if not may_redirect(sandbox, path)}
+
+    def open_visible(path: str, flags: int) -> int:
+        if path in trusted:
+            return os.open(path, flags)
+        # The check is of the opened file, because a link may change at any moment.
+        with libc.closing_fd(os.open(path, os.O_PATH)) as fd:
+            real_path = os.readlink(f"/proc/self/fd/{fd}")
+            # The kernel appends " (deleted)" to the path of a file that was replaced meanwhile.
+            if not (sandbox.shows(real_path) and sandbox.shows(real_path.removesuffix(" (deleted)"))):
+                raise SwitchError(invisible_message(sandbox, path, real_path))
+            return os.open(f"/proc/self/fd/{fd}", flags | os.O_NONBLOCK)
+
+    return open_visible
+
+
+def invisible_message(sandbox: Sandbox, path: str, real_path: str) -> str:
+    """Explain that the application's files use a path that the sandbox does not show."""
+    subject = real_path if path == real_path else f"{display_path(Path(path))} ({real_path})"
+    if sandbox.hides(real_path):
+        advice = "give --env-file none if it is an env file, or give --hide again without it"
+        return f"the application uses {subject}, which --hide keeps from its sandbox: {advice}"
+    flags = shlex.join(word for each in (*sandbox.read, real_path) for word in ("--read", each))
+    return (
+        f"the application uses {subject}, which is outside its sandbox: undo that, or let the sandbox read it with "
+        f"`appswitch app up --sandbox {flags}`"
+    )
+
+
+def may_redirect(sandbox: Sandbox, path: str) -> bool:
+    """Return whether an absolute path passes through a place where the sandbox can create a link."""
+    return any(sandbox.may_write(os.path.realpath(each)) for each in (path, *Path(path).parents))
+
+
+def resolve(sandbox: Sandbox, option: str, text: str) -> str:
+    """Return the real path for a value of --read, --write or --hide. Raises SwitchError."""
+    path = os.path.abspath(os.path.expanduser(text))
+    if not text or not os.path.exists(path):
+        raise SwitchError(f"{option}: {text or repr(text)} does not exist: name an existing file or folder")
+    real_path = os.path.realpath(path)
+    if may_redirect(sandbox, path) and not sandbox.may_write(real_path):
+        raise SwitchError(
+            f"{option}: {text} leads to {real_path} by a link that the sandbox can change: name that path if you mean it"
+        )
+    return real_path
+
+
+def check_paths(sandbox: Sandbox, environ: Mapping[str, str]) -> None:
+    """Raise SwitchError if a stored path has changed, or if the sandbox could change what confines it."""
+    for option, stored in (("--read", sandbox.read), ("--write", sandbox.write), ("--hide", sandbox.hide)):
+        for path in stored:
+            if not os.path.exists(path) or os.path.realpath(path) != path:
+                raise SwitchError(
+                    f"{path} of {option} is gone, or has become a link: restore it, or give `appswitch app up` the "
+                    f"option {option} again, with other paths or none"
+                )
+    state = os.path.realpath(paths.user_state(environ))
+    for folder in sandbox.writable:
+        if contains(folder, state) or contains(state, folder):
+            raise SwitchError(
+                f"the sandbox could write {folder}, and so change its own settings in {state}: use a project's folder, "
+                "and give --write only what the parts need"
+            )
+    for path in filter(None, (sys.executable, contents.PATH, *sys.path)):
+        if may_redirect(sandbox, os.path.abspath(path)):
+            raise SwitchError(
+                f"the sandbox could write {path}, from which AppSwitch runs, and so leave at a part's next start: use "
+                "an AppSwitch that is installed elsewhere, and a PYTHONPATH without that folder"
+            )

@@ -1,0 +1,61 @@
+"""The sandbox of an application's folder, and how `appswitch run` starts a program in it. This module does no I/O."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from appswitch.model.sandbox import environment
+from appswitch.model.sandbox.layout import contains
+
+#: The variables of an application's files pass `run` under this prefix. Otherwise one such as LD_PRELOAD or PATH would
+#: act on `run` itself, before it is confined.
+VARIABLE_PREFIX = "APPSWITCH_SET_"
+
+
+class Sandbox(NamedTuple):
+    """The options of `run --sandbox` that all programs of a copy share. All paths are real paths."""
+
+    folder: str  # that of the application file
+    read: Sequence[str] = ()
+    write: Sequence[str] = ()
+    hide: Sequence[str] = ()
+    pass_env: Sequence[str] = ()
+
+    @property
+    def digest(self) -> str:
+        """A short text that differs between different sandboxes."""
+        return hashlib.sha256(json.dumps(self).encode()).hexdigest()[:12]
+
+    @property
+    def writable(self) -> list[str]:
+        return [self.folder, *self.write]
+
+    def may_write(self, path: str) -> bool:
+        """Return whether a program in the sandbox may have written this real path."""
+        return any(contains(folder, path) for folder in self.writable)
+
+    def hides(self, path: str) -> bool:
+        return any(contains(hidden, path) for hidden in self.hide)
+
+    def shows(self, path: str) -> bool:
+        """Return whether the user has made this real path visible. The system's folders do not count."""
+        return not self.hides(path) and any(contains(folder, path) for folder in (*self.writable, *self.read))
+
+    def passed(self, variables: Mapping[str, str]) -> dict[str, str]:
+        """Return those of the shell's variables that reach the sandbox."""
+        names = {*environment.PASSED, *self.pass_env}
+        return {name: value for name, value in variables.items() if name in names}
+
+    def options(self, working_folder: str) -> list[str]:
+        """Return the options for a `run` that starts in `folder`, and whose program runs in `working_folder`."""
+        lists = {"read": self.read, "write": self.write, "hide": self.hide, "pass-env": self.pass_env}
+        options = [f"--{option}={value}" for option, values in lists.items() for value in values]
+        return ["--sandbox", *options, f"--workdir={working_folder}", f"--env-prefix={VARIABLE_PREFIX}"]
+
+
+def prefixed(variables: Mapping[str, str]) -> dict[str, str]:
+    """Rename variables so that they take effect only inside the sandbox."""
+    return {VARIABLE_PREFIX + name: value for name, value in variables.items()}
