@@ -26,7 +26,7 @@ def _supervisor(context: SupervisorContext, programs: ProgramControl) -> list[Su
         containers,
         sandboxes,
         NodeAgent(context, containers.namespaces.set_pods),
-        Applications(context, programs),
+        Applications(context, programs, sandboxes),
         KernelPrograms(context, programs),
         TrustQueries(),
     ]

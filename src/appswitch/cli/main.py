@@ -68,7 +68,7 @@ _SYNONYMS = {
     "lookup": "resolve",
 }
 #: The commands that work inside a sandbox. The switch decides what it tells them (features/sandbox/supervisor/).
-_IN_SANDBOX = ("denials", "completion", "version")
+_IN_SANDBOX = ("app", "denials", "completion", "version")
 _DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
 #: The APPSWITCH_ variables that do not belong to a setting.
 _OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, MARKER, _DEBUG_VARIABLE}

@@ -113,6 +113,21 @@ class ControlConnection:
 class RestrictedConnection(ControlConnection):
     """A connection from inside a sandbox, where the switch's run directory does not exist."""
 
+    def request_descriptor(self, request: ControlRequest) -> int:
+        """Send a request whose reply has one descriptor, and return that. Raises SwitchError as `request` does."""
+        reader = wire.MessageReader()
+        try:
+            wire.send(self._sock, request.message())
+            while (received := reader.take()) is None:
+                reader.receive(self._sock)
+        except (OSError, wire.MalformedMessage) as error:
+            raise self._exchange_error(error) from None
+        reply, fds = received
+        self._check_reply(reply)
+        if not fds:
+            raise SwitchError("the switch's answer cannot be received: raise the limit of open files")
+        return fds[0]
+
     def _timeout_error(self) -> SwitchError:
         return SwitchError(_NO_ANSWER_INSIDE)
 

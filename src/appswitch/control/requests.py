@@ -91,6 +91,10 @@ class CheckNamespace(ControlRequest, op="may_control_apps"):
     cookie: int
 
 
+class ConnectToRunner(ControlRequest, op="runner"):
+    """Returns the descriptor of a connection to the runner of the application to which the calling sandbox belongs."""
+
+
 class FindHosts(ControlRequest, op="hosts_running"):
     """Lists the other hosts that run a program with this name or virtual IP."""
 

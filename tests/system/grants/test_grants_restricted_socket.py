@@ -22,7 +22,7 @@ def request(**message):
     return reply(sock)
 """
 #: The requests that the socket answers.
-ANSWERED = {"denials"}
+ANSWERED = {"runner", "denials"}
 
 
 def test_a_sandbox_sees_only_its_own_denials(internet, sandbox_on, client_on):

@@ -83,7 +83,7 @@ def test_a_procfile_has_foremans_variables_and_options(shop):
     options = "---\nport: 3000 # Rails\nenv: 'a,b'\nformation: all=1, job=0,mail=2,release=0\ncolor: true\nroot: x"
     plan = shop.load({".foreman": options, "a": "A=1\nB=1", "b": "B=2${A}"})
     assert (values(plan, "PORT"), plan.env["B"]) == ({"web": "3000", "mail": "3200"}, "21")
-    assert (plan.parts["mail"].instances, plan.parts["mail"].environment({}, 2)["PS"]) == (2, "mail.2")
+    assert (plan.parts["mail"].instances, plan.parts["mail"].variables(2)["PS"]) == (2, "mail.2")
     assert shop.warnings[0].startswith(".foreman:6: this line is skipped")
     for text, words in (("port: x", "port takes"), ("formation: web", "NAME=COUNT"), ("formation: x=1", "none of")):
         with pytest.raises(FileError, match=words):

@@ -5,13 +5,15 @@ A part is one entry of the application file. A copy is one running instance of t
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from typing import NamedTuple
 
-from appswitch.cli.app import focus, sandbox, start, stop, units, view
+from appswitch.cli.app import focus, inside, sandbox, start, stop, units, view
 from appswitch.cli.app.output import OutputClosed
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
+from appswitch.control import restricted
 from appswitch.control.errors import SwitchError
 
 
@@ -57,6 +59,8 @@ def main(values: Values) -> int:
     if args and not subcommand.takes_args:
         raise UsageError(f"unexpected argument {args[0]!r}")
     try:
+        if restricted.is_inside(os.environ):
+            return inside.run(name, values, args)
         return subcommand.run(values, args)
     except SwitchError as error:
         return print_stderr(str(error), subcommand.failure_code)
@@ -118,6 +122,10 @@ A file looks like this (docs/apps.md):
 
 Without -d, `up` shows the output until Ctrl-C. Run again, it restarts the parts that have changed.
 If the application is down, `run` starts it for as long as the command runs.
+
+After `up --sandbox`, all parts and every `run` in that folder are confined as by `appswitch run --sandbox`. Each of
+its options is remembered until you give it again. `up` then refuses edits that would widen the sandbox. Inside,
+`ps`, `logs` and `restart` work for that copy, and `restart` does not read the file again.
 
 Exit code 1: a part has failed or is not ready in time. `run` and `exec` exit as their command does, or with 125.
 

@@ -28,6 +28,7 @@ from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.runner import server
 from appswitch.features.apps.session import Session, connect_or_lock
 from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.features.apps.status import InstanceStatus
 
 #: A signal repeated within this many seconds is not a second Ctrl-C: npm and timeout(1) forward a duplicate.
 REPEAT_DELAY = 0.25
@@ -238,15 +239,7 @@ class StartRequest:
         rows = [
             diagnosis.diagnose_instance(row, self.plan.digest, observed) for row in session.rows if row.key in self.keys
         ]
-        self.errors.print_failures(rows)
-        late = status.unsettled(rows, self.keys)
-        for row in rows:
-            if row in late:
-                detail = f"waiting {row.detail}" if row.state == status.WAITING else row.detail or row.state
-                print_stderr(f"{row.name} is not ready after {timeout:g}s: {detail}", 1)
-            elif not row.is_ok and not row.has_failed:
-                print_stderr(f"{row.name} is {row.state}" + (f": {row.detail}" if row.detail else ""), 1)
-        return not all(row.is_ok for row in rows)
+        return print_problems(self.errors, rows, timeout)
 
     def release(self) -> None:
         """Stop the application and wait for it, if it runs only for this command. Another Ctrl-C kills it."""
@@ -262,6 +255,19 @@ class StartRequest:
             session.wait(lambda: not session.is_ending)
         if session.is_closed and not session.has_ended:  # the runner was killed
             stop.stop_without_runner(self.state, None, STOP_TIMEOUT)
+
+
+def print_problems(errors: Printer, rows: Sequence[InstanceStatus], timeout: float) -> bool:
+    """Print those of the instances that have failed or are not ready after `timeout`. Return whether there are any."""
+    errors.print_failures(rows)
+    late = status.unsettled(rows, [row.key for row in rows])
+    for row in rows:
+        if row in late:
+            detail = f"waiting {row.detail}" if row.state == status.WAITING else row.detail or row.state
+            print_stderr(f"{row.name} is not ready after {timeout:g}s: {detail}", 1)
+        elif not row.is_ok and not row.has_failed:
+            print_stderr(f"{row.name} is {row.state}" + (f": {row.detail}" if row.detail else ""), 1)
+    return not all(row.is_ok for row in rows)
 
 
 def runner_died_error(copy: StateDir) -> SwitchError:

@@ -113,7 +113,9 @@ def run(values: Values, command: list[str]) -> int:
     request = StartRequest(
         run_dir, plan, plan.select([]), distributed=False, for_command=True, env_files=app_copy.chosen_env_files(values)
     )
-    launch = plan.launch(plan.options, _command_folder(plan), app_copy.environment(), plan.env | {APP_VARIABLE: plan.name})
+    launch = plan.launch(
+        plan.options, _command_folder(plan), app_copy.environment(), plan.env | {APP_VARIABLE: plan.name}
+    )
     argv = run_command(run_dir, launch.options, command)
     env = launch.env
     if plan.sandbox:
@@ -124,6 +126,8 @@ def run(values: Values, command: list[str]) -> int:
     ):
         become(argv, env)  # systemd already runs the application
     with closing(request.open(lambda _, lines: request.errors.lines(lines))) as session:
+        if plan.sandbox:
+            session.send("hold")  # the command may restart parts, even after all of them have failed
         if signum := request.wait_until_settled(timeout):
             request.release()
             return 128 + signum

@@ -5,11 +5,12 @@ A part is an entry of the application file, and a copy is one running applicatio
 
 from __future__ import annotations
 
-import os
+import math
 import shlex
 import time
-from collections.abc import Iterator
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
 from itertools import islice
 
 from appswitch.cli.app import copy as app_copy
@@ -19,20 +20,20 @@ from appswitch.cli.app.output import Printer, color_states, has_color
 from appswitch.cli.main import print_result, print_stderr
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.output import Row, report, table, terminal_width
-from appswitch.control.errors import SwitchError
-from appswitch.features.apps import diagnosis, logs, readiness
+from appswitch.features.apps import listing, logs
 from appswitch.features.apps.file.document import EXTERNAL
 from appswitch.features.apps.session import Session
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.model.apps.link_names import link_url
 from appswitch.text.number import whole
 
+COLUMNS = ["part", "state", "pid", "ports", "focus", "links", "detail"]
 _LINES_PER_WRITE = 500
 
 
 def ps(values: Values, _: list[str]) -> int:
     """List the parts of the selected copy, or with --all of every running copy."""
-    columns = ["part", "state", "pid", "ports", "focus", "links", "detail"]
+    columns = COLUMNS
     if values.flag("--all"):
         copies = [(copy, record) for copy, record in app_copy.known_copies(values) if app_copy.is_live(copy, record)]
         columns = ["app", *columns[:-1], "folder"]
@@ -44,6 +45,11 @@ def ps(values: Values, _: list[str]) -> int:
             return print_stderr("no application is running")
         [(_copy, record)] = copies
         return print_stderr(app_copy.not_running_message(values, record))
+    return report_parts(values, rows, columns)
+
+
+def report_parts(values: Values, rows: list[Row], columns: list[str]) -> int:
+    """Print the rows of `ps`."""
     if values.one("--output") == "json":
         return _report_columns(values, rows, [])
     return _report_columns(values, [row | {"focus": _focus_cell(row)} for row in rows], columns)
@@ -63,70 +69,65 @@ def _report_columns(values: Values, rows: list[Row], columns: list[str]) -> int:
 
 def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
     """Return a row for each instance of a copy's parts, with its ports if the switch answers."""
-    record, observed = app_copy.current_record(copy, saved), None
-    with suppress(SwitchError):
-        names = {row.label.partition("/")[0] for row in record.parts}  # "shop" of "shop/api"
-        observed = readiness.observe(copy.run_dir, record.digest, names)
-        running_names = {program.name for program in observed.own_programs(record.digest) if program.name}
-        if missing := running_names - observed.hosts.keys():
-            observed = readiness.observe(copy.run_dir, record.digest, {*observed.hosts, *missing})
-    ports, localhost = {}, {}
-    if observed:
-        for program in observed.own_programs(record.digest):
-            ports[program.pid] = sorted({each.port for each in observed.listeners_of(program)})
-            localhost[program.pid] = program.localhost
+    record = app_copy.current_record(copy, saved)
+    if observed := listing.observe(copy.run_dir, record):
         warn_of_taken_ports(record.name, observed)
-    return [
-        {
-            "app": record.name,
-            "folder": os.path.dirname(record.file),
-            "part": row.name,
-            "name": row.label,
-            "state": row.state,
-            "detail": row.detail,
-            "pid": row.pid,
-            "ports": ports.get(row.pid or 0, []),
-            "links": row.urls,
-            "focused": bool(observed and observed.focused),
-            "localhost": list(localhost.get(row.pid or 0) or ()),
-        }
-        for row in diagnosis.diagnose_copy(record, observed, has_runner=copy.has_runner())
-    ]
+    return listing.rows(record, observed, has_runner=copy.has_runner())
 
 
 def show_logs(values: Values, args: list[str]) -> int:
     """Print the stored logs of the named parts or of all. With --follow, continue with new lines from the runner."""
-    tail = None if (tail_option := values.one("--tail")) is None else whole(tail_option, 0, 10**9)
-    if tail_option is not None and tail is None:
-        raise UsageError(f"--tail takes a number of lines, not {tail_option[:80]!r}")
+    tail = tail_option(values)
     copy, record = app_copy.find(values)
     record = app_copy.current_record(copy, record)
     keys = stop.select_parts(values, record, args)
     printer = Printer((row.name for row in record.parts if row.key in keys), 1)
     if not record.parts:
         return print_stderr(f"{record.name} has no logs: `appswitch app up` has not started it", 1)
-    if not values.flag("--follow") or (sock := copy.connect()) is None:
-        _print_stored(printer, logs.read(copy.logs, keys, tail))
-        return 0
+
+    def stored(until: float) -> Iterator[logs.LogLine]:
+        return logs.read(copy.logs, keys, tail, until)
+
+    if values.flag("--follow") and (sock := copy.connect()) is not None:
+        follow_logs(partial(Session, copy, sock), printer, keys if args else None, stored)
+    else:
+        print_stored(printer, stored(math.inf))
+    return 0
+
+
+def tail_option(values: Values) -> int | None:
+    """Return the number of --tail, if it is given. Raises UsageError."""
+    tail = None if (text := values.one("--tail")) is None else whole(text, 0, 10**9)
+    if text is not None and tail is None:
+        raise UsageError(f"--tail takes a number of lines, not {text[:80]!r}")
+    return tail
+
+
+def follow_logs(
+    open_session: Callable[[Callable[[str, list[logs.LogLine]], None]], Session],
+    printer: Printer,
+    keys: list[str] | None,
+    stored: Callable[[float], Iterator[logs.LogLine]],
+) -> None:
+    """Print the lines that are `stored` up to a time, and then the new ones of these parts, or of all for None."""
     backlog: list[logs.LogLine] = []
 
     def on_lines(key: str, lines: list[logs.LogLine]) -> None:
-        if not args or key in ("", *keys):  # "" is the application as a whole
+        if keys is None or key in ("", *keys):  # "" is the application as a whole
             backlog.extend(lines)
 
-    with closing(Session(copy, sock, on_lines)) as session:
-        session.send("watch", follow=keys if args else None)
+    with closing(open_session(on_lines)) as session:
+        session.send("watch", follow=keys)
         session.wait(lambda: True)  # for the reply
         since = time.time()
-        _print_stored(printer, logs.read(copy.logs, keys, tail, until=since))
+        print_stored(printer, stored(since))
         while not session.is_closed:
             session.wait(lambda: bool(backlog))
             printer.lines(line for line in backlog if round(line.time, 6) > since)
             backlog.clear()
-    return 0
 
 
-def _print_stored(printer: Printer, lines: Iterator[logs.LogLine]) -> None:
+def print_stored(printer: Printer, lines: Iterator[logs.LogLine]) -> None:
     while batch := list(islice(lines, _LINES_PER_WRITE)):
         printer.lines(batch)
 

@@ -8,6 +8,7 @@ import socket
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
+from typing import Any
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
@@ -23,14 +24,17 @@ _RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
 class Session:
     """A connection to a runner. `on_lines` is called with a part's key and its output lines.
 
+    `state` is None inside a sandbox, where the copy's directory does not exist.
+
     The public attributes hold the last status event. `is_closed` means that the runner has exited; unless `has_ended`
     is also set, it was killed. `is_kept` means that the application stays up after all commands have disconnected.
     """
 
-    def __init__(self, state: StateDir, sock: socket.socket, on_lines: Callable[[str, list[LogLine]], None]) -> None:
+    def __init__(self, state: StateDir | None, sock: socket.socket, on_lines: Callable[[str, list[LogLine]], None]) -> None:
         self.state, self._sock, self._on_lines = state, sock, on_lines
         self._incoming = wire.MessageReader(MAX_MESSAGE)
         self._sent = self._answered = 0
+        self._results: list[object] = []
         self.rows: list[InstanceStatus] = []
         self.file = self.warning = ""
         self.survivors: list[int] = []
@@ -44,6 +48,15 @@ class Session:
         self._sent += 1
         with suppress(OSError):  # `wait` will notice the closed connection
             wire.send(self._sock, {"op": op, **fields}, limit=MAX_MESSAGE)
+
+    def ask(self, op: str, **fields: object) -> Any:
+        """Send a request from inside a sandbox, and return its result. Raises SwitchError if there is none."""
+        self._results.clear()
+        self.send(op, **fields)
+        self.wait(lambda: bool(self._results))
+        if not self._results:
+            raise SwitchError("the application is stopping, or too many commands are asking it: try again")
+        return self._results.pop()
 
     def wait(self, is_done: Callable[[], bool] = lambda: False, timeout: float | None = None) -> bool:
         """Handle events until all requests are answered and `is_done()`, or the runner exits. False means a timeout.
@@ -86,6 +99,8 @@ class Session:
     def _on_event(self, event: wire.Message) -> None:
         if event["event"] == "lines":
             self._on_lines(event["key"], [LogLine(*line) for line in event["lines"]])
+        elif event["event"] == "result":
+            self._results.append(event["result"])
         elif event["event"] == "refused":
             raise SwitchError(event["reason"])
         elif event["event"] == "status":
@@ -98,7 +113,7 @@ class Session:
 
     def _on_closed(self) -> None:
         self.is_closed = True
-        if not self.has_ended and (record := self.state.read()) and record.ended:  # the last event was missed
+        if not self.has_ended and self.state and (record := self.state.read()) and record.ended:  # an event was missed
             self.rows, self.has_ended = list(record.parts), True
 
 

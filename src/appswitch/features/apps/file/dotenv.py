@@ -32,7 +32,9 @@ class _Assignment(NamedTuple):
     is_literal: bool  # `${NAME}` stays as it is
 
 
-def parse(path: str, text: str, known: Mapping[str, str], warn: Callable[[str], object], withheld: Collection[str] = ()) -> dict[str, str]:
+def parse(
+    path: str, text: str, known: Mapping[str, str], warn: Callable[[str], object], withheld: Collection[str] = ()
+) -> dict[str, str]:
     """Return the variables of a .env file, and warn of the lines that are skipped. Raises FileError.
 
     `${NAME}` is expanded from earlier lines or from `known`, except in single quotes. It is an error to name one of
@@ -43,7 +45,9 @@ def parse(path: str, text: str, known: Mapping[str, str], warn: Callable[[str], 
     incomplete: dict[int, str] = {}
     for line, key, value, is_literal in _assignments(path, text, warn):
         try:
-            expanded, has_unset = (value, False) if is_literal else _expand(document.check_value(value), visible, withheld)
+            expanded, has_unset = (
+                (value, False) if is_literal else _expand(document.check_value(value), visible, withheld)
+            )
             variables[key] = document.check_value(expanded)
         except ValueError as problem:
             raise FileError(path, line, f"{key[:80]} {problem}") from None

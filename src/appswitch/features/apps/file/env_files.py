@@ -47,7 +47,12 @@ class EnvFiles:
     """Reads each file only once, because a FIFO gives its text only once."""
 
     def __init__(
-        self, environment: Mapping[str, str], warn: Callable[[str], object], on_wait: Callable[[str], object], opener: Opener, withheld: Collection[str]
+        self,
+        environment: Mapping[str, str],
+        warn: Callable[[str], object],
+        on_wait: Callable[[str], object],
+        opener: Opener,
+        withheld: Collection[str],
     ) -> None:
         self._environment, self._warn, self._on_wait = environment, warn, on_wait
         self._opener = opener

@@ -1,7 +1,7 @@
 """The runner: the background process that starts, watches and stops the parts of one running application.
 
 Start reading at `runner.py`, which brings each instance (`instance.py`) to the requested state. `server.py` is the main
-loop, and `clients.py` has its connections to commands.
+loop, and `clients.py` has its connections to commands. `sandbox_requests.py` answers those from inside a sandbox.
 
 A part starts when `dependencies.py` allows. The runner then asks the switch who listens, as often as `polling.py` says,
 until the part is ready. `screen.py` turns its output into lines for the log, and `warnings.py` finds what the user

@@ -5,6 +5,7 @@ Output is queued, so a command that does not read blocks nothing. `server.py` de
 
 from __future__ import annotations
 
+import os
 import select
 import socket
 import time
@@ -18,6 +19,9 @@ from appswitch.linux.events.event_loop import EventLoop
 #: Bytes in one message, and of output queued for a command. Lines beyond the backlog are dropped and counted.
 MAX_MESSAGE, _MAX_BACKLOG = 256 << 20, 8 << 20
 _FLUSH_TIMEOUT = 5.0
+#: Bytes in one request from a sandbox, and the number of requests that it may send without awaiting their answers.
+_MAX_SANDBOX_MESSAGE = 1 << 17
+_MAX_SANDBOX_REQUESTS = 2
 
 
 class CommandConnection:
@@ -27,18 +31,29 @@ class CommandConnection:
         sock: socket.socket,
         on_request: Callable[[CommandConnection, wire.Message], None],
         on_close: Callable[[CommandConnection], None],
+        *,
+        is_sandboxed: bool = False,
     ) -> None:
         self._loop, self.sock, self._on_request, self._on_close = loop, sock, on_request, on_close
-        self._incoming, self._backlog = wire.MessageReader(MAX_MESSAGE), bytearray()
+        self._is_sandboxed = is_sandboxed
+        self._incoming = wire.MessageReader(_MAX_SANDBOX_MESSAGE if is_sandboxed else MAX_MESSAGE)
+        self._backlog = bytearray()
         self._status: wire.Message | None = None
         self._sent_status: wire.Message | None = None
         self._dropped = 0
         self.may_control = False  # the command is known not to be confined
         self.holds = False  # the command keeps the application running
+        self.may_restart = False  # the command runs a program in the sandbox, which may restart failed parts
         self.answered = 0  # the number of its completed requests
         self.follows: Collection[str] | None = ()  # the keys of the parts whose output it receives, or None for all
         sock.setblocking(False)
         loop.watch(sock.fileno(), select.EPOLLIN, self._on_ready)
+
+    def begin_answer(self, request: wire.Message) -> None:
+        """Count a request, and note which parts it follows."""
+        self.answered += 1
+        if isinstance(follows := request.get("follow", self.follows), list | None):
+            self.follows = follows
 
     def send_lines(self, key: str, lines: list[LogLine]) -> None:
         """Send a part's output, if the command follows it. The runner's own messages go to every command."""
@@ -55,6 +70,9 @@ class CommandConnection:
         if self.answered and self._status != self._sent_status and len(self._backlog) <= _MAX_BACKLOG:
             self._sent_status = self._status
             self._send(self._status)
+
+    def send_result(self, result: object) -> None:
+        self._send({"event": "result", "result": result})
 
     def refuse(self, reason: str) -> None:
         """Answer a request with an error."""
@@ -84,8 +102,12 @@ class CommandConnection:
             self._close()
             return
         try:
-            while received := self._incoming.take():
-                self._on_request(self, received[0])
+            for count, (message, fds) in enumerate(iter(self._incoming.take, None), 1):
+                for fd in fds:
+                    os.close(fd)
+                if self._is_sandboxed and (count > _MAX_SANDBOX_REQUESTS or len(self._backlog) > _MAX_BACKLOG):
+                    raise wire.MalformedMessage("the command does not await its answers")
+                self._on_request(self, message)
         except wire.MalformedMessage:
             self._close()
 

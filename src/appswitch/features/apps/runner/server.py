@@ -9,7 +9,8 @@ The application stops when no command *holds* it any more. Requests are messages
     input    {text}; a typed line, one character for each byte, for one of the parts that the command follows
     watch    {follow}; only subscribes to events
 Each command gets `lines` events, and a `status` event after every request and change. A confined program may only
-`watch`, and gets a `refused` event for any other request.
+`watch`, and gets a `refused` event for any other request. `sandbox_requests.py` has the requests that
+the application's own sandbox sends to a second socket.
 """
 
 from __future__ import annotations
@@ -21,13 +22,16 @@ import socket
 import time
 from contextlib import suppress
 
+from appswitch.channel import runner_socket
 from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.features.apps import access, leftovers, logs
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.runner.clients import CommandConnection
 from appswitch.features.apps.runner.runner import Runner
+from appswitch.features.apps.runner.sandbox_requests import MAX_CONNECTIONS, SandboxRequests
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.installation import contents, pinning
 from appswitch.linux.events.acceptor import Acceptor
@@ -61,6 +65,16 @@ def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
     return client_end
 
 
+def _own_connection(fd: int) -> socket.socket | None:
+    """Return an accepted connection if it is from this user or root, and else close it. Raises OSError."""
+    sock = socket.socket(fileno=fd)
+    _, uid = wire.peer_credentials(sock)
+    if uid in (0, os.geteuid()):
+        return sock
+    sock.close()
+    return None
+
+
 class _Server:
     """Connects a `Runner` to commands, signals and the state directory."""
 
@@ -74,12 +88,15 @@ class _Server:
         self._saved: CopyRecord | None = None
         listener.setblocking(False)
         Acceptor(self._loop, listener.fileno(), self._on_accept).start()
+        self._sandboxed: dict[CommandConnection, SandboxRequests] = {}
+        if plan.sandbox:
+            self._listen_to_sandbox(plan.digest)
         self._handle_signals()
 
     def run(self) -> None:
         runner, deadline = self._runner, None
         try:
-            while runner.is_active or not (self._is_started or self._is_ending) or runner.is_dirty:
+            while self._has_work() or not (self._is_started or self._is_ending):
                 timeout = None if deadline is None else max(0.0, deadline - time.monotonic())
                 self._loop.turn(0 if runner.is_dirty else timeout)
                 if runner.is_dirty or (deadline and time.monotonic() >= deadline):
@@ -94,6 +111,22 @@ class _Server:
         finally:
             for client in self._clients:
                 client.finish()
+
+    def _has_work(self) -> bool:
+        """Return whether a part is active, or a program in the sandbox may still restart one."""
+        runner = self._runner
+        if runner.is_active or runner.is_dirty:
+            return True
+        is_wanted = self._is_kept or any(client.holds and client.may_restart for client in self._clients)
+        return runner.plan.sandbox is not None and is_wanted and not self._is_ending
+
+    def _listen_to_sandbox(self, copy_digest: str) -> None:
+        try:
+            self._sandbox_listener = runner_socket.listen(self._state.run_dir.path, copy_digest)
+        except OSError as error:
+            self._warning = f"`appswitch app` will not work inside the sandbox: {error.strerror}"
+        else:
+            Acceptor(self._loop, self._sandbox_listener.fileno(), self._on_sandbox_accept).start()
 
     def _handle_signals(self) -> None:
         """Shut down on termination signals. Also reset ignored and blocked signals, which parts must not inherit."""
@@ -112,12 +145,26 @@ class _Server:
 
     def _on_accept(self, fd: int, _address: object) -> None:
         with suppress(OSError):
-            sock = socket.socket(fileno=fd)
-            _, uid = wire.peer_credentials(sock)
-            if uid in (0, os.geteuid()):
+            if sock := _own_connection(fd):
                 self._clients.append(CommandConnection(self._loop, sock, self._on_request, self._on_close))
-            else:
-                sock.close()
+
+    def _on_sandbox_accept(self, fd: int, _address: object) -> None:
+        if len(self._sandboxed) >= MAX_CONNECTIONS:
+            os.close(fd)
+            return
+        with suppress(OSError):
+            if sock := _own_connection(fd):
+                client = CommandConnection(self._loop, sock, self._on_sandbox_request, self._on_close, is_sandboxed=True)
+                self._sandboxed[client] = SandboxRequests(self._state, self._runner)
+                self._clients.append(client)
+
+    def _on_sandbox_request(self, client: CommandConnection, message: wire.Message) -> None:
+        client.begin_answer(message)
+        try:
+            client.send_result(self._sandboxed[client].answer(message, is_ending=self._is_ending))
+        except SwitchError as error:
+            client.refuse(str(error))
+        self._runner.is_dirty = True
 
     def _on_request(self, client: CommandConnection, message: wire.Message) -> None:
         runner = self._runner
@@ -126,9 +173,7 @@ class _Server:
             if not client.may_control:
                 client.refuse(access.REFUSAL)
                 return
-        client.answered += 1
-        if isinstance(follows := message.get("follow", client.follows), list | None):
-            client.follows = follows
+        client.begin_answer(message)
         match message:
             case {"op": "up", "plan": fields, "start": start, "restart": restart, "env": env}:
                 plan = Plan.from_json(fields)
@@ -140,7 +185,7 @@ class _Server:
             case {"op": "input", "text": text}:
                 runner.pass_input(client.follows, text.encode("latin-1"))
             case {"op": "hold"}:
-                client.holds = True
+                client.holds = client.may_restart = True
             case {"op": "keep"}:
                 self._is_kept = True
             case {"op": "release"}:
@@ -153,12 +198,14 @@ class _Server:
 
     def _on_close(self, client: CommandConnection) -> None:
         self._clients.remove(client)
+        self._sandboxed.pop(client, None)
         self._release(client)
 
     def _release(self, client: CommandConnection) -> None:
         held, client.holds = client.holds, False
         if held and not self._is_kept and not any(other.holds for other in self._clients):
             self._shut_down(STOP_TIMEOUT)
+        self._runner.is_dirty |= held
 
     def _shut_down(self, timeout: float) -> None:
         self._is_ending = True
@@ -181,7 +228,7 @@ class _Server:
             "warning": self._warning,
             "parts": [row._asdict() for row in rows],
             "kept": self._is_kept,
-            "ending": self._is_ending or (self._is_started and not (runner.is_active or runner.is_dirty)),
+            "ending": self._is_ending or (self._is_started and not self._has_work()),
             "ended": ended,
             "input": True,
             "sandbox": runner.plan.sandbox_digest,

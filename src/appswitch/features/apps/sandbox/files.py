@@ -64,7 +64,8 @@ def resolve(sandbox: Sandbox, option: str, text: str) -> str:
     real_path = os.path.realpath(path)
     if may_redirect(sandbox, path) and not sandbox.may_write(real_path):
         raise SwitchError(
-            f"{option}: {text} leads to {real_path} by a link that the sandbox can change: name that path if you mean it"
+            f"{option}: {text} leads to {real_path} by a link that the sandbox can change: if you mean it, "
+            "name that path"
         )
     return real_path
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.control import requests
-from appswitch.features.apps.supervisor import app_query
+from appswitch.features.apps.supervisor import app_query, runner_request
 from appswitch.features.apps.supervisor.focus import Focus
 from appswitch.features.apps.supervisor.open_request import OpenRequests
 from appswitch.features.apps.supervisor.program_ports import ProgramPorts
+from appswitch.features.sandbox.supervisor.extension import Sandboxes
 from appswitch.model.options.exposure import Exposure
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.children.child import Child
@@ -23,9 +26,10 @@ class Applications(SupervisorExtension):
 
     provides = ProgramFeature.OPENED_PORTS
 
-    def __init__(self, context: SupervisorContext, programs: ProgramControl) -> None:
+    def __init__(self, context: SupervisorContext, programs: ProgramControl, sandboxes: Sandboxes) -> None:
         self._program_ports = ProgramPorts(context, programs.save)
         self._focus = Focus(context, programs.save, self._program_ports.update)
+        sandboxes.on(requests.ConnectToRunner, partial(runner_request.handle, context))
         self._open_requests = OpenRequests(context, programs.save, programs.remove, self._focus.update)
 
     def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:

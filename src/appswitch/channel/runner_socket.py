@@ -1,0 +1,36 @@
+"""The socket at which the runner of a sandboxed application serves the commands from inside its sandbox.
+
+It has an abstract address in the host's network namespace, which no sandbox can reach. The switch connects for a
+program of that application, and hands the connection to the program.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+
+_BACKLOG = 16
+
+
+def _address(run_dir: str, uid: int, copy_digest: str) -> str:
+    folder = os.stat(run_dir)
+    return f"\0appswitch-runner/{folder.st_dev}/{folder.st_ino}/{uid}/{copy_digest}"
+
+
+def _new_socket() -> socket.socket:
+    return socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+
+
+def listen(run_dir: str, copy_digest: str) -> socket.socket:
+    """Return the runner's listener. Raises OSError."""
+    with _new_socket() as sock:
+        sock.bind(_address(run_dir, os.geteuid(), copy_digest))
+        sock.listen(_BACKLOG)
+        return sock.dup()
+
+
+def connect(run_dir: str, uid: int, copy_digest: str) -> socket.socket:
+    """Connect without blocking. Any user could listen there, so check the peer. Raises OSError."""
+    with _new_socket() as sock:
+        sock.connect(_address(run_dir, uid, copy_digest))
+        return sock.dup()

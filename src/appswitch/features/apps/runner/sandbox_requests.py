@@ -1,0 +1,67 @@
+"""Answers the commands that run inside a copy's sandbox. Their requests are untrusted, and carry no plan and no path.
+
+    watch    {follow}; only subscribes to events
+    ps       answers with the rows of `app ps`
+    logs     {keys, tail, until}; answers with the first stored lines of these parts
+    more     answers with the next stored lines, or with none at their end
+    restart  {keys}; restarts these parts as they were planned
+An answer is a `result` event.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
+from appswitch.features.apps import listing, logs
+from appswitch.features.apps.logs import LogLine
+from appswitch.features.apps.runner.runner import Runner
+from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.linux.process import procfs
+
+MAX_CONNECTIONS = 16
+_LINES_PER_ANSWER = 2000
+_MAX_TAIL = 10**9
+
+
+class SandboxRequests:
+    """The requests of one connection."""
+
+    def __init__(self, state: StateDir, runner: Runner) -> None:
+        self._state = state
+        self._runner = runner
+        self._lines: Iterator[LogLine] = iter(())
+
+    def answer(self, message: wire.Message, *, is_ending: bool) -> object:
+        """Carry out a request, and return its result. Raises SwitchError to refuse it."""
+        runner = self._runner
+        match message:
+            case {"op": "watch"}:
+                return None
+            case {"op": "ps"}:
+                record = CopyRecord(runner.plan.name, runner.plan.file, boot=procfs.boot_id(), parts=runner.rows())
+                return listing.rows(record, listing.observe(self._state.run_dir, record), has_runner=True)
+            case {"op": "logs", "keys": list(keys), "tail": int() | None as tail, "until": float(until)}:
+                limit = None if tail is None else min(max(tail, 0), _MAX_TAIL)
+                self._lines = logs.read(self._state.logs, self._known(keys), limit, until)
+                return self._next_lines()
+            case {"op": "more"}:
+                return self._next_lines()
+            case {"op": "restart", "keys": list(keys)}:
+                if is_ending:
+                    raise SwitchError(f"{runner.plan.name} is stopping: run `appswitch app up` outside the sandbox")
+                runner.restart(self._known(keys))
+                return None
+        raise SwitchError("a sandbox can only list, read the logs of, and restart its application's parts")
+
+    def _known(self, keys: list[object]) -> list[str]:
+        """Return those of the keys that name a part of the plan."""
+        return [key for key in self._runner.plan.parts if key in keys]
+
+    def _next_lines(self) -> list[LogLine]:
+        try:
+            return list(islice(self._lines, _LINES_PER_ANSWER))
+        except OSError as error:
+            raise SwitchError(f"the logs cannot be read ({error.strerror}): try again") from None
