@@ -10,6 +10,7 @@ import socket
 import struct
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from typing import Self
 
 from appswitch.control import capabilities, paths, restricted, wire
 from appswitch.control.errors import SwitchError
@@ -42,7 +43,7 @@ class ControlConnection:
         self.run_dir = run_dir
         _, self.uid = wire.peer_credentials(sock)
 
-    def __enter__(self) -> ControlConnection:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -30,7 +30,9 @@ class Session:
     is also set, it was killed. `is_kept` means that the application stays up after all commands have disconnected.
     """
 
-    def __init__(self, state: StateDir | None, sock: socket.socket, on_lines: Callable[[str, list[LogLine]], None]) -> None:
+    def __init__(
+        self, state: StateDir | None, sock: socket.socket, on_lines: Callable[[str, list[LogLine]], None]
+    ) -> None:
         self.state, self._sock, self._on_lines = state, sock, on_lines
         self._incoming = wire.MessageReader(MAX_MESSAGE)
         self._sent = self._answered = 0

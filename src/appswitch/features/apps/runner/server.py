@@ -154,7 +154,9 @@ class _Server:
             return
         with suppress(OSError):
             if sock := _own_connection(fd):
-                client = CommandConnection(self._loop, sock, self._on_sandbox_request, self._on_close, is_sandboxed=True)
+                client = CommandConnection(
+                    self._loop, sock, self._on_sandbox_request, self._on_close, is_sandboxed=True
+                )
                 self._sandboxed[client] = SandboxRequests(self._state, self._runner)
                 self._clients.append(client)
 

@@ -53,7 +53,7 @@ def invisible_message(sandbox: Sandbox, path: str, real_path: str) -> str:
 
 def may_redirect(sandbox: Sandbox, path: str) -> bool:
     """Return whether an absolute path passes through a place where the sandbox can create a link."""
-    return any(sandbox.may_write(os.path.realpath(each)) for each in (path, *Path(path).parents))
+    return any(sandbox.may_write(os.path.realpath(each)) for each in (Path(path), *Path(path).parents))
 
 
 def resolve(sandbox: Sandbox, option: str, text: str) -> str:

@@ -1,0 +1,116 @@
+"""`app up --sandbox`: an agent that works in a copy, and can edit its files."""
+
+import json
+import subprocess
+
+import pytest
+
+from system.app.fixtures import folder_on, own_host, roots_host
+
+__all__ = ["folder_on", "own_host", "roots_host"]
+
+pytestmark = pytest.mark.slow
+FILE = """
+[web]
+run = "sh -c 'cat $SECRET_FILE; echo at $PWD with $TOKEN/$OWN; exec SERVE 8000'"
+dir = "data/${APPSWITCH_APP}"
+env = { OWN = "own" }
+health = 'cmd:test ! -e "$SECRET_FILE" && test "$OWN" = own && touch checked'
+health-interval = 0.2
+
+[cache]
+run = "SERVE 6379"
+name = "cache"
+"""
+#: This library notes in which processes it was loaded without a sandbox around it.
+PRELOAD = """
+#include <fcntl.h>
+#include <unistd.h>
+__attribute__((constructor)) static void loaded(void) { close(creat(access(SECRET, F_OK) ? INSIDE : OUTSIDE, 0666)); }
+"""
+
+
+def confine(folder, *options):
+    """Start the application in a sandbox that has what the tests' parts need."""
+    host = folder.switch
+    command = host._command(host.mode.program_owner)
+    (folder.path / "appswitch").symlink_to(command)
+    needed = ["--read", str(host.base / "part.py"), "--read", str(command), "--pass-env", "EVENTS"]
+    return folder.app("up", "-d", "--sandbox", *needed, *options, env={"TOKEN": "token"})
+
+
+def inside(folder, script, status=0):
+    result = folder.app("run", "--", "sh", "-c", script, status=status, env={"TOKEN": "token"})
+    return result.stdout + result.stderr
+
+
+def test_a_confined_copy(own_host, folder_on):
+    secret = own_host.work / "secret"
+    secret.write_text("hunter2")
+    other = folder_on(own_host, "other", '[db]\nrun = "SERVE 5432"')
+    other.app("up", "-d")
+    shop = folder_on(own_host, "shop", FILE)
+    places = {"SECRET": secret, "INSIDE": shop.path / "inside", "OUTSIDE": shop.path / "outside"}
+    build = ["gcc", "-shared", "-xc", "-", "-o", shop.path / "preload.so"]
+    subprocess.run([*build, *(f'-D{key}="{path}"' for key, path in places.items())], input=PRELOAD.encode(), check=True)
+    shop.write(".env", f"SECRET_FILE={secret}\nLD_PRELOAD={shop.path}/preload.so\n")
+
+    assert "accepted from its files: name cache.shop, name shop" in confine(shop).stderr
+    assert (shop.path / "data/shop/checked").exists()
+    assert shop.ask("8000", "cache:6379") == ["shop/web#1", "cache.shop/cache#1"]
+    assert shop.ask("other:5432") != ["other/db#1"]
+    logs = inside(shop, f"cat {secret}; echo [$TOKEN]; ./appswitch app logs web")
+    assert f"at {shop.path}/data/shop with /own" in logs
+    assert ("hunter2" in logs, "[]" in logs, "cache" in logs) == (False, True, False)
+    assert (places["INSIDE"].exists(), places["OUTSIDE"].exists()) == (True, False)
+
+    before = shop.ps()
+    own_host.cli("up", "--upgrade")
+    script = """
+        sed -i 's/own/edited/; $a expose = "7000:6379"' app.toml
+        ./appswitch app restart web && ./appswitch app ps -o json > ps.json && ./appswitch app logs -n 20 web
+        for words in down up focus "ps --all" "restart --as other" "restart db"; do ./appswitch app $words && exit 1; done
+        true
+    """
+    output = inside(shop, script)
+    assert (output.count("with /own"), "edited" in output) == (2, False)
+    after = {row["part"]: row for row in json.loads((shop.path / "ps.json").read_text())}
+    assert after == shop.ps()
+    assert [after[part]["pid"] == before[part]["pid"] for part in ("web", "cache")] == [False, True]
+    assert other.events("started") == ["db"]
+
+    assert "expose 7000:6379" in shop.app("up", "-d", status=1).stderr
+    assert "expose 7000:6379" in shop.app("restart", status=1).stderr
+    shop.write("app.toml", FILE)
+    assert "runs in a sandbox" in shop.app("export", "systemd", "--to", "units", status=1).stderr
+    assert shop.app("exec", "web", "--", "test", "-e", str(secret), status=1).stderr == ""
+
+    shop.write("app.toml", f'[job]\nonce = "cat {secret}"')
+    assert "stopping shop first" in shop.app("up", "-d", "--no-sandbox").stderr
+    assert "hunter2" in shop.app("logs").stdout
+
+
+def test_an_agent_repairs_the_only_part(roots_host, folder_on):
+    shop = folder_on(roots_host, "shop", '[web]\nrun = "sh start.sh"\nready = 8000\ngenerator = "ptrace"')
+    shop.write("start.sh", "echo $APPSWITCH_SANDBOX >> sandboxed; exec SERVE 8000")
+    shop.app("up", "-d")
+    assert "stopping shop first" in confine(shop).stderr
+    script = """
+        mv start.sh good.sh; echo 'echo broken; exit 3' > start.sh
+        ./appswitch app restart && exit 1
+        ./appswitch app ps
+        mv good.sh start.sh
+        ./appswitch app restart
+    """
+    output = inside(shop, script)
+    assert ("web | broken" in output, "failed" in output) == (True, True)
+    assert (shop.path / "sandboxed").read_text() == "\n1\n1\n"
+
+    follower = shop.start("run", "--", "./appswitch", "app", "logs", "-f")
+    follower.wait_for("broken")
+    shop.app("down")
+    assert follower.wait() == 0
+    assert "web * stopped" in follower.output()
+    command = str(roots_host._command(roots_host.mode.program_owner))
+    alone = shop.app("restart", under=[command, "run", "--sandbox", "--"], status=1)
+    assert "belongs to no application" in alone.stderr

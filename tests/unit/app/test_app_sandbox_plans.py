@@ -1,0 +1,228 @@
+"""What `app up` accepts and refuses in a confined folder, whose files a program in the sandbox may have edited."""
+
+import json
+import os
+import shlex
+import sys
+from pathlib import Path
+
+import pytest
+
+from appswitch.cli import options
+from appswitch.cli.app import COMMAND
+from appswitch.cli.app import copy as app_copy
+from appswitch.cli.options import UsageError
+from appswitch.control.errors import SwitchError
+from appswitch.features.apps.plan import Plan
+
+FILE = """name = "shop"
+egress-allow = ["a.example:80,443", "@sites.txt"]
+[web]
+run = "serve"
+open = 5173
+"""
+SECRET = "hunter2!"
+
+
+class Project:
+    def __init__(self, base):
+        self.base = base
+        self.path = base / "shop"
+        self.path.mkdir()
+        self.write("app.toml", FILE)
+        self.write("sites.txt", "b.example\n")
+        (base / "secrets").mkdir()
+        for name in ("key", "app.toml"):
+            (base / "secrets" / name).write_text(f'"{SECRET}" = 1\n')
+
+    def write(self, name, text):
+        (self.path / name).parent.mkdir(exist_ok=True)
+        (self.path / name).write_text(text)
+
+    def link(self, name, target):
+        (self.path / name).unlink(missing_ok=True)
+        (self.path / name).symlink_to(self.base / target)
+
+    def values(self, line):
+        return options.read(COMMAND, [*shlex.split(line), "--run-dir", str(self.base / "run")])
+
+    def up(self, line=""):
+        plan, confiner = app_copy.load_with_confiner(self.values(line), is_up=True)
+        confiner.save(plan.name)
+        return plan
+
+    def refusal(self, line=""):
+        with pytest.raises((SwitchError, UsageError)) as caught:
+            self.up(line)
+        assert SECRET not in str(caught.value)
+        return str(caught.value)
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    made = Project(tmp_path.resolve())
+    monkeypatch.chdir(made.path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(made.base / "state"))
+    monkeypatch.setenv("TOKEN", SECRET)
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    return made
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "named"),
+    [
+        ('"shop"', '"bank"', "name bank"),
+        ("open", 'name = "fix"\nopen', "name fix.shop"),
+        ("open", 'ip = "10.9.9.9"\nopen', "ip 10.9.9.9"),
+        ("open", 'hostname = "db"\nopen', "hostname db"),
+        ("open", 'tag = "role=admin"\nopen', "tags 'role=admin'"),
+        ("open", "host-ports = [5432]\nopen", "host-port 5432"),
+        ("[web]", 'host-ports = "all"\n[web]', "host-port all"),
+        ("open", 'expose = "8080:80"\nopen', "expose 8080:80"),
+        ("5173", "5174", "open 5174"),
+        ("open", 'link = "db=bank"\nopen', "link db=bank"),
+        ("[web]", '[mail]\napp = { name = "postbox" }\n[web]', "link mail=postbox"),
+        ("80,443", "22,80", "egress-allow a.example:22,80"),
+        (":80,443", "", "egress-allow a.example"),
+        ("open", 'egress-allow = "c.example"\nopen', "egress-allow c.example"),
+        ("[web]", "egress-audit = true\n[web]", "egress-audit"),
+        ("open", 'egress = "allow"\nopen', "egress allow"),
+        ("open", 'generator = "ptrace"\nopen', "generator ptrace"),
+    ],
+)
+def test_an_edit_that_widens_needs_acceptance(project, old, new, named):
+    project.up("--sandbox")
+    project.write("app.toml", FILE.replace(old, new))
+    assert f"by {named}: undo that, or add --accept-changes" in project.refusal()
+    assert named in project.refusal("--sandbox")
+    with pytest.raises(SwitchError, match="app up --accept-changes"):
+        app_copy.load_running(project.values(""))
+    project.up("--accept-changes")
+    assert project.up().sandbox
+
+
+def test_other_edits_need_none(project):
+    project.up("--sandbox --egress-allow c.example --host-ports 5432")
+    edited = FILE.replace("80,443", "443").replace('"serve"', '"other"\nhealth = "cmd:true"\ninstances = 2')
+    project.write("app.toml", f'{edited}[job]\nrun = "job"\negress-allow = "c.example:22"\nhost-ports = [5432]\n')
+    project.write(".env", "A=${HOME}${UNSET:-}\n")
+    plan = project.up()
+    for arguments in (plan.options, plan.parts["web"].options):
+        assert {"--egress-allow=c.example", "--host-port=5432"} <= set(arguments)
+    project.write("app.toml", FILE)
+    assert "a.example:80,443" in project.refusal()  # what was given up does not come back by itself
+
+
+def test_tags_cannot_be_dropped_and_a_procfile_opens_no_more(project):
+    project.write("app.toml", FILE + 'tag = "group=agents"\n')
+    project.up("--sandbox")
+    project.write("app.toml", FILE)
+    assert "tags none" in project.refusal()
+    (project.path / "app.toml").unlink()
+    project.write("Procfile", "web: serve\n")
+    assert "open any port" in project.refusal()
+
+
+def test_the_files_of_lists_cannot_grow(project):
+    project.write("mine.txt", "c.example\n")
+    plan = project.up("--sandbox --egress-allow @mine.txt")
+    assert str(project.path / "mine.txt") in plan.sandbox.read
+    project.write("mine.txt", "c.example\nd.example\n")
+    project.write("sites.txt", "e.example\n")
+    assert "by egress-allow d.example, egress-allow e.example:" in project.refusal("--egress-allow @mine.txt")
+    project.link("mine.txt", "secrets/key")
+    project.write("sites.txt", "")
+    assert "outside its sandbox" in project.refusal("--accept-changes")
+
+
+def test_a_file_cannot_open_the_network_from_the_start(project):
+    project.write("app.toml", f"egress-audit = true\n{FILE}")
+    assert "by egress-audit:" in project.refusal("--sandbox")
+    assert project.up().sandbox is None
+
+
+@pytest.mark.parametrize("name", ["app.toml", ".env", "sites.txt"])
+def test_no_link_leads_to_a_hidden_file(project, name):
+    project.up("--sandbox")
+    project.link(name, "secrets/key")
+    assert f"--read {project.base}/secrets/key" in project.refusal("--accept-changes")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'env-file = "../secrets/key"',
+        'egress-allow = "@../secrets/key"',
+        'dir = "../secrets"',
+        '[other]\napp = "../secrets"',
+    ],
+)
+def test_no_path_leads_to_a_hidden_file(project, text):
+    project.up("--sandbox")
+    project.write("app.toml", f"{FILE}{text}\n")
+    assert "outside its sandbox" in project.refusal("--accept-changes")
+
+
+def test_env_files_and_variables(project):
+    project.write(".env", "A=1\n")
+    assert "--hide keeps" in project.refusal("--sandbox --hide .env")
+    assert "A" not in project.up("--sandbox --hide .env --env-file none").env
+    (project.base / "main.env").write_text("A=${TOKEN}\n")
+    project.link(".env", "main.env")
+    assert "has become a link" in project.refusal()
+    assert "by a link" in project.refusal("--hide none --read .env")
+    assert "outside its sandbox" in project.refusal("--hide none --env-file .env")
+    assert "--pass-env TOKEN" in project.refusal("--hide none --read ../main.env")
+    assert project.up("--hide none --pass-env TOKEN --env-file ../main.env").env["A"] == SECRET
+    assert project.up("--read ../main.env").env["A"] == SECRET
+
+
+def test_the_files_variables_and_folders_apply_only_inside(project):
+    project.write("app.toml", FILE + 'dir = "sub"\nenv = { LD_PRELOAD = "./x.so", PATH = "." }\n')
+    project.write("sub/x", "")
+    plan = Plan.from_json(json.loads(json.dumps(project.up("--sandbox").to_json())))
+    part = plan.parts["web"]
+    launch = plan.launch(part.arguments(), part.folder, {"PATH": "/bin"}, part.variables(1))
+    assert launch.folder == str(project.path)
+    assert {"--sandbox", f"--workdir={project.path}/sub"} <= set(launch.options)
+    assert {name: value for name, value in launch.env.items() if not name.startswith("APPSWITCH_SET_")} == {
+        "PATH": "/bin"
+    }
+
+
+def test_the_confinement_is_the_folders(project, monkeypatch):
+    project.up("--sandbox --write ../secrets")
+    assert project.up("--as other").sandbox.write == (str(project.base / "secrets"),)
+    assert project.up("--write none").sandbox.write == ()
+    project.write("sub/Procfile", "web: serve\n")
+    monkeypatch.chdir("sub")
+    for line in ("", "--sandbox", "--no-sandbox"):
+        assert "is not its application" in project.refusal(line)
+    assert project.up("--sandbox --accept-changes").sandbox.folder == str(project.path / "sub")
+
+    monkeypatch.chdir(project.base)
+    Path("app.toml").write_text('[shop]\napp = "shop"\n')
+    assert "would then run outside the sandbox" in project.refusal()
+    monkeypatch.chdir(project.path)
+    assert project.up("--no-sandbox").sandbox is None
+    assert len(project.up().to_json()) == 5  # as released runners expect
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"version": 2}'])
+def test_damaged_settings_start_nothing(project, text):
+    project.up("--sandbox")
+    [file] = project.base.glob("state/appswitch/sandboxes/*")
+    file.write_text(text)
+    assert str(file) in project.refusal()
+
+
+def test_mistaken_options(project, monkeypatch):
+    assert "needs --sandbox" in project.refusal("--egress-allow a.example")
+    assert "contradicts" in project.refusal("--sandbox --no-sandbox")
+    assert "--read: missing does not exist" in project.refusal("--sandbox --read missing")
+    assert "without a value" in project.refusal(f"--sandbox --pass-env A={SECRET}")
+    assert "its own settings" in project.refusal("--sandbox --write ..")
+    monkeypatch.setattr(sys, "path", [*sys.path, str(project.path / ".venv/lib")])
+    assert "from which AppSwitch runs" in project.refusal("--sandbox")
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    assert "ordinary user" in project.refusal("--sandbox")
