@@ -48,7 +48,7 @@ def main(values: Values) -> int:
     user = _find_user(values.one("--user"))
     sandbox_request.check(values, user.uid if user else os.geteuid())
     try:
-        path = execution.find_program(argv[0], os.environ)
+        path = _find_program(values)
         confine.check_nested()
         spec = run_arguments.spec_of(values)
         if spec.egress_allow:
@@ -77,7 +77,7 @@ def main(values: Values) -> int:
                 attach(partial(_confine_for_kernel, stack, user, environment), [])
             if user is not None:
                 environment = _become_user(user, environment)
-                path = execution.find_program(argv[0], os.environ)  # search again, with the new user's permissions
+                path = _find_program(values)  # search again, with the new user's permissions
             _check_readable(path, switch)
             sandbox = _plan_sandbox(values, environment, path, switch) if spec.sandbox else None
             if spec.generator != _KERNEL:
@@ -86,6 +86,7 @@ def main(values: Values) -> int:
                 for warning in sandbox.enter(allow_renames=spec.allow_renames):
                     warn(warning)
                 environment = sandbox.environment
+                path = sandbox.find_program(argv[0])
             if runner is not None:
                 runner.start(environment)
             execution.exec_program(path, argv, environment)
@@ -96,6 +97,11 @@ def main(values: Values) -> int:
         return print_stderr(str(error), execution.EXIT_NOT_EXECUTABLE)
     except (confine.LaunchError, sandbox_request.SandboxError) as error:
         return print_stderr(str(error), execution.EXIT_FAILURE)
+
+
+def _find_program(values: Values) -> str:
+    """Return the file to execute, or "" if it is to be looked up inside the sandbox."""
+    return "" if values.flag("--workdir") else execution.find_program(values.args[0], os.environ)
 
 
 def _read_allow_list(values: tuple[str, ...]) -> str:
@@ -252,7 +258,7 @@ def _open_trace(path: str | None, uid: int) -> list[int]:
 
 def _check_readable(path: str, switch: ControlConnection) -> None:
     """Raise LaunchError for an unreadable executable, whose process only root's switch can access (ptrace(2))."""
-    if switch.uid != 0 and not os.access(path, os.R_OK):
+    if path and switch.uid != 0 and not os.access(path, os.R_OK):
         raise confine.LaunchError(
             f"you cannot read {path}, so your own switch cannot serve it: make it readable, or run it under "
             "root's switch"

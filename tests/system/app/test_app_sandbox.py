@@ -19,7 +19,7 @@ health = 'cmd:test ! -e "$SECRET_FILE" && test "$OWN" = own && touch checked'
 health-interval = 0.2
 
 [cache]
-run = "SERVE 6379"
+run = "SERVE 0.0.0.0:6379"
 name = "cache"
 """
 #: This library notes in which processes it was loaded without a sandbox around it.
@@ -47,7 +47,7 @@ def inside(folder, script, status=0):
 def test_a_confined_copy(own_host, folder_on):
     secret = own_host.work / "secret"
     secret.write_text("hunter2")
-    other = folder_on(own_host, "other", '[db]\nrun = "SERVE 5432"')
+    other = folder_on(own_host, "other", '[db]\nrun = "SERVE 0.0.0.0:5432"')
     other.app("up", "-d")
     shop = folder_on(own_host, "shop", FILE)
     places = {"SECRET": secret, "INSIDE": shop.path / "inside", "OUTSIDE": shop.path / "outside"}
@@ -69,7 +69,9 @@ def test_a_confined_copy(own_host, folder_on):
     script = """
         sed -i 's/own/edited/; $a expose = "7000:6379"' app.toml
         ./appswitch app restart web && ./appswitch app ps -o json > ps.json && ./appswitch app logs -n 20 web
-        for words in down up focus "ps --all" "restart --as other" "restart db"; do ./appswitch app $words && exit 1; done
+        for words in down up focus "ps --all" "restart --as other" "restart db"; do
+            ./appswitch app $words && exit 1
+        done
         true
     """
     output = inside(shop, script)
@@ -107,7 +109,7 @@ def test_an_agent_repairs_the_only_part(roots_host, folder_on):
     assert (shop.path / "sandboxed").read_text() == "\n1\n1\n"
 
     follower = shop.start("run", "--", "./appswitch", "app", "logs", "-f")
-    follower.wait_for("broken")
+    follower.wait_output("broken")
     shop.app("down")
     assert follower.wait() == 0
     assert "web * stopped" in follower.output()

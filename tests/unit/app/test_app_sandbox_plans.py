@@ -73,7 +73,7 @@ def project(tmp_path, monkeypatch):
     [
         ('"shop"', '"bank"', "name bank"),
         ("open", 'name = "fix"\nopen', "name fix.shop"),
-        ("open", 'ip = "10.9.9.9"\nopen', "ip 10.9.9.9"),
+        ("open", 'ip = "10.9.9.9"\nopen', "ip 10.9.9.9, name web.shop"),
         ("open", 'hostname = "db"\nopen', "hostname db"),
         ("open", 'tag = "role=admin"\nopen', "tags 'role=admin'"),
         ("open", "host-ports = [5432]\nopen", "host-port 5432"),

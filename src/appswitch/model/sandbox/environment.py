@@ -33,3 +33,9 @@ def filtered(inherited: dict[bytes, bytes], also: list[str]) -> dict[bytes, byte
     """Return the program's environment. `also` has the names of --pass-env."""
     names = {name.encode(errors="surrogateescape") for name in (*PASSED, *also)}
     return {name: value for name, value in inherited.items() if name in names} | {MARKER.encode(): b"1"}
+
+
+def unprefixed(inherited: dict[bytes, bytes], prefix: str) -> dict[bytes, bytes]:
+    """Return the variables whose names start with the prefix of --env-prefix, without that."""
+    start = prefix.encode(errors="surrogateescape")
+    return {name[len(start) :]: value for name, value in inherited.items() if name.startswith(start) and name != start}

@@ -10,6 +10,10 @@ OPTIONS = (
     Option("--write", "PATH", "with --sandbox: also let it change this file or folder", many=True),
     Option("--hide", "PATH", "with --sandbox: show this file or folder as empty", many=True),
     Option("--pass-env", "NAME", "with --sandbox: also pass it this environment variable", many=True),
+    Option(
+        "--env-prefix", "PREFIX", "with --sandbox: pass each variable PREFIXNAME as NAME, which `run` itself ignores"
+    ),
+    Option("--workdir", "DIR", "with --sandbox: once inside, create this folder, change to it, and look for CMD"),
 )
 
 
@@ -29,6 +33,8 @@ class SandboxRequest:
         self.write = values.all("--write")
         self.hide = values.all("--hide")
         self.pass_env = values.all("--pass-env")
+        self.env_prefix = values.one("--env-prefix")
+        self.workdir = values.one("--workdir")
         #: The program must not edit the files of its allow list.
         self.list_files = [value[1:] for value in values.all("--egress-allow") if value.startswith("@")]
 
@@ -51,6 +57,9 @@ def check(values: Values, uid: int) -> None:
         return
     if uid == 0:
         raise UsageError("--sandbox cannot confine root, who could undo it: add --user with an ordinary user")
+    for name in ("--env-prefix", "--workdir"):
+        if values.one(name) == "":  # an empty prefix would pass every variable
+            raise UsageError(f"{name} needs a value: is a variable unset?")
     for name in values.all("--pass-env"):
         try:
             environment.check_name(name)

@@ -33,7 +33,7 @@ def main(arguments: list[str]) -> int:
         sandbox = Sandbox(SandboxRequest(values), _inherited_environment(), program, run_dir, fds)
         for warning in sandbox.enter():
             os.write(2, diagnostics.line(diagnostics.warning(warning)))
-        execution.exec_program(program, values.args, sandbox.environment)
+        execution.exec_program(sandbox.find_program(values.args[0]), values.args, sandbox.environment)
     except execution.NotFound as error:
         return _fail(str(error), execution.EXIT_NOT_FOUND)
     except execution.NotExecutable as error:

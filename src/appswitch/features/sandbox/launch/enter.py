@@ -8,6 +8,7 @@ import stat
 from appswitch.features.sandbox.launch import paths
 from appswitch.features.sandbox.launch.root import NewRoot
 from appswitch.features.sandbox.launch.survey import Survey
+from appswitch.launch import execution
 from appswitch.linux import libc
 from appswitch.linux.events import inotify
 from appswitch.linux.isolation import landlock
@@ -36,7 +37,9 @@ class Sandbox:
     ) -> None:
         self.fds = fds
         decoded = {os.fsdecode(name): os.fsdecode(value) for name, value in environment.items()}
-        survey = Survey(request, decoded, program, run_dir)
+        self._workdir = request.workdir
+        self._program = "" if request.workdir else program
+        survey = Survey(request, decoded, self._program, run_dir)
         self._working_folder = survey.working_folder
         self._layout = survey.layout
         self._mounts = survey.layout.mounts()
@@ -44,6 +47,8 @@ class Sandbox:
         self._layout.links |= run_dir_links
         #: The program's environment.
         self.environment = variables.filtered(environment, request.pass_env) | {b"HOME": os.fsencode(survey.home)}
+        if request.env_prefix:
+            self.environment |= variables.unprefixed(environment, request.env_prefix)
         self._warnings = survey.warnings
 
     def enter(self, *, allow_renames: bool = False) -> list[str]:
@@ -68,7 +73,29 @@ class Sandbox:
                 f"the sandbox cannot be built ({error.strerror or error}): it needs to mount file systems in a user "
                 "namespace, so allow that in the container or security profile around it"
             ) from None
+        if self._workdir:
+            self._change_folder(self._workdir)
         return self._warnings if confines_signals else [*self._warnings, _SIGNALS_WARNING]
+
+    def find_program(self, name: str) -> str:
+        """Return the file to execute, after `enter`. Raises NotFound or NotExecutable.
+
+        With --workdir, it is looked up inside the sandbox, so that the command's path makes nothing visible.
+        """
+        if self._program:
+            return self._program
+        search_path = self.environment.get(b"PATH")
+        return execution.find_program(name, {} if search_path is None else {"PATH": os.fsdecode(search_path)})
+
+    def _change_folder(self, path: str) -> None:
+        try:
+            os.makedirs(path, exist_ok=True)
+            os.chdir(path)
+            self.environment[b"PWD"] = os.getcwdb()
+        except OSError as error:
+            raise SandboxError(
+                f"{path} cannot be the working folder ({error.strerror}): choose one that the sandbox can write"
+            ) from None
 
     def _change_root(self) -> None:
         # The switch needs these two, when the host replaces /etc/resolv.conf or /etc/hosts (`launch.host_files`).
