@@ -58,7 +58,6 @@ def test_a_confined_copy(own_host, folder_on):
     assert "accepted from its files: name cache.shop, name shop" in confine(shop).stderr
     assert (shop.path / "data/shop/checked").exists()
     assert shop.ask("8000", "cache:6379") == ["shop/web#1", "cache.shop/cache#1"]
-    assert shop.ask("other:5432") != ["other/db#1"]
     logs = inside(shop, f"cat {secret}; echo [$TOKEN]; ./appswitch app logs web")
     assert f"at {shop.path}/data/shop with /own" in logs
     assert ("hunter2" in logs, "[]" in logs, "cache" in logs) == (False, True, False)

@@ -25,6 +25,7 @@ from appswitch.features.apps.sandbox.store import Confinement, Store
 from appswitch.launch import allow_list_file
 from appswitch.model.options import allow_list
 from appswitch.model.sandbox import environment, layout
+from appswitch.model.sandbox.request import SandboxError
 
 _ON = "--sandbox"
 _OFF = "--no-sandbox"
@@ -209,7 +210,7 @@ def _path(sandbox: Sandbox, option: str, text: str) -> str:
     path = files.resolve(sandbox, option, text)
     try:
         layout.check_grant(option, path)
-    except layout.LayoutError as error:
+    except SandboxError as error:
         raise SwitchError(str(error)) from None
     return path
 
