@@ -124,8 +124,8 @@ class Listening(Message, op="listening"):
     request: int
 
 
-class Tagged(Message, op="tagged"):
-    """Acknowledges the `SetTags` with this `request` ID."""
+class Applied(Message, op="tagged"):
+    """Acknowledges the `SetTags` or `SetAllowList` with this `request` ID."""
 
     request: int
 
@@ -173,6 +173,7 @@ class AttachProgram(Message, op="attach_program"):
     fallback: Fd | None = None
     tcp_tables: Sequence[Fd] = ()  # the files that such a program sees as /proc/net/tcp and tcp6
     signal_tracer: Fd | None = None  # the socket to its signal tracer
+    report: Fd | None = None  # the socket to its reporter of denials (`--egress-report`)
 
 
 class AttachSignalTracer(Message, op="attach_signal_tracer"):
@@ -254,6 +255,8 @@ class AttachDevice(Message, op="attach_device"):
     egress_allow: str = ""  # as in `ProgramOptions`
     egress_audit: bool = False
     proxies: Proxies = NO_PROXIES
+    sandbox: bool = False
+    report: Fd | None = None  # as in `AttachProgram`
 
 
 class DetachDevice(Message, op="detach_device"):
@@ -263,6 +266,12 @@ class DetachDevice(Message, op="detach_device"):
 class SetTags(Message, op="set_tags"):
     number: int
     tags: Tags
+    request: int
+
+
+class SetAllowList(Message, op="set_allow_list"):
+    number: int
+    egress_allow: str  # as in `ProgramOptions`
     request: int
 
 

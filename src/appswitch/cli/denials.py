@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Sequence
+
 from appswitch.cli import listing
 from appswitch.cli.ask import ask
 from appswitch.cli.listing import Columns
+from appswitch.cli.main import print_stderr
 from appswitch.cli.options import Command, Option, UsageError, Values
 from appswitch.cli.output import Row, local_time
+from appswitch.control import restricted
 from appswitch.control.requests import ListDenials
 
+_MAX_ADVICE = 5
 _EXIT_CODE = Option("--exit-code", "", "exit with 1 if any denial is listed, for example to fail a CI job")
 
 
@@ -30,13 +36,24 @@ _COLUMNS = Columns(
 
 
 def main(values: Values) -> int:
-    if not values.flag(_EXIT_CODE.name):
-        return listing.show(values, _COLUMNS, lambda: ask(values, ListDenials()))
     if values.flag("--watch"):
-        raise UsageError("--exit-code and --watch are mutually exclusive: --watch does not exit")
+        if values.flag(_EXIT_CODE.name):
+            raise UsageError("--exit-code and --watch are mutually exclusive: --watch does not exit")
+        return listing.show(values, _COLUMNS, lambda: ask(values, ListDenials()))
     is_selected = listing.row_filter(_COLUMNS, values.all("--filter"))
-    rows = ask(values, ListDenials())
-    return listing.show(values, _COLUMNS, lambda: rows) or int(any(map(is_selected, rows)))
+    rows = list(filter(is_selected, ask(values, ListDenials())))
+    code = listing.show(values, _COLUMNS, lambda: rows)
+    if values.one("--output") != "json":
+        _advise(rows)
+    return code or int(values.flag(_EXIT_CODE.name) and bool(rows))
+
+
+def _advise(rows: Sequence[Row]) -> None:
+    """Print the commands that allow the latest denials of running programs."""
+    commands = list(dict.fromkeys(row["advice"] for row in reversed(rows) if row.get("advice")))
+    where = " outside the sandbox" if commands and restricted.is_inside(os.environ) else ""
+    for command in reversed(commands[:_MAX_ADVICE]):
+        print_stderr(f"to allow it without a restart, run{where}: {command}")
 
 
 COMMAND = Command(
@@ -48,8 +65,10 @@ COMMAND = Command(
     """
 A repeated denial has one line, with its latest time. `appswitch flows --verdict denied -f` shows each as it
 happens. For an allow list, the rule has the option that would allow it, and a denied DNS query has the port `dns`.
+While that program runs, the `appswitch allow` commands for the latest ones follow on standard error.
 Inside a sandbox, only that program's denials are listed.
 
 JSON: [{time (ISO 8601), client, service, destination, port, rule, program (id of the client), tags: [text], count,
-first (the time of the first), dns_name (of an outside destination, or null; port 0 is a DNS query)}].""",
+first (the time of the first), dns_name (of the destination, or null; port 0 is a DNS query), advice (that command,
+or null)}].""",
 )

@@ -21,7 +21,7 @@ FIRST_STEPS = ("appswitch run --name web -- python3 -m http.server 80", "appswit
 GROUPS = {
     "Run programs": ("run", "app", "ps", "tag", "drain", "undrain", "stop"),
     "See services and traffic": ("services", "inspect", "flows", "events", "top", "ui"),
-    "Control access": ("policy", "denials", "resolve"),
+    "Control access": ("policy", "allow", "denials", "resolve"),
     "Operate the switch": ("up", "down", "status", "config", "logs", "doctor", "daemon"),
     "Connect hosts": ("token", "join", "members", "leave", "reservations", "trust", "audit", "key"),
     "Run containers": ("container", "kubernetes"),
@@ -47,7 +47,8 @@ EXAMPLES = {
     "top": ("--all-hosts",),
     "ui": ("--port 8400",),
     "policy": ("suggest --since 1h > policy.toml", "check policy.toml", "apply policy.toml", "test web db:5432"),
-    "denials": ("",),
+    "allow": ("agent", "agent docs.example.com:443", "agent --remove @extra.txt"),
+    "denials": ("", "--exit-code --filter client=build"),
     "resolve": ("db:5432 --as web",),
     "up": ("", "--node-interface eth0 --secure", "--join TOKEN", "--upgrade"),
     "down": ("",),

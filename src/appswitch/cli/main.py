@@ -38,6 +38,7 @@ COMMANDS = {
     "undrain": "send it new connections again",
     "stop": "drain a program, then terminate it",
     "policy": "check, apply and roll back the access policy",
+    "allow": "show or change the allow list of a running program",
     "tag": "change the tags of a running program",
     "token": "create, list or revoke tokens for joining",
     "trust": "make a cluster secure, and manage its authority",
@@ -68,7 +69,7 @@ _SYNONYMS = {
     "lookup": "resolve",
 }
 #: The commands that work inside a sandbox. The switch decides what it tells them (features/sandbox/supervisor/).
-_IN_SANDBOX = ("app", "denials", "completion", "version")
+_IN_SANDBOX = ("allow", "app", "denials", "completion", "version")
 _DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
 #: The APPSWITCH_ variables that do not belong to a setting.
 _OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, MARKER, _DEBUG_VARIABLE}

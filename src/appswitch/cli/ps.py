@@ -14,16 +14,27 @@ from appswitch.model.address import pack, unpack
 from appswitch.model.identity import vip_behind
 from appswitch.text.number import whole
 
+_MAX_ENTRIES = 2
+
+
+def _allow_cell(row: Row) -> str:
+    if (entries := row.get("allow_list")) is None:
+        return ""
+    more = f" +{len(entries) - _MAX_ENTRIES}" if len(entries) > _MAX_ENTRIES else ""
+    return (" ".join(entries[:_MAX_ENTRIES]) or "none") + more
+
+
 _PROGRAM_COLUMNS = Columns(
-    "ID PID USER NAME VIP TAGS PORTS GENERATOR AGE COMMAND",
-    droppable="USER VIP AGE PID",
+    "ID PID USER NAME VIP TAGS PORTS GENERATOR ALLOW AGE COMMAND",
+    droppable="USER VIP AGE PID ALLOW",
     computed={
         **PART_CELLS,
         "PORTS": lambda row: row["services"],
         "GENERATOR": lambda row: row.get("generator") or "seccomp",
+        "ALLOW": _allow_cell,
         "AGE": lambda row: age_since(row["since"]),
     },
-    defaults=(("GENERATOR", "seccomp"),),
+    defaults=(("GENERATOR", "seccomp"), ("ALLOW", "")),
 )
 _PROBLEM_COLUMNS = Columns("ID PID PROBLEM", droppable="", computed={"PROBLEM": lambda row: row.get("problem")})
 _PORT_COLUMNS = Columns(
@@ -98,6 +109,7 @@ services: [port], generator: seccomp | ptrace | kernel, fenced}]. `part` is api 
 application, else null. The table shows GENERATOR (how calls are trapped) unless all programs use seccomp.
 `fenced` is why a program has its own worker, or null. A program that needs attention also has a `problem`. One that
 has outlived its switch must be restarted: it has a `problem`, and its id is null.
+A program whose allow list is enforced also has `allow_list`: [text], and ALLOW shows the first entries.
 With --connections: [{program (id), name, part, local, peer, peer_part (as shop/api, or null), side: client | server,
 transport: unix | tcp | remote | egress | ingress | kernel | fallback}]; local and peer have virtual IPs, as
 "ip:port". The table's PEER_NAME names programs of this host, and services of all hosts.

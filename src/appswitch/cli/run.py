@@ -23,6 +23,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
 from appswitch.launch import confine, execution
 from appswitch.launch.namespace_setup import NamespacePlan, source4
+from appswitch.model.capabilities import EGRESS_REPORT
 from appswitch.model.options import run_arguments
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.sandbox import request as sandbox_request
@@ -38,6 +39,7 @@ _MAX_ATTEMPTS = 3
 _KERNEL = "kernel"
 #: Marks a program that `appswitch app` has started.
 _MANAGED_TAG = "app.managed=true"
+_REPORT = Option("--egress-report", "", "print each denied destination once on standard error, and how to allow it")
 
 
 def main(values: Values) -> int:
@@ -64,14 +66,17 @@ def main(values: Values) -> int:
             request.user = user.uid
         if values.flag("--trace") and values.one("--generator") == _KERNEL:
             raise UsageError("--trace cannot show calls that the kernel generator answers: use `appswitch flows`")
+        if values.flag(_REPORT.name) and values.one("--generator") == _KERNEL:
+            raise UsageError("--egress-report cannot show what the kernel generator denies: use `appswitch denials`")
         runner = _health_runner(spec)
-        switch, registration = _register(values.one("--run-dir"), request, user)
+        needed = {_REPORT.name: EGRESS_REPORT} if values.flag(_REPORT.name) else {}
+        switch, registration = _register(values.one("--run-dir"), request, user, needed)
         for warning in registration.get("warnings", ()):
             warn(warning)
         with switch, ExitStack() as stack:
             environment = confine.inherited_environment()
             runner_fds = [runner.fd] if runner else []
-            attach = partial(_confine_and_attach, switch, registration, spec, values.one("--trace"), runner_fds)
+            attach = partial(_confine_and_attach, switch, registration, spec, values, runner_fds)
             if spec.generator == _KERNEL:
                 # This needs root, so it precedes the change of user.
                 attach(partial(_confine_for_kernel, stack, user, environment), [])
@@ -167,14 +172,17 @@ def _health_runner(spec: ProgramSpec) -> CheckRunner | None:
 
 
 def _register(
-    run_dir: str | None, request: RegisterProgram, user: UserAccount | None
+    run_dir: str | None, request: RegisterProgram, user: UserAccount | None, needed: Mapping[str, str]
 ) -> tuple[ControlConnection, wire.Message]:
-    """Register the program, and return the connection and the reply. Retry if the switch's supervisor dies."""
+    """Register the program, and return the connection and the reply. Retry if the switch's supervisor dies.
+
+    `needed` has the capabilities for options that are not in the request.
+    """
     for _ in range(_MAX_ATTEMPTS):
         switch = find_or_start_switch(run_dir, request)
         try:
             _check_switch_owner(switch, user)
-            client.require(switch.run_dir, capabilities.needed_to_run(request.message()))
+            client.require(switch.run_dir, {**capabilities.needed_to_run(request.message()), **needed})
             return switch, switch.request(request)
         except client.Disconnected as error:
             switch.close()
@@ -196,7 +204,7 @@ def _confine_and_attach(
     switch: ControlConnection,
     registration: wire.Message,
     spec: ProgramSpec,
-    trace_to: str | None,
+    values: Values,
     runner_fds: list[int],
     confine_process: Callable[[NamespacePlan], confine.Handover],
     sandbox_fds: list[int],
@@ -215,10 +223,12 @@ def _confine_and_attach(
         allow_renames=spec.allow_renames,
         hostname_address=registration.get("hostname_address", ""),
     )
-    trace_fds = _open_trace(trace_to, switch.uid)
+    trace_fds = _open_trace(values.one("--trace"), switch.uid)
+    report_fds = [_start_reporter()] if values.flag(_REPORT.name) else []
     handover = confine_process(plan)
     further = {  # in the order in which the switch expects them
         "trace": trace_fds,
+        "report": report_fds,
         "runner": runner_fds,
         restricted.FD_KIND: [restricted.new_socket()] if spec.sandbox else [],
         "sandbox": sandbox_fds,
@@ -254,6 +264,12 @@ def _open_trace(path: str | None, uid: int) -> list[int]:
         raise SwitchError(
             f"the trace cannot be written to {target} ({error.strerror}): name a file with --trace=FILE"
         ) from None
+
+
+def _start_reporter() -> int:
+    from appswitch.launch import denial_reporter
+
+    return denial_reporter.start()
 
 
 def _check_readable(path: str, switch: ControlConnection) -> None:
@@ -320,6 +336,7 @@ COMMAND = Command(
     (
         *run_arguments.OPTIONS,
         *sandbox_request.OPTIONS,
+        _REPORT,
         Option("--trace", "FILE", "show its trapped calls on standard error, or write them to a file", optional=True),
         Option("--user", "USER[:GROUP]", "as root: run it as this user, by name or number"),
         RUN_DIR,
@@ -349,6 +366,7 @@ development servers. Only the program's user gets in. If a port is taken, a warn
 --egress-allow git.example.com:22,443 --egress-allow '*.example.org' denies all other outside destinations and DNS
 names, for TCP and UDP. *.name covers any depth, but not the name itself. @FILE has up to 20,000 entries, and comments
 after #; `none` is the empty list. To learn a list, use --egress-audit, then `appswitch policy suggest --allow-list`.
+`appswitch allow` changes the list while the program runs.
 
 --sandbox makes the current folder writable, and the system's folders and the tools on PATH read-only. Home and
 temporary folders are empty, no other file exists, and only harmless environment variables pass. The program reaches

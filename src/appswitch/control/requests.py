@@ -184,6 +184,20 @@ class ChangeTags(ControlRequest, op="tag"):
     missing_ok: bool = False
 
 
+class GetAllowLists(ControlRequest, op="allow_lists"):
+    """Returns the allow lists of the `target` programs, or else of all programs that have one."""
+
+    target: str | None = None
+
+
+class ChangeAllowLists(ControlRequest, op="allow"):
+    """Adds entries to the allow lists of the `target` programs, or removes them."""
+
+    target: str
+    entries: Sequence[str]
+    remove: bool = False
+
+
 class OpenPort(ControlRequest, op="open"):
     """Opens a running program's port to browsers, as `run --open` does."""
 

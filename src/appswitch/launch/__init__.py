@@ -7,5 +7,7 @@ also avoid postponed annotations, which NamedTuple would compile one by one.
 
 For an allow list, `allow_list_file` reads each `@FILE`, and `model/options/allow_list.py` normalizes the list into one
 string, which is among the program's options. `model/domains.py` has the names and patterns that it shares with
-policies. For a container, `engine_devices` imitates the devices that its engine has assigned.
+policies. `denial_reporter` prints what the list denies.
+
+For a container, `engine_devices` imitates the devices that its engine has assigned.
 """

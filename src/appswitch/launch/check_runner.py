@@ -15,17 +15,18 @@ import struct
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 
 from appswitch.launch.confine import LaunchError
 from appswitch.linux import libc
 from appswitch.linux.isolation import program_cgroup
-from appswitch.linux.process import procfs
+from appswitch.linux.process import companion, procfs
 
 #: A request holds the run's sequence number and its timeout in seconds.
 REQUEST = struct.Struct("=Qd")
 #: A result holds the run's sequence number and its exit code, which is negative for a signal.
 RESULT = struct.Struct("=Qi")
-_PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 15, 36
+_PR_SET_CHILD_SUBREAPER = 36
 _EXIT_NOT_EXECUTED = 127
 _NAME = "appswitch-check"
 #: The maximum number of a process's ancestors that are searched for a runner.
@@ -42,35 +43,16 @@ class CheckRunner:
 
     def start(self, environment: Mapping[bytes, bytes]) -> None:
         """Start the runner with a double fork, so that the program has no unexpected child. Raises LaunchError."""
-        old_handler = signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         try:
-            self._program_pidfd = os.pidfd_open(os.getpid())
-            if not (child := os.fork()):
-                code = 1
-                try:
-                    os.setsid()
-                    if not os.fork():
-                        self._serve(environment)
-                    code = 0
-                finally:
-                    os._exit(code)
-            failed = bool(os.waitpid(child, 0)[1])
+            companion.start(_NAME, partial(self._serve, environment), keep=[self._socket_fd])
         except OSError:
-            failed = True
-        signal.signal(signal.SIGCHLD, old_handler)
-        if failed:
-            raise LaunchError("no process can be started for --health cmd: raise the limit of processes")
+            raise LaunchError("no process can be started for --health cmd: raise the limit of processes") from None
 
-    def _serve(self, environment: Mapping[bytes, bytes]) -> None:
-        """Detach from the program's descriptors, then answer requests until the program exits or the socket closes."""
-        libc.call("prctl", _PR_SET_NAME, _NAME.encode() + b"\0", 0, 0, 0)
+    def _serve(self, environment: Mapping[bytes, bytes], program_pidfd: int) -> None:
+        """Answer requests until the program exits or the socket closes."""
+        self._program_pidfd = program_pidfd
         libc.call("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         signal.signal(signal.SIGTERM, lambda *_: None)  # the signal is meant for the program, which may survive it
-        for fd in set(procfs.descriptors("self")) - {self._socket_fd, self._program_pidfd}:
-            with suppress(OSError):
-                os.close(fd)
-        for _ in range(3):  # stdin, stdout and stderr
-            os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
         while self._wait(self._socket_fd, None) and (request := os.read(self._socket_fd, REQUEST.size)):
             if not _poll_readable([self._socket_fd], 0):  # otherwise a later request has superseded this one
                 number, timeout = REQUEST.unpack(request)

@@ -19,6 +19,7 @@ ROW_QUERIES = "row-queries"
 EXCLUSIVE_PORTS = "exclusive-ports"
 SANDBOX = "sandbox"
 FORWARD = "forward"
+EGRESS_REPORT = "egress-report"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
 _ADDED_IN_0_5 = (
@@ -28,6 +29,7 @@ _ADDED_IN_0_5 = (
     ROW_QUERIES,
     SANDBOX,
     FORWARD,
+    EGRESS_REPORT,
 )
 CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, *_ADDED_IN_0_5)
 

@@ -73,6 +73,7 @@ class RelayProgram:
         self.by_gateway = message.egress == "gateway"
         self.restriction = granting.restriction(message.egress_allow, message.egress_audit)
         self.proxies = message.proxies
+        self.is_sandboxed = message.sandbox
         self.grantee = grantee(self.id, self.container)
         self.balance = message.balance
         self.weight = message.weight
@@ -131,7 +132,12 @@ class RelayProgram:
     def caller(self) -> Caller:
         """The program as an input to the routing decision."""
         assert self.identity is not None
-        return Caller(self.identity, self.egress, self.container, self.id, self.restriction, self.proxies)
+        caller = Caller(self.identity, self.egress, self.container, self.id, self.restriction, self.proxies)
+        return caller._replace(is_sandboxed=True, links=self.aliases) if self.is_sandboxed else caller
+
+    def set_allow_list(self, egress_allow: str) -> None:
+        is_audit = self.restriction is not None and self.restriction.audit
+        self.restriction = granting.restriction(egress_allow, is_audit)
 
     @property
     def is_confined(self) -> bool:

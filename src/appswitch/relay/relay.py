@@ -154,7 +154,12 @@ class Relay:
                 if tagged := self._programs.get(program_id):
                     self._udp.retag(tagged, tags)
                 self._dns.forget_answers()
-                codec.send(self._control, messages.Tagged(request))
+                codec.send(self._control, messages.Applied(request))
+            case messages.SetAllowList(program_id, egress_allow, request):
+                if changed := self._programs.get(program_id):
+                    self._udp.set_allow_list(changed, egress_allow)
+                self._dns.forget_answers()
+                codec.send(self._control, messages.Applied(request))
             case messages.DetachDevice(program_id) if ended := self._programs.get(program_id):
                 self._drain(ended)
                 self._retire(ended, time.monotonic() + _MAX_LINGER)
@@ -164,6 +169,7 @@ class Relay:
                 self._restart.resume()
 
     def _on_attach(self, message: messages.AttachDevice) -> None:
+        self._udp.outcomes.reports.open(message.number, message.report)
         program = RelayProgram(message)
         if old := self._programs.get(program.id):
             self._detach(old)
@@ -184,6 +190,7 @@ class Relay:
             self._loop.call_later(_LINGER_INTERVAL, partial(self._retire, ended, deadline))
             return
         self._detach(ended)
+        self._udp.outcomes.reports.close(ended.id)
         self._resolvers.forget(ended.id)
         self._queries.forget(ended, is_last=not self._programs.is_in_use(ended.namespace))
 

@@ -101,7 +101,7 @@ class Decisions:
         return lambda: self._known.pop(key, None)
 
     def forget(self) -> None:
-        """Empty the cache, because it is full or a program's tags have changed."""
+        """Empty the cache, because it is full or a program's tags or allow list have changed."""
         self._known.clear()
         self._plans.clear()
 

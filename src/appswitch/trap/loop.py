@@ -209,7 +209,12 @@ class WorkerLoop:
             case messages.SetTags(number, tags, request):
                 if (program := self._worker.programs.get(number)) is not None:
                     self._worker.retag(program, tags)
-                self._supervisor.send(messages.Tagged(request))
+                self._supervisor.send(messages.Applied(request))
+            case messages.SetAllowList(number, egress_allow, request):
+                if (program := self._worker.programs.get(number)) is not None:
+                    program.set_allow_list(egress_allow)
+                    self._worker.decisions.forget()
+                self._supervisor.send(messages.Applied(request))
             case messages.SetWorkerCount(count):
                 self._worker.set_worker_count(count)
             case messages.SetNode(node):
@@ -236,6 +241,7 @@ class WorkerLoop:
         options = ProgramOptions.from_message(message.options)
         generator = self._generator(options, message)
         program = TrappedProgram(message.number, message.identity, options, generator, message.diag, message.acceptors)
+        self._worker.flows.reports.open(program.number, message.report)
         if message.trace is not None:
             try:
                 program.generator = TracingGenerator(program, self._worker, Sink(message.trace))
@@ -368,6 +374,7 @@ class WorkerLoop:
         self._worker.forget_program(program)
         self._published.forget(self._worker, program)
         self._handlers.pop(program.number, None)
+        self._worker.flows.reports.close(program.number)
         program.close()
         self._idle.programs_changed()
 

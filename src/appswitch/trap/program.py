@@ -12,6 +12,7 @@ import os
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from socket import SOL_SOCKET, socket
 from typing import Protocol
@@ -189,7 +190,12 @@ class TrappedProgram:
     def caller(self) -> Caller:
         """The program as an input to the routing decision."""
         options = self.options
-        return Caller(self.identity, options.egress, self.container, self.number, self.restriction, options.proxies)
+        caller = Caller(self.identity, options.egress, self.container, self.number, self.restriction, options.proxies)
+        return caller._replace(is_sandboxed=True, links=options.link) if options.sandbox else caller
+
+    def set_allow_list(self, egress_allow: str) -> None:
+        self.options = replace(self.options, egress_allow=egress_allow)
+        self.restriction = granting.restriction(egress_allow, self.options.egress_audit)
 
     def join(self, other: TrappedProgram) -> None:
         """Share the state of the ports with a program of the same network namespace."""

@@ -12,6 +12,26 @@ def appswitch(*words, **keywords):
     done = subprocess.run([{command!r}, *words], capture_output=True, text=True, **keywords)
     return [done.returncode, done.stdout + done.stderr]
 """
+#: Echoes one byte at these ports, over TCP and UDP, and IPv4 and IPv6.
+ECHO = """
+def echo_at(*ports):
+    def stream(listener):
+        while True:
+            with listener.accept()[0] as sock:
+                sock.send(sock.recv(1))
+
+    def datagrams(sock):
+        while True:
+            sock.sendto(*sock.recvfrom(1))
+
+    for port in ports:
+        sock = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
+        sock.bind(("::", port))
+        listener = socket.create_server(("::", port), family=socket.AF_INET6, dualstack_ipv6=True)
+        threading.Thread(target=datagrams, args=[sock], daemon=True).start()
+        threading.Thread(target=stream, args=[listener], daemon=True).start()
+    return sock.getsockname()[1]
+"""
 
 
 def start_sandbox(host: Switch, python: str, name: str | None, options: Sequence[str]) -> Actor:

@@ -22,7 +22,7 @@ def request(**message):
     return reply(sock)
 """
 #: The requests that the socket answers.
-ANSWERED = {"runner", "denials"}
+ANSWERED = {"allow_lists", "denials", "runner"}
 
 
 def test_a_sandbox_sees_only_its_own_denials(internet, sandbox_on, client_on):
@@ -36,6 +36,12 @@ def test_a_sandbox_sees_only_its_own_denials(internet, sandbox_on, client_on):
     assert (code, {row["destination"] for row in json.loads(text)}) == (1, {"evil.test", EVIL})
     host.control("denials", "--exit-code", "--filter", "client=nobody", status=0)
 
+    assert "run outside the sandbox: appswitch allow agent evil.test\n" in agent("appswitch('denials')")[1]
+    [own] = json.loads(agent("appswitch('allow', 'agent', '--json')")[1])
+    assert own["entries"] == []
+    assert "only its own" in agent(f"appswitch('allow', '{own['id'] + 1}')")[1]
+    assert "cannot change an allow list" in agent("appswitch('allow', 'agent', 'evil.test')")[1]
+
     for words in ("'ps'", "'up', env={}", "'run', '--', 'true'"):
         code, text = agent(f"appswitch({words})")
         assert (bool(code), "does not work inside a sandbox" in text) == (True, True), text
@@ -47,7 +53,8 @@ def test_the_socket_refuses_other_requests_and_limits_its_clients(internet, sand
     agent(SOCKET)
     other(SOCKET)
     assert {op for op in validation.TYPES if agent(f"request(op={op!r})")["ok"]} <= ANSWERED
-    assert "cannot ask the switch for this" in agent("request(op='down', force=True, on_behalf_of=0)")["error"]
+    for fields in ("op='down', force=True, on_behalf_of=0", "op='allow', target='1', entries=['evil.test']"):
+        assert "cannot ask the switch for this" in agent(f"request({fields})")["error"]
 
     agent(f"held = [dial() for _ in range({MAX_CLIENTS_PER_SANDBOX})]")
     assert "too many requests" in agent("reply(dial())")["error"]

@@ -81,6 +81,7 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "count": int,
         "first": str,
         "dns_name": type(None),
+        "advice": type(None),
     },
 }
 HEADERS = {

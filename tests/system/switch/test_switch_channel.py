@@ -51,7 +51,7 @@ def test_values_and_descriptors_arrive_under_their_names():
         ({"op": "forget", "key": "k"}, messages.Forget("k")),
         ({"op": "alarm"}, messages.Alarm([900])),
         ({"op": "attached", "number": 3}, messages.Attached(3)),
-        ({"op": "tagged", "request": 3}, messages.Tagged(3)),
+        ({"op": "tagged", "request": 3}, messages.Applied(3)),
         ({"op": "node"}, messages.NodeApplied()),
         ({"op": "renew"}, messages.Renew()),
     ],

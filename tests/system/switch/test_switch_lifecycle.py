@@ -270,6 +270,7 @@ def test_denials_show_client_destination_and_rule(switch: Switch, python: str) -
         "count",
         "first",
         "dns_name",
+        "advice",
     ]
     assert (row["client"], row["service"], row["port"], row["tags"]) == ("caller", "web", 80, ["group=2"])
     assert datetime.fromisoformat(row["time"]).tzinfo is not None

@@ -14,6 +14,7 @@ from appswitch.model.policy.document.reader import read
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing.cluster_ip import found_service
 from appswitch.model.routing.egress import Virtual
+from appswitch.model.routing.granting import restriction
 from appswitch.model.routing.results import ByEngine, ByGateway, Deny, Direct, Reach, Refuse
 from appswitch.model.routing.route import EGRESS_DENIED, NO_GATEWAY, Caller, Lookup, route
 from appswitch.model.service import TCP, UDP, Service
@@ -139,3 +140,41 @@ def test_a_flow_shows_the_decision():
     assert shown(FAR, "gateway", gateways=[DRAINED]) == ("failed", None)
     assert shown(FAR, "gateway") == ("denied", None)
     assert shown(UNOWNED) == ("refused", None)
+
+
+def from_sandbox(entries, *rows, tags=(), audit=False, address="100.64.1.2", **facts):
+    identity = replace(CLIENT, tags=tags)
+    caller = Caller(identity, restriction=restriction(entries, audit), is_sandboxed=True, links={"site": "web"})
+    return route(caller, Lookup(pack(address), 80, TCP, rows, is_vip=not facts, **facts), Access(None))
+
+
+UNLISTED = Deny("not in the allow list: add --egress-allow web:80", "web", name="web")
+
+
+@pytest.mark.parametrize("entry", ["web", "web:80", "web.appswitch", "*.appswitch", "site", "100.64.1.2:80"])
+def test_a_sandbox_reaches_a_listed_program(entry):
+    assert from_sandbox(entry, WEB).instances == [WEB]
+
+
+@pytest.mark.parametrize("entry", ["none", "web:81", "site:81", "*.web", "100.64.1.2:81"])
+def test_a_sandbox_reaches_no_other_program(entry):
+    assert from_sandbox(entry, WEB) == UNLISTED
+    assert from_sandbox(entry, WEB, audit=True).unenforced == UNLISTED
+
+
+def test_a_sandbox_reaches_only_the_listed_name_at_a_shared_address():
+    assert from_sandbox("web", replace(WEB, name="proxy", program=2), WEB).instances == [WEB]
+
+
+def test_a_sandbox_reaches_the_parts_of_its_own_application_file():
+    tags = (("app.file", "1234"),)
+    assert type(from_sandbox("none", replace(WEB, tags=tags), tags=tags)) is Reach
+    assert from_sandbox("none", replace(WEB, tags=tags, uid=1), tags=tags) == UNLISTED
+    assert from_sandbox("none", replace(WEB, tags=(("app.file", "5678"),)), tags=tags) == UNLISTED
+
+
+@pytest.mark.parametrize("rows", [(), (WEB,)])
+def test_a_sandbox_needs_an_entry_for_a_container_at_its_engine_address(rows):
+    assert from_sandbox("none", *rows, address=NEIGHBOUR, target=TARGET) == UNLISTED
+    assert type(from_sandbox("", *rows, address=NEIGHBOUR, target=TARGET)) is Deny
+    assert type(from_sandbox("web", *rows, address=NEIGHBOUR, target=TARGET)) in (Reach, Direct)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -108,7 +108,13 @@ def normalize(texts: Iterable[str]) -> str:
     words = [word for text in texts for word in split_entries(text) or [""]]
     if len(words) > MAX_ENTRIES:
         raise ValueError(f"takes at most {MAX_ENTRIES:,} entries, not {len(words):,}: combine some with *.name")
-    entries = merge(parse_entry(word) for word in words if word.lower() != NONE)
+    return format_list(merge(parse_entry(word) for word in words if word.lower() != NONE))
+
+
+def format_list(entries: Sequence[AllowEntry]) -> str:
+    """Return the stored form of entries with distinct targets. Raises ValueError as `normalize` does."""
+    if len(entries) > MAX_ENTRIES:
+        raise ValueError(f"takes at most {MAX_ENTRIES:,} entries: combine some with *.name")
     if crowded := next((entry for entry in entries if len(entry.ports) > MAX_PORTS), None):
         raise ValueError(f"takes at most {MAX_PORTS} ports for {crowded.target}: write ranges, such as 8000-8100")
     result = " ".join(map(str, entries))

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
-from appswitch.model.address import show, unpack
+from appswitch.model.address import pack, show, unpack
 from appswitch.model.domains import may_stand_for
-from appswitch.model.options.allow_list import AllowList, NameMatch
+from appswitch.model.options.allow_list import AllowList, NameMatch, parse_entry
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.results import Deny
 
 NOT_LISTED = "not in the allow list"
+_ADVICE = ": add --egress-allow "
 
 
 class Restriction(NamedTuple):
@@ -53,4 +55,26 @@ def check(allowed: AllowList, address: bytes, port: int, names: Sequence[str]) -
 
 def denial_rule(entry: str, reason: str = NOT_LISTED) -> str:
     """Return the text of a denial that this entry would prevent."""
-    return f"{reason}: add --egress-allow {entry}"
+    return f"{reason}{_ADVICE}{entry}"
+
+
+def advised_entry(rule: str) -> str | None:
+    """Return the entry in a result of `denial_rule`, or None for any other text."""
+    return (rule.startswith(NOT_LISTED) and rule.partition(_ADVICE)[2]) or None
+
+
+def has_entry(allowed: AllowList, advised: str) -> bool:
+    """Return whether a list has followed the advice of a denial since. That names one port at most."""
+    try:
+        entry = parse_entry(advised)
+    except ValueError:
+        return False
+    port = entry.ports[0][0] if entry.ports else None
+    if entry.is_network:
+        return allowed.has_address(pack(entry.target), port)
+    return allowed.match_name(entry.target, port) is NameMatch.EXACT
+
+
+def allow_command(reference: str, entry: str) -> str:
+    """Return the shell command that adds an entry to a running program's list. A name may look like an option."""
+    return shlex.join(["appswitch", "allow", *["--"] * entry.startswith("-"), reference, entry])

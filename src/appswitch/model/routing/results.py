@@ -32,6 +32,9 @@ class Reach:
 class Audited(Reach):
     """A `Reach` that an audit rule applies to. The worker's C fast path leaves it to Python, which records it."""
 
+    #: The denial that a sandbox's audited allow list has not enforced.
+    unenforced: Deny | None = field(default=None, kw_only=True)
+
 
 @dataclass(frozen=True, slots=True)
 class DirectFirst(Audited):
@@ -89,7 +92,7 @@ class Deny:
     line: int = 0
     #: True if the destination is an outside address, not a service in the table.
     outside: bool = False
-    #: The DNS name by which the program has found the outside address, if known.
+    #: The DNS name by which the program has found the outside address, if known, or that of an unlisted program.
     name: str = ""
 
 

@@ -6,8 +6,9 @@ An *engine namespace* is the network namespace that a container engine, such as 
 from __future__ import annotations
 
 import errno
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from types import MappingProxyType
 from typing import NamedTuple
 
 from appswitch.model.address import is_link_local, is_multicast, is_v4
@@ -26,8 +27,10 @@ from appswitch.model.routing import balance, engine_paths, granting
 from appswitch.model.routing.cluster_ip import ClusterIp, Translate, is_left_to_proxy
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.engine_paths import Servers
+from appswitch.model.routing.other_programs import SandboxedClient
 from appswitch.model.routing.resolve import resolve, vip_and_destination
 from appswitch.model.routing.results import (
+    Audited,
     ByEngine,
     ByGateway,
     Decision,
@@ -56,6 +59,13 @@ class Caller(NamedTuple):
     program: int = 0
     restriction: granting.Restriction | None = None
     proxies: Proxies = NO_PROXIES
+    #: Whether it has `--sandbox`, and its aliases for other programs (`--link`).
+    is_sandboxed: bool = False
+    links: Mapping[str, str] = MappingProxyType({})
+
+    @property
+    def sandbox(self) -> SandboxedClient | None:
+        return SandboxedClient(self.identity, self.restriction, self.links) if self.is_sandboxed else None
 
 
 class Lookup(NamedTuple):
@@ -114,7 +124,7 @@ def route_address(caller: Caller, to: Lookup, access: Access) -> Decision:
     This is the whole decision for a UDP conversation that takes no `detour`.
     """
     if to.is_vip:
-        return resolve(caller.identity, to.address, to.port, to.rows, access)
+        return _to_virtual_ip(caller, to, access)
     if to.reserved_for:
         return Refuse(refusal_reason(to.reserved_for), errno.EHOSTUNREACH)
     own = to.caller_namespace
@@ -124,10 +134,36 @@ def route_address(caller: Caller, to: Lookup, access: Access) -> Decision:
         decision = engine_namespace.resolve(
             caller.identity, to.caller_namespace, to.target, (to.address, to.port), to.protocol, to.rows, access
         )
+        if (sandbox := caller.sandbox) is not None and not isinstance(decision, Deny):
+            server = to.target.party(access)
+            if sandbox.may_reach(server, to.port, to.address):
+                caller = caller._replace(restriction=None)  # the container's address needs no entry of its own
+            elif not sandbox.is_audited:
+                return sandbox.denial(server, to.port)
+            elif isinstance(decision, Reach):
+                return _audited(decision, sandbox.denial(server, to.port))
         # A program outside containers is on no engine's network, so it treats that network as outside.
         if caller.container is not None or not isinstance(decision, ByEngine):
             return decision
     return _outside(caller, to, access)
+
+
+def _to_virtual_ip(caller: Caller, to: Lookup, access: Access) -> Decision:
+    """Decide for a virtual IP: by the policy, and then for a sandbox, by the programs that its list names."""
+    decision = resolve(caller.identity, to.address, to.port, to.rows, access)
+    if (sandbox := caller.sandbox) is None or not isinstance(decision, Reach):
+        return decision
+    listed = [row for row in to.rows if sandbox.may_reach(access.party(row), to.port)]
+    if len(listed) == len(to.rows):
+        return decision
+    if isinstance(narrowed := resolve(caller.identity, to.address, to.port, listed, access), Reach):
+        return decision if sandbox.is_audited else narrowed
+    denial = sandbox.denial(access.party(decision.instances[0]), to.port)
+    return _audited(decision, denial) if sandbox.is_audited else denial
+
+
+def _audited(reach: Reach, denial: Deny) -> Audited:
+    return Audited(reach.instances, reach.destination, reach.source, reach.client, reach.verdicts, unenforced=denial)
 
 
 def detour(caller: Caller, to: Lookup) -> list[tuple[EngineNamespace, bytes]]:

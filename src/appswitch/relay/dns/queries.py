@@ -165,9 +165,9 @@ class DnsQueries:
             return None
 
         def deny() -> None:
+            self._filter.record_denial(asker, query.name, rule)  # first, because the program may exit at the answer
             # After any other error, resolvers would try again, or stop before the next search domain.
             query.deliver(dns.error(query.message, dns.NXDOMAIN))
-            self._filter.record_denial(asker, query.name, rule)
 
         return deny
 

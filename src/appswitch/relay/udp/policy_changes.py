@@ -49,7 +49,9 @@ def _may_stay(table: Table, access: Access, flow: UdpFlow, names: OutsideNames) 
         client = table.engine_namespaces.get(client.id, client.host) or client
     if isinstance(server, EngineNamespace):
         server = table.engine_namespaces.get(server.id, server.host) or server
-    verdict = access.verdict(_party(access, client), _party(access, server), port, UDP, routed=flow.at_engine_address)
+    verdict = access.verdict(
+        party_of(access, client), party_of(access, server), port, UDP, routed=flow.at_engine_address
+    )
     return verdict.allowed
 
 
@@ -62,7 +64,7 @@ def drop_isolated(table: Table, flows: FlowTable, program: RelayProgram) -> None
         if flow.parties is None:  # the server's host will check the next datagram
             is_isolated = isinstance(flow.peer, RemotePeer) and bool(flow.peer.host)
         else:
-            client, server = _party(access, flow.parties.client), _party(access, flow.parties.server)
+            client, server = party_of(access, flow.parties.client), party_of(access, flow.parties.server)
             applies = not (client.outside or server.outside or client.address == server.address)
             is_isolated = applies and isolation_reason(client.tags, server.tags) is not None
         if is_isolated:
@@ -76,7 +78,7 @@ def retag(flows: FlowTable, program: RelayProgram, tags: Tags) -> None:
             remote.tags, remote.party, remote.retagged = tags, remote.party._replace(tags=tags), True
 
 
-def _party(access: Access, side: RelayProgram | EngineNamespace | Party) -> Party:
+def party_of(access: Access, side: RelayProgram | EngineNamespace | Party) -> Party:
     """Return one side of a conversation as policy sees it. A container has the tags of its engine's networks."""
     if isinstance(side, EngineNamespace):
         return side.party(access)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_loopback, loopback_like
+from appswitch.model.policy.party import Party
 from appswitch.model.routing.redirect import Redirect, ToHost, ToInstance
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.service import UDP, Service, instance_number
@@ -129,6 +130,12 @@ class Receivers:
             return False
         rows, _ = self.instances(program, sent.port, to, self.local(program, sent, to))
         return to.names_any(rows)
+
+    def is_open_to_sandbox(self, program: RelayProgram, vip: bytes, port: int) -> bool:
+        """Return whether a program may reach a port of a virtual IP, as far as `--sandbox` and its names decide."""
+        if not program.is_sandboxed or (sandbox := program.caller.sandbox) is None or sandbox.is_audited:
+            return True
+        return any(sandbox.may_reach(Party(name, vip), port) for name in self._table.names_of(vip) or [""])
 
     def may_ask(self, program: RelayProgram, to: Destination) -> bool:
         """Return whether the program may reach what other hosts have at this virtual IP or its loopback."""

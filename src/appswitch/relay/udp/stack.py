@@ -42,6 +42,7 @@ from appswitch.relay.udp.conntrack import FlowTable, Hop, UdpFlow
 from appswitch.relay.udp.datagrams import Datagrams
 from appswitch.relay.udp.fast_path import FastPath
 from appswitch.relay.udp.first_datagrams import FirstDatagrams
+from appswitch.relay.udp.list_changes import ListChanges
 from appswitch.relay.udp.local import LocalConversations
 from appswitch.relay.udp.loopback import Loopback
 from appswitch.relay.udp.outside import Outside
@@ -170,6 +171,7 @@ class UdpStack:
         table = self._table
         flows = self.flows
         receivers = Receivers(table, self._programs.by_vip)
+        self._list_changes = ListChanges(table, self.flows, self._routes.names, receivers)
         stale_routes = StaleRoutes(table, self._routes, receivers, self._remote, self.affinity)
         unlisted = UnlistedReceivers(
             table,
@@ -299,6 +301,11 @@ class UdpStack:
             policy_changes.retag(self.flows, program, tags)
             if changed & {engine_tags.NETWORK, engine_tags.ACCESS}:
                 policy_changes.drop_isolated(self._table, self.flows, program)
+
+    def set_allow_list(self, program: RelayProgram, egress_allow: str) -> None:
+        program.set_allow_list(egress_allow)
+        self._route_cache.clear()
+        self._list_changes.apply(program)
 
     def detach(self, program: RelayProgram) -> None:
         """Drop all state of a program that has ended. Call this before its descriptors are closed."""

@@ -62,6 +62,9 @@ class UnlistedReceivers:
         """Ask other hosts for a receiver, and hold the packet meanwhile. Return False if there is no host to ask."""
         if not self._host_queries.can_ask or not self._receivers.may_ask(program, to):
             return False
+        # An answer opens the conversation without a routing decision. With `only_epoch`, the peer has begun it.
+        if not (only_epoch or self._receivers.is_open_to_sandbox(program, to.vip, packet.port)):
+            return False
         addresses = header_addresses(program, packet.four_tuple, to.source, to.visible)
         return self.queries.begin(program, packet, to.vip, addresses, only_epoch, only_hosts)
 

@@ -80,6 +80,7 @@ class ProgramBase(TypedDict):
     fenced: Annotated[str | None, "Why it has a worker of its own, if it has one."]
     generator: Annotated[str | None, "How its calls are trapped: seccomp, ptrace or kernel."]
     problem: NotRequired[str]
+    allow_list: NotRequired[Annotated[list[str], "The entries of its allow list, if it has one that is enforced."]]
     options: NotRequired[Annotated[dict[str, Any], "As given to `run`; only in an inspection."]]
 
 
@@ -171,6 +172,7 @@ class Denial(TypedDict):
     program: ProgramId
     tags: Tags
     dns_name: Annotated[str | None, "The name of an outside destination. A denied DNS query has port 0."]
+    advice: Annotated[str | None, "The command that allows it, if the client still runs and its list lacks it."]
 
 
 class MemberPolicy(TypedDict):

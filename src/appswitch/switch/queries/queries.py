@@ -10,6 +10,7 @@ import os
 import time
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import cache
 from typing import TypedDict
 
 from appswitch import __version__
@@ -26,6 +27,8 @@ from appswitch.model.apps import app_tags
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.containers import engine_tags
 from appswitch.model.identity import Tags
+from appswitch.model.options import allow_list
+from appswitch.model.routing import granting
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.model.states import DENIED, UP
 from appswitch.switch import logfile, published_ports, unserved_programs
@@ -37,7 +40,7 @@ from appswitch.switch.queries.connections import connections_with_peer_parts
 from appswitch.switch.queries.gateways import GatewayListing
 from appswitch.switch.queries.problems import problems
 from appswitch.switch.queries.rows import InspectionRow, MemberRow, PortOwnerRow, ProgramRow, ResolutionRow, StatusRow
-from appswitch.switch.queries.view import View, format_endpoint, iso
+from appswitch.switch.queries.view import Row, View, format_endpoint, iso
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.cluster.trust import PROBLEMS as TRUST_PROBLEMS
 from appswitch.table.store import Table
@@ -230,6 +233,8 @@ def ps(
     for row, entry in zip(program_rows, view.entries, strict=True):
         if problem := published_ports.problem(entry, rows, time.time()):
             row["problem"] = problem
+        if entry.options.is_confined:
+            row["allow_list"] = allow_list.entries_of(entry.options.egress_allow)
     unserved: list[ProgramRow] = [
         {
             "id": None,
@@ -288,7 +293,17 @@ def _live_pid(entry: ProgramEntry) -> int:
     return next((pid for pid in procfs.processes() if program_cgroup.namespace_of(pid) == network_namespace), entry.pid)
 
 
-def denials(_: View, table: Table) -> list[documents.Denial]:
+def denials(view: View, table: Table) -> list[documents.Denial]:
+    confined = {entry.number: entry for entry in view.entries if entry.options.is_confined}
+    matcher = cache(allow_list.AllowList)
+
+    def advice(row: Row) -> str | None:
+        if (entry := confined.get(row["program"])) is None or (wanted := granting.advised_entry(row["rule"])) is None:
+            return None
+        if granting.has_entry(matcher(entry.options.egress_allow), wanted):
+            return None
+        return granting.allow_command(entry.identity.label if entry.identity.name else str(entry.number), wanted)
+
     return [
         {
             "time": iso(row["time"]),
@@ -302,6 +317,7 @@ def denials(_: View, table: Table) -> list[documents.Denial]:
             "count": row.get("count", 1),
             "first": iso(row.get("first", row["time"])),
             "dns_name": row.get("name"),
+            "advice": advice(row),
         }
         for row in table.denials()
     ]

@@ -24,7 +24,7 @@ from appswitch.model.options import links
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance, cluster_ip, granting, host_loopback
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Reach, Refuse
+from appswitch.model.routing.results import Audited, ByEngine, ByGateway, Decision, Deny, Direct, Reach, Refuse
 from appswitch.model.routing.route import Caller
 from appswitch.model.secure.reservation import NOWHERE, Reservation, refusal_reason
 from appswitch.model.service import TCP, Service
@@ -150,7 +150,8 @@ def _caller(client: Identity, entry: ProgramEntry | None) -> Caller:
     if entry is None:
         return Caller(client)
     restriction = granting.restriction(entry.options.egress_allow, entry.options.egress_audit)
-    return Caller(client, entry.options.egress, entry.container, entry.number, restriction, entry.options.proxies)
+    caller = Caller(client, entry.options.egress, entry.container, entry.number, restriction, entry.options.proxies)
+    return caller._replace(is_sandboxed=entry.options.sandbox, links=entry.options.link)
 
 
 def _routes(view: View, table: Table) -> Routes:
@@ -281,11 +282,12 @@ def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEn
     if isinstance(decision, Reach):
         chosen = balance.order(decision.instances, turn=0, random=Random(0), client=client.vip) or decision.instances
         verdict = decision.verdicts[decision.instances.index(chosen[0])]
+        unenforced = decision.unenforced if isinstance(decision, Audited) else None
         return {
             "decision": "allowed",
-            "rule": verdict.rule,
+            "rule": f"{verdict.rule}; {unenforced.rule}" if unenforced else verdict.rule,
             "line": verdict.line or None,
-            "audit": verdict.audit,
+            "audit": verdict.audit or unenforced is not None,
             "balance": balance.method(decision.instances),
             "instances": [_instance_row(view, row, entry) for row in chosen],
         }

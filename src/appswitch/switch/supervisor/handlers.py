@@ -17,6 +17,7 @@ from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.dispatch import Dispatcher
 from appswitch.switch.supervisor.policy import PolicyUpdates
+from appswitch.switch.supervisor.programs import allow_lists
 from appswitch.switch.supervisor.programs.draining import Draining
 from appswitch.switch.supervisor.programs.launch_requests import LaunchRequests
 from appswitch.switch.supervisor.programs.programs import Programs
@@ -45,6 +46,7 @@ def add_core_handlers(
     dispatcher.on(requests.Launch, launches.register)
     dispatcher.on(requests.Drain, draining.handle)
     dispatcher.on(requests.ChangeTags, programs.tagging.handle)
+    dispatcher.on(requests.ChangeAllowLists, programs.allow_lists.handle)
     dispatcher.on(requests.SyncSettings, partial(_sync_settings, context, cluster))
     dispatcher.on(requests.ServeMetrics, api.add_metrics)
     dispatcher.on(requests.StopSwitch, shutdown.down)
@@ -64,6 +66,7 @@ def add_core_handlers(
     dispatcher.listing(requests.ListDenials, queries.denials)
     dispatcher.listing(requests.GetFlowTotals, traffic.flow_totals)
     dispatcher.query(requests.ListPrograms, queries.ps)
+    dispatcher.query(requests.GetAllowLists, allow_lists.show)
     dispatcher.query(requests.Inspect, queries.inspect)
     dispatcher.query(requests.ResolveTarget, queries.resolve)
     dispatcher.query(requests.ListFlows, history.flows)

@@ -314,8 +314,8 @@ class Supervisor:
         match message:
             case _ if child is self._roles.router:
                 self._cluster.on_router_message(message)
-            case messages.Tagged(request):
-                self._programs.tagging.on_confirmed(request)
+            case messages.Applied(request):
+                self._programs.confirmations.on_confirmed(request)
             case messages.NodeApplied():
                 self._cluster.on_node_applied(child)
             case messages.Alarm([alarm]) if self._isolation.is_shared(child):
@@ -335,6 +335,7 @@ class Supervisor:
         """Return whether to restart the child."""
         roles = self._roles
         self._watchdog.forget(child)
+        self._programs.confirmations.on_child_exit(child)
         if child is not roles.router:
             self._cluster.on_child_exit(child)
         if self._shutdown.in_progress:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from functools import lru_cache
 
-from appswitch.model.address import unpack
+from appswitch.model.address import show, unpack
 from appswitch.model.identity import Identity, vip_behind
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party, outsider
@@ -19,6 +19,7 @@ from appswitch.model.routing.results import Audited, ByEngine, Decision, Deny, G
 from appswitch.model.service import UDP, Service
 from appswitch.model.telemetry.flow import REFUSED, Flow, to_instance
 from appswitch.table.store import Table
+from appswitch.table.telemetry.denial_reports import DenialReports
 from appswitch.table.telemetry.flows import Recorder
 
 log = logging.getLogger("appswitch.flows")
@@ -32,6 +33,7 @@ class Outcomes(Recorder):
     def __init__(self, table: Table, count: Callable[[str], object]) -> None:
         super().__init__(table.directory)
         self._table, self._count = table, count
+        self.reports = DenialReports()
 
     def denied(
         self,
@@ -48,13 +50,16 @@ class Outcomes(Recorder):
         self._count("denied")
         if flow is not None:
             self.add(flow.to_part(service).denied(rule), started_at)
-        _store_denial(self._table, client, (flow.program or 0) if flow else program, service, to, rule, name)
+        program = (flow.program or 0) if flow else program
+        _store_denial(self._table, client, program, service, to, rule, name)
+        self.reports.send(program, client, f"{name}:{to[1]}" if name else show(*to), rule)
 
     def denied_lookup(self, client: Identity, program: int, name: str, rule: str, *, audit: bool = False) -> None:
         """Store the denial of a DNS query, or what would be one without `audit`. Its destination is the name."""
         if not audit:
             self._count("denied")
             self.add(Flow(client.label, program, None, name, 0, UDP).denied(rule))
+            self.reports.send(program, client, name, rule)
         _store_denial(self._table, client, program, OUTSIDE, None, _AUDIT_PREFIX * audit + rule, name)
 
     def audit(
@@ -71,13 +76,18 @@ class Outcomes(Recorder):
         if isinstance(decision, Audited):
             for row, verdict in zip(decision.instances, decision.verdicts, strict=True):
                 self.audit(verdict, decision.client, program, row.label, (decision.destination, to[1]))
+            if decision.unenforced is not None:
+                self._audit_denial(decision.unenforced, decision.client, program, to)
         elif isinstance(decision, GoOutside):
             service = decision.service if isinstance(decision, ByEngine) else ""
             name = decision.names[-1] if decision.names else ""
             self.audit(decision.verdict, decision.client, program, service or OUTSIDE, to, name)
-            if (denial := decision.unenforced) is not None:
-                second = int(time.monotonic())
-                _store_audit(second, self._table, decision.client, program, OUTSIDE, to, denial.rule, denial.name)
+            if decision.unenforced is not None:
+                self._audit_denial(decision.unenforced, decision.client, program, to)
+
+    def _audit_denial(self, denial: Deny, client: Party, program: int, to: _Address) -> None:
+        """Store what an audited allow list would have denied."""
+        _store_audit(int(time.monotonic()), self._table, client, program, denial.service, to, denial.rule, denial.name)
 
     def rejected(
         self, client: Identity, decision: Deny | Refuse, to: _Address, flow: Flow, started_at: int = 0

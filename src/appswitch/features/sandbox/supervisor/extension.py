@@ -17,12 +17,13 @@ from appswitch.features.sandbox.supervisor.replaced_files import ReplacedFiles
 from appswitch.linux.sockets.view import view
 from appswitch.switch.api import documents
 from appswitch.switch.queries import queries
-from appswitch.switch.queries.view import View
+from appswitch.switch.queries.view import Row, View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.dispatch import Dispatcher
 from appswitch.switch.supervisor.extension import SupervisorExtension
+from appswitch.switch.supervisor.programs import allow_lists, selection
 from appswitch.table.store import Table
 from appswitch.trap.extension import ProgramFeature
 from appswitch.trap.program import namespace_of
@@ -46,6 +47,7 @@ class Sandboxes(SupervisorExtension):
     def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
         self._dispatcher = dispatcher
         self.query(requests.ListDenials, _own_denials)
+        self.query(requests.GetAllowLists, _own_list)
 
     def on(self, kind: type[R], handler: Callable[[ControlClient, ProgramEntry, R], None]) -> None:
         """Let sandboxes send a request. `handler` is as in `Dispatcher.on`, and also gets the program that asks."""
@@ -99,6 +101,12 @@ class Sandboxes(SupervisorExtension):
         if (handler := self._handlers.get(type(request))) is None:
             raise SwitchError("a sandboxed program cannot ask the switch for this: run the command outside the sandbox")
         handler(client, client.sandbox, request)
+
+
+def _own_list(_: View, table: Table, entry: ProgramEntry, request: requests.GetAllowLists) -> list[Row]:
+    if request.target is not None and not selection.matching(table, [entry], request.target):
+        raise SwitchError("a sandboxed program sees only its own allow list: run `appswitch allow` without a name")
+    return [allow_lists.row_of(entry)]
 
 
 def _own_denials(view: View, table: Table, entry: ProgramEntry, _: requests.ListDenials) -> list[documents.Denial]:

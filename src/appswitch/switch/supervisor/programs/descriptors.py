@@ -18,7 +18,7 @@ _INOTIFY_LINK = "anon_inode:inotify"
 #: listeners), `diags` (sock_diag), `dns` and `route` (rtnetlink) are sockets in its network namespace. `runner` leads
 #: to the process that runs its health checks. `cgroup` and `fallback` come with `--generator kernel`, and `engine` is a
 #: socket in a container engine's network namespace. `restricted` becomes a sandbox's socket to the switch, and
-#: `sandbox` has a memory file with its layout and an inotify instance.
+#: `sandbox` has a memory file with its layout and an inotify instance. `report` leads to the printer of its denials.
 _COUNTS: dict[str, tuple[int, ...]] = {
     "listener": (1,),
     "device": (1,),
@@ -29,6 +29,7 @@ _COUNTS: dict[str, tuple[int, ...]] = {
     "cgroup": (0, 1),
     "fallback": (0, 1),
     "trace": (0, 1),
+    "report": (0, 1),
     "engine": (0, 1),
     "runner": (0, 1),
     "restricted": (0, 1),
@@ -44,6 +45,7 @@ _SOCKETS = {
     "fallback": ((socket.AF_INET,), socket.SOCK_STREAM, socket.IPPROTO_TCP),
     "diags": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
     "engine": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
+    "report": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
     "runner": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
     "restricted": ((socket.AF_UNIX,), socket.SOCK_STREAM, 0),
     "dns": (_INET, socket.SOCK_DGRAM, socket.IPPROTO_UDP),

@@ -45,6 +45,8 @@ from appswitch.switch.supervisor.extension import ProgramControl
 from appswitch.switch.supervisor.listeners.orphanage import Orphanage
 from appswitch.switch.supervisor.listeners.takeover import Takeovers
 from appswitch.switch.supervisor.programs import attach_messages, confinement, container_claims, descriptors
+from appswitch.switch.supervisor.programs.allow_lists import AllowListChanges
+from appswitch.switch.supervisor.programs.confirmations import Confirmations
 from appswitch.switch.supervisor.programs.device_closer import DeviceCloser
 from appswitch.switch.supervisor.programs.ownership import Ownership
 from appswitch.switch.supervisor.programs.starting import StartingPrograms
@@ -97,7 +99,9 @@ class Programs:
         orphanage = Orphanage(context)
         control = ProgramControl(self._save, self._remove, self._set_tags, orphanage.hooks)
         self.extensions = features.supervisor(context, control)
-        self.tagging = Tagging(context, self.extensions, self._save)
+        self.confirmations = Confirmations(context)
+        self.tagging = Tagging(context, self.extensions, self.confirmations, self._save)
+        self.allow_lists = AllowListChanges(context, self.confirmations, self._save)
         self.ownership = Ownership(context)
         self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Exited programs that are waiting to be removed.
@@ -337,7 +341,7 @@ class Programs:
 
     def on_client_close(self, client: ControlClient) -> None:
         """Release the identity of a client that disconnects before it has attached a program."""
-        self.tagging.on_client_close(client)
+        self.confirmations.on_client_close(client)
         if client.entry is not None:
             self.starting.forget(client.entry.number)
             if not client.entry.attached:
