@@ -30,6 +30,7 @@ nav:
   - Guides:
       - run.md
       - apps.md
+      - sandbox.md
       - allow-lists.md
       - publishing.md
       - health.md

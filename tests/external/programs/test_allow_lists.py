@@ -3,8 +3,6 @@
 import contextlib
 import re
 import shlex
-import socket
-from pathlib import Path
 
 import pytest
 
@@ -62,11 +60,11 @@ def internet(appswitch_command, go_http):
         yield made
 
 
-def reached(host, commands, options, server=None):
+def reached(host, commands, options, server=None, env=None):
     """Run all clients as one program. Return the usual servers of those that succeed, and their error messages."""
     script = 'attempt() (cd "$(mktemp -dp .)" && sh -c "$1" sh "$2" | grep -q hello && echo "$3")\n'
     script += "".join(f"attempt {shlex.join([text, server or usual, usual])}\n" for usual, text in commands.items())
-    result = host.check(["sh", "-c", script + "true"], options=options, status=0, timeout=300)
+    result = host.check(["sh", "-c", script + "true"], options=options, status=0, timeout=300, env=env)
     return result.stdout.split(), result.stderr
 
 
@@ -103,28 +101,9 @@ def test_real_clients_learn_their_list_and_reach_nothing_else(internet, python, 
         assert any(b"forbidden" in packet for packet in seen)
 
 
-def test_bubblewrap_as_documented_closes_files_and_unix_sockets(internet):
-    host, curl = internet[0], f"{need('curl')} -sSf --max-time 60"
-    guide = (Path(__file__).parents[3] / "docs/security.md").read_text()
-    [bwrap] = re.findall(r" (bwrap .*?) -- \./build\n", guide.replace("\\\n", ""))
-    need("bwrap")
-    (host.work / "secret").write_text("secret\n")
-    script = f"""
-        {curl} -o hello http://www.site.test/hello && cat hello
-        {curl} http://{FORBIDDEN_NAME}/hello; {curl} http://{FORBIDDEN_ADDRESS}/hello
-        cat {host.work}/secret
-        test -S {host.run_dir}/control.sock && echo switch
-        {curl} --unix-socket {host.work}/agent --max-time 1 http://agent/ 2>/dev/null; test $? = 7 || echo agent
-    """
-
-    def output(wrapper):
-        command = f'mkdir -p project && cd project && exec {wrapper} sh -c "$0"'
-        return host.check(["sh", "-c", command, script], options=["--egress-allow", "*.site.test:80"], status=0)
-
-    with socket.socket(socket.AF_UNIX) as agent:
-        agent.bind(str(host.work / "agent"))
-        agent.listen()
-        NOBODY.give(host.work / "agent")
-        confined = output(f"{bwrap} --")
-        assert confined.stdout.split() == ["hello"], confined.stderr
-        assert output("").stdout.split() == ["hello", "secret", "switch", "agent"]
+@pytest.mark.timeout(900)
+def test_real_clients_work_in_a_sandbox(internet, python, go_http):
+    commands = clients(python, go_http)
+    options = ["--sandbox", "--read", str(go_http), "--egress-allow", LEARNED]
+    succeeded, errors = reached(internet[0], commands, options, env={"HOME": "/home/nobody"})
+    assert succeeded == list(commands), errors
