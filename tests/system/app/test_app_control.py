@@ -42,6 +42,8 @@ def test_only_unconfined_programs_control_an_application(own_host, folder_on, py
     assert ask_runner([*run, "--"], {"op": "hold"}) == ["status"]
     assert "may only read" in shop.app("focus", under=confined, status=1).stderr
     assert "run it outside" in shop.app("restart", under=confined, status=1).stderr
+    stop = own_host.start([*confined, run[0], "stop", "shop"], "stop", own_host.mode.program_owner)
+    assert (stop.wait(), "may only read" in stop.errors()) == (1, True)
     assert "ready" in shop.app("ps", under=confined).stdout
 
     os.kill(shop.runner(), signal.SIGKILL)  # `down` would now signal the parts itself

@@ -1,7 +1,9 @@
 """`app up --sandbox`: an agent that works in a copy, and can edit its files."""
 
 import json
+import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -58,9 +60,9 @@ def test_a_confined_copy(own_host, folder_on):
     assert "accepted from its files: name cache.shop, name shop" in confine(shop).stderr
     assert (shop.path / "data/shop/checked").exists()
     assert shop.ask("8000", "cache:6379") == ["shop/web#1", "cache.shop/cache#1"]
-    logs = inside(shop, f"cat {secret}; echo [$TOKEN]; ./appswitch app logs web")
+    logs = inside(shop, f"cat {secret}; echo [$TOKEN]; grep -ahs TOKEN= /proc/*/environ; ./appswitch app logs web")
     assert f"at {shop.path}/data/shop with /own" in logs
-    assert ("hunter2" in logs, "[]" in logs, "cache" in logs) == (False, True, False)
+    assert ("hunter2" in logs, "[]" in logs, "TOKEN=" in logs, "cache" in logs) == (False, True, False, False)
     assert (places["INSIDE"].exists(), places["OUTSIDE"].exists()) == (True, False)
 
     before = shop.ps()
@@ -91,6 +93,23 @@ def test_a_confined_copy(own_host, folder_on):
     assert "hunter2" in shop.app("logs").stdout
 
 
+def test_the_runner_distrusts_requests_from_inside(own_host, folder_on, python):
+    shop = folder_on(own_host, "shop2", '[web]\nrun = "SERVE 8000"')
+    shutil.copy(Path(__file__).parent / "src/ask_runner.py", shop.path)
+    confine(shop)
+    pid = shop.ps()["web"]["pid"]
+    requests = (
+        {"op": "down", "keys": None, "timeout": 0},
+        {"op": "up", "plan": [], "start": [], "restart": [], "env": {}},
+        {"op": "restart", "keys": "web"},
+        {"op": "restart", "keys": [{}, "../web"], "follow": 1},
+        {"op": "logs", "keys": ["../runner"], "tail": -1, "until": 1e300},
+    )
+    answers = shop.app("run", "--", python, "-S", "ask_runner.py", "sandbox", *map(json.dumps, requests)).stdout
+    assert answers.split() == ["refused", "refused", "refused", "result", "result"]
+    assert shop.ps()["web"]["pid"] == pid
+
+
 def test_an_agent_repairs_the_only_part(roots_host, folder_on):
     shop = folder_on(roots_host, "shop", '[web]\nrun = "sh start.sh"\nready = 8000\ngenerator = "ptrace"')
     shop.write("start.sh", "echo $APPSWITCH_SANDBOX >> sandboxed; exec SERVE 8000")
@@ -107,8 +126,12 @@ def test_an_agent_repairs_the_only_part(roots_host, folder_on):
     assert ("web | broken" in output, "failed" in output) == (True, True)
     assert (shop.path / "sandboxed").read_text() == "\n1\n1\n"
 
+    shop.write("start.sh", "echo broken; exit 3")
+    shop.app("down")
+    assert "shop stays up" in shop.app("up", "-d", status=1).stderr
     follower = shop.start("run", "--", "./appswitch", "app", "logs", "-f")
-    follower.wait_output("broken")
+    follower.wait_output(r"web \| broken(?s:.*)web \* failed")
+    inside(shop, "echo 'exec sleep 60' > start.sh; ./appswitch app restart --timeout 0.1", status=1)
     shop.app("down")
     assert follower.wait() == 0
     assert "web * stopped" in follower.output()

@@ -163,6 +163,13 @@ def test_no_path_leads_to_a_hidden_file(project, text):
     assert "outside its sandbox" in project.refusal("--accept-changes")
 
 
+def test_what_the_sandbox_hides_in_an_added_folder_stays_hidden(project):
+    project.up("--sandbox")
+    assert "A" not in project.up("--read ../state").env
+    project.link(".env", next(project.base.glob("state/appswitch/sandboxes/*")))
+    assert "outside its sandbox" in project.refusal()
+
+
 def test_env_files_and_variables(project):
     project.write(".env", "A=1\n")
     assert "--hide keeps" in project.refusal("--sandbox --hide .env")

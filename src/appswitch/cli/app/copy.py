@@ -124,7 +124,7 @@ def find(values: Values) -> tuple[StateDir, CopyRecord]:
     if name is not None and file is None:
         raise SwitchError(f"no application is called {name}: `appswitch app ps --all` lists those that run")
     file = _require_file(values)
-    name = name or loader.default_name(file, opener_for(file))
+    name = name or loader.default_name(file, opener_for(values, file))
     for copy, record in candidates:
         if record.name == name:
             return copy, record

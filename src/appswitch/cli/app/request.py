@@ -86,10 +86,17 @@ class StartRequest:
         self.is_quiet = False  # whether its log lines are currently suppressed
         self.session: Session
 
-    def open(self, on_lines: Callable[[str, list[LogLine]], None], *, follow: Sequence[str] | None = ()) -> Session:
+    def open(
+        self,
+        on_lines: Callable[[str, list[LogLine]], None],
+        *,
+        follow: Sequence[str] | None = (),
+        is_attached: bool = False,
+    ) -> Session:
         """Send the request to the copy's runner, spawning one if needed, and return the session with it.
 
-        `on_lines` receives the output of the parts in `follow`, or of all parts if that is None.
+        `on_lines` receives the output of the parts in `follow`, or of all parts if that is None. Unless the command
+        `is_attached`, a sandbox's runner stays when all parts have ended, so that they can be restarted from inside.
         """
 
         def forward_lines(key: str, lines: list[LogLine]) -> None:
@@ -104,7 +111,7 @@ class StartRequest:
                 case Phase.CHECKING:
                     phase = self._check_runner()
                 case Phase.SENDING:
-                    phase = self._send(follow)
+                    phase = self._send(follow, linger=not is_attached)
                 case Phase.WAITING:
                     phase = self._wait_for_exit()
         return self.session
@@ -123,7 +130,7 @@ class StartRequest:
         self.session = Session(self.state, socket_or_lock, on_lines)
         return Phase.CHECKING if self.has_joined else Phase.SENDING
 
-    def _send(self, follow: Sequence[str] | None) -> Phase:
+    def _send(self, follow: Sequence[str] | None, *, linger: bool) -> Phase:
         """Send the request, and wait for the runner's reply."""
         session = self.session
         if self._for_command and self.has_joined:
@@ -133,7 +140,7 @@ class StartRequest:
             app_copy.create_folders(self.plan, self.keys)
             if self._env_files is not None or not self.has_joined:
                 self.state.write_env_files(self._env_files)
-            request = {"plan": self.plan.to_json(), "start": self.keys, "restart": self._restart}
+            request = {"plan": self.plan.to_json(), "start": self.keys, "restart": self._restart, "linger": linger}
             session.send("up", **request, distributed=self._distributed, env=app_copy.environment(), follow=follow)
         session.wait(lambda: True)  # for the reply
         return Phase.WAITING if self.has_joined and session.is_ending else Phase.ACCEPTED
@@ -178,6 +185,8 @@ class StartRequest:
             )
         if not self._for_command and session.sandbox_digest != self.plan.sandbox_digest:
             print_stderr(f"stopping {self.plan.name} first, because its sandbox has changed")
+            if self._env_files is None:  # the plan was loaded with these
+                self._env_files = self.state.read_env_files()
             session.send("down", keys=None, timeout=STOP_TIMEOUT)
             return Phase.WAITING
         if not self._for_command:

@@ -12,6 +12,7 @@ from pathlib import Path
 from appswitch.cli.app import host_ports
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import Option, UsageError, Values
+from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import host_ports as plan_ports
 from appswitch.features.apps.file import allow_lists, loader
@@ -24,8 +25,7 @@ from appswitch.features.apps.sandbox.settings import Sandbox
 from appswitch.features.apps.sandbox.store import Confinement, Store
 from appswitch.launch import allow_list_file
 from appswitch.model.options import allow_list
-from appswitch.model.sandbox import environment, layout
-from appswitch.model.sandbox.request import SandboxError
+from appswitch.model.sandbox import environment
 
 _ON = "--sandbox"
 _OFF = "--no-sandbox"
@@ -59,8 +59,7 @@ class Confiner:
         self._stored = self._find_stored(start)
         self._wanted = self._with_options() if is_up else self._stored
         self._added: list[Permission] = []
-        if self._wanted is not None:
-            files.check_paths(self._wanted.sandbox, os.environ)
+        self._visible = _visible_files(values, self._wanted.sandbox) if self._wanted else None
 
     @property
     def is_new(self) -> bool:
@@ -73,15 +72,15 @@ class Confiner:
     def load(self, name: str, shell: Mapping[str, str], options: loader.LoadOptions) -> Plan:
         """Return the plan of the copy `name`, with its host ports and its sandbox."""
         options = options._replace(opener=self._opener(map(str, options.env_files or ())))
-        if (wanted := self._wanted) is None:
+        wanted = self._wanted
+        if wanted is None or self._visible is None:
             plan = loader.load(self._file, name, shell, options._replace(on_include=self._check_include))
             return host_ports.apply(self._values, plan)
         sandbox = wanted.sandbox
         passed = sandbox._replace(pass_env=[*sandbox.pass_env, "PORT"]).passed(shell)  # a Procfile's first port
         plan = loader.load(self._file, name, passed, options._replace(withheld=shell.keys() - passed.keys()))
         for part in plan.parts.values():
-            if part.kind != EXTERNAL and not sandbox.shows(part.folder):
-                raise SwitchError(files.invisible_message(sandbox, part.folder, part.folder))
+            self._visible.check(part.folder, part.folder)
         lists = {value: self._read_allow_list(value) for value in wanted.egress_allow}
         self._check_permissions(wanted, plan, lists)
         given_ports = host_ports.given(self._values)
@@ -139,9 +138,9 @@ class Confiner:
             return stored if texts is None else tuple(dict.fromkeys(map(convert, texts)))
 
         sandbox = old.sandbox._replace(
-            read=replaced("--read", old.sandbox.read, lambda text: _path(widest, "--read", text)),
-            write=replaced("--write", old.sandbox.write, lambda text: _path(old.sandbox, "--write", text)),
-            hide=replaced("--hide", old.sandbox.hide, lambda text: _path(widest, "--hide", text)),
+            read=replaced("--read", old.sandbox.read, lambda text: files.resolve(widest, "--read", text)),
+            write=replaced("--write", old.sandbox.write, lambda text: files.resolve(old.sandbox, "--write", text)),
+            hide=replaced("--hide", old.sandbox.hide, lambda text: files.resolve(widest, "--hide", text)),
             pass_env=replaced("--pass-env", old.sandbox.pass_env, _variable_name),
         )
         ports = host_ports.given(values)
@@ -152,7 +151,7 @@ class Confiner:
         )
 
     def _opener(self, chosen: Iterable[str] = ()) -> Opener:
-        return os.open if self._wanted is None else files.opener(self._wanted.sandbox, list(chosen))
+        return os.open if self._visible is None else self._visible.opener(chosen)
 
     def _check_include(self, file: Path) -> None:
         confined = self._store.confined_folder(file.parent)
@@ -193,10 +192,16 @@ class Confiner:
         self._wanted = wanted._replace(accepted=frozenset(asked | names))
 
 
-def opener_for(file: Path) -> Opener:
+def opener_for(values: Values, file: Path) -> Opener:
     """Return the function with which to open an application file whose plan is not needed. Raises SwitchError."""
-    folder = Store(os.environ).confined_folder(file.parent)
-    return os.open if folder is None else files.opener(Store(os.environ).read(folder).sandbox)
+    store = Store(os.environ)
+    folder = store.confined_folder(file.parent)
+    return os.open if folder is None else _visible_files(values, store.read(folder).sandbox).opener()
+
+
+def _visible_files(values: Values, sandbox: Sandbox) -> files.VisibleFiles:
+    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, os.geteuid())
+    return files.VisibleFiles(sandbox, os.environ, run_dir.path)
 
 
 def _given(values: Values, option: str) -> list[str] | None:
@@ -204,15 +209,6 @@ def _given(values: Values, option: str) -> list[str] | None:
     if not values.flag(option):
         return None
     return [text for text in values.all(option) if text.strip().lower() != allow_list.NONE]
-
-
-def _path(sandbox: Sandbox, option: str, text: str) -> str:
-    path = files.resolve(sandbox, option, text)
-    try:
-        layout.check_grant(option, path)
-    except SandboxError as error:
-        raise SwitchError(str(error)) from None
-    return path
 
 
 def _variable_name(text: str) -> str:
@@ -231,7 +227,7 @@ def _writable_lists(confinement: Confinement) -> list[str]:
     """Return the files of --egress-allow that the sandbox could write, unless they are made read-only."""
     sandbox = confinement.sandbox
     paths = (os.path.realpath(value[1:]) for value in confinement.egress_allow if value.startswith("@"))
-    return [path for path in paths if sandbox.may_write(path) and sandbox.shows(path)]
+    return [path for path in paths if sandbox.may_write(path) and sandbox.shows(path) and path not in sandbox.write]
 
 
 def _with_allow_list(plan: Plan, lists: Iterable[str]) -> Plan:

@@ -126,8 +126,6 @@ def run(values: Values, command: list[str]) -> int:
     ):
         become(argv, env)  # systemd already runs the application
     with closing(request.open(lambda _, lines: request.errors.lines(lines))) as session:
-        if plan.sandbox:
-            session.send("hold")  # the command may restart parts, even after all of them have failed
         if signum := request.wait_until_settled(timeout):
             request.release()
             return 128 + signum
@@ -221,7 +219,7 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
         return links if links.keys() - listed.keys() else {}
 
     with (
-        closing(request.open(on_lines, follow=keys)) as session,
+        closing(request.open(on_lines, follow=keys, is_attached=True)) as session,
         closing(Keyboard(on_typed)) as session.keyboard,
         handling_signals(on_interrupt, INTERRUPTS),
     ):

@@ -131,7 +131,7 @@ class Plan(NamedTuple):
         if self.sandbox is None:
             return Launch(list(options), folder, system_text.environment({**shell, **variables}))
         env = system_text.environment({**shell, **prefixed(variables)})
-        return Launch([*options, *self.sandbox.options(folder)], self.sandbox.folder, env)
+        return Launch([*options, "--sandbox", *self.sandbox.options(folder)], self.sandbox.folder, env)
 
     @property
     def sandbox_digest(self) -> str:

@@ -43,7 +43,7 @@ class CommandConnection:
         self._dropped = 0
         self.may_control = False  # the command is known not to be confined
         self.holds = False  # the command keeps the application running
-        self.may_restart = False  # the command runs a program in the sandbox, which may restart failed parts
+        self.lingers = False  # its hold keeps a sandbox's runner even if no part is active
         self.answered = 0  # the number of its completed requests
         self.follows: Collection[str] | None = ()  # the keys of the parts whose output it receives, or None for all
         sock.setblocking(False)

@@ -1,7 +1,7 @@
 """The main loop of an application's runner process: serves its socket, and decides when to exit.
 
 The application stops when no command *holds* it any more. Requests are messages of `control.wire`:
-    up       {plan, start, restart, env, distributed, follow}; applies the plan and holds the application
+    up       {plan, start, restart, env, distributed, follow, linger}; applies the plan and holds the application
     hold     holds the application without changing it
     keep     keeps the application up even when no command holds it
     release  ends the command's hold; so does closing the connection
@@ -117,7 +117,7 @@ class _Server:
         runner = self._runner
         if runner.is_active or runner.is_dirty:
             return True
-        is_wanted = self._is_kept or any(client.holds and client.may_restart for client in self._clients)
+        is_wanted = self._is_kept or any(client.holds and client.lingers for client in self._clients)
         return runner.plan.sandbox is not None and is_wanted and not self._is_ending
 
     def _listen_to_sandbox(self, copy_digest: str) -> None:
@@ -182,12 +182,13 @@ class _Server:
                 is_same_copy = (plan.digest, plan.sandbox_digest) == (runner.plan.digest, runner.plan.sandbox_digest)
                 if is_same_copy and not self._is_ending:
                     self._is_started = client.holds = True
+                    client.lingers = bool(message.get("linger"))
                     runner.distributed = bool(message.get("distributed"))
                     runner.apply(plan, start, restart, env)
             case {"op": "input", "text": text}:
                 runner.pass_input(client.follows, text.encode("latin-1"))
             case {"op": "hold"}:
-                client.holds = client.may_restart = True
+                client.holds = client.lingers = True
             case {"op": "keep"}:
                 self._is_kept = True
             case {"op": "release"}:

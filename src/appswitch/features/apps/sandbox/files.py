@@ -5,50 +5,67 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from collections.abc import Collection, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file.reading import Opener, display_path
 from appswitch.features.apps.sandbox.settings import Sandbox
+from appswitch.features.sandbox.launch.survey import Survey
 from appswitch.installation import contents
 from appswitch.linux import libc
 from appswitch.model.sandbox.layout import contains
+from appswitch.model.sandbox.request import NEEDED_OPTIONS, SandboxError, SandboxRequest
+from appswitch.text import command_line
 
 
-def opener(sandbox: Sandbox, chosen: Collection[str] = ()) -> Opener:
-    """Return a function that opens only files that the sandbox can read, and raises SwitchError for others.
+class VisibleFiles:
+    """Knows which of the host's files a sandbox would see. Raises SwitchError if the sandbox could not start."""
 
-    It also opens the `chosen` paths, which the user has typed, unless the sandbox could have redirected them.
-    """
-    trusted = {path for path in chosen if not may_redirect(sandbox, path)}
+    def __init__(self, sandbox: Sandbox, environ: Mapping[str, str], run_dir: str) -> None:
+        self._sandbox = sandbox
+        _check_stored_paths(sandbox)
+        values = command_line.parse(NEEDED_OPTIONS, sandbox.options(sandbox.folder))
+        assert values is not None
+        try:
+            self._layout = Survey(SandboxRequest(values), dict(environ), "", run_dir, sandbox.folder).layout
+        except SandboxError as error:
+            raise SwitchError(str(error)) from None
+        _check_own_files(sandbox, environ)
 
-    def open_visible(path: str, flags: int) -> int:
-        if path in trusted:
-            return os.open(path, flags)
-        # The check is of the opened file, because a link may change at any moment.
-        with libc.closing_fd(os.open(path, os.O_PATH)) as fd:
-            real_path = os.readlink(f"/proc/self/fd/{fd}")
-            # The kernel appends " (deleted)" to the path of a file that was replaced meanwhile.
-            if not (sandbox.shows(real_path) and sandbox.shows(real_path.removesuffix(" (deleted)"))):
-                raise SwitchError(invisible_message(sandbox, path, real_path))
-            return os.open(f"/proc/self/fd/{fd}", flags | os.O_NONBLOCK)
+    def opener(self, chosen: Iterable[str] = ()) -> Opener:
+        """Return a function that opens only files that the sandbox can read, and raises SwitchError for others.
 
-    return open_visible
+        It also opens the `chosen` paths, which the user has typed, unless the sandbox could have redirected them.
+        """
+        trusted = {path for path in chosen if not may_redirect(self._sandbox, path)}
 
+        def open_visible(path: str, flags: int) -> int:
+            if path in trusted:
+                return os.open(path, flags)
+            # The check is of the opened file, because a link may change at any moment.
+            with libc.closing_fd(os.open(path, os.O_PATH)) as fd:
+                real_path = os.readlink(f"/proc/self/fd/{fd}")
+                self.check(path, real_path)
+                self.check(path, real_path.removesuffix(" (deleted)"))  # the kernel's mark for a replaced file
+                return os.open(f"/proc/self/fd/{fd}", flags | os.O_NONBLOCK)
 
-def invisible_message(sandbox: Sandbox, path: str, real_path: str) -> str:
-    """Explain that the application's files use a path that the sandbox does not show."""
-    subject = real_path if path == real_path else f"{display_path(Path(path))} ({real_path})"
-    if sandbox.hides(real_path):
-        advice = "give --env-file none if it is an env file, or give --hide again without it"
-        return f"the application uses {subject}, which --hide keeps from its sandbox: {advice}"
-    flags = shlex.join(word for each in (*sandbox.read, real_path) for word in ("--read", each))
-    return (
-        f"the application uses {subject}, which is outside its sandbox: undo that, or let the sandbox read it with "
-        f"`appswitch app up --sandbox {flags}`"
-    )
+        return open_visible
+
+    def check(self, path: str, real_path: str) -> None:
+        """Raise SwitchError unless the sandbox sees `real_path`, to which a path of the application's files leads."""
+        if self._layout.is_visible(real_path):
+            return
+        subject = real_path if path == real_path else f"{display_path(Path(path))} ({real_path})"
+        if self._sandbox.hides(real_path):
+            advice = "give --env-file none if it is an env file, or give --hide again without it"
+            raise SwitchError(f"the application uses {subject}, which --hide keeps from its sandbox: {advice}")
+        flags = shlex.join(word for each in (*self._sandbox.read, real_path) for word in ("--read", each))
+        raise SwitchError(
+            f"the application uses {subject}, which is outside its sandbox: undo that, or let the sandbox read it by "
+            f"adding {flags} to `appswitch app up`"
+        )
 
 
 def may_redirect(sandbox: Sandbox, path: str) -> bool:
@@ -70,8 +87,8 @@ def resolve(sandbox: Sandbox, option: str, text: str) -> str:
     return real_path
 
 
-def check_paths(sandbox: Sandbox, environ: Mapping[str, str]) -> None:
-    """Raise SwitchError if a stored path has changed, or if the sandbox could change what confines it."""
+def _check_stored_paths(sandbox: Sandbox) -> None:
+    """Raise SwitchError if a path no longer is what the user has named."""
     for option, stored in (("--read", sandbox.read), ("--write", sandbox.write), ("--hide", sandbox.hide)):
         for path in stored:
             if not os.path.exists(path) or os.path.realpath(path) != path:
@@ -79,6 +96,10 @@ def check_paths(sandbox: Sandbox, environ: Mapping[str, str]) -> None:
                     f"{path} of {option} is gone, or has become a link: restore it, or give `appswitch app up` the "
                     f"option {option} again, with other paths or none"
                 )
+
+
+def _check_own_files(sandbox: Sandbox, environ: Mapping[str, str]) -> None:
+    """Raise SwitchError if the sandbox could change what confines it."""
     state = os.path.realpath(paths.user_state(environ))
     for folder in sandbox.writable:
         if contains(folder, state) or contains(state, folder):

@@ -50,10 +50,10 @@ class Sandbox(NamedTuple):
         return {name: value for name, value in variables.items() if name in names}
 
     def options(self, working_folder: str) -> list[str]:
-        """Return the options for a `run` that starts in `folder`, and whose program runs in `working_folder`."""
+        """Return the options of `run --sandbox`, which starts in `folder` and then changes to `working_folder`."""
         lists = {"read": self.read, "write": self.write, "hide": self.hide, "pass-env": self.pass_env}
         options = [f"--{option}={value}" for option, values in lists.items() for value in values]
-        return ["--sandbox", *options, f"--workdir={working_folder}", f"--env-prefix={VARIABLE_PREFIX}"]
+        return [*options, f"--workdir={working_folder}", f"--env-prefix={VARIABLE_PREFIX}"]
 
 
 def prefixed(variables: Mapping[str, str]) -> dict[str, str]:

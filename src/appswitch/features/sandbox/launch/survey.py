@@ -24,11 +24,14 @@ class Survey:
     """The layout of one sandbox. Raises SandboxError.
 
     `environment` is the user's, `program` the file to execute or "", and `run_dir` the directory of the switch.
+    `folder` is the real path from which `run` will start, if that is not the current folder.
     """
 
-    def __init__(self, request: SandboxRequest, environment: dict[str, str], program: str, run_dir: str) -> None:
+    def __init__(
+        self, request: SandboxRequest, environment: dict[str, str], program: str, run_dir: str, folder: str = ""
+    ) -> None:
         self._environment = environment
-        self.working_folder = _working_folder()
+        self.working_folder = folder or _working_folder()
         self.layout = Layout(self.working_folder)
         self.home = _home(environment)
         private_folders = self._private_folders()
