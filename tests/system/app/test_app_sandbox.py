@@ -60,6 +60,7 @@ def test_a_confined_copy(own_host, folder_on):
     assert "accepted from its files: name cache.shop, name shop" in confine(shop).stderr
     assert (shop.path / "data/shop/checked").exists()
     assert shop.ask("8000", "cache:6379") == ["shop/web#1", "cache.shop/cache#1"]
+    assert shop.ask("other:5432") != ["other/db#1"]
     logs = inside(shop, f"cat {secret}; echo [$TOKEN]; grep -ahs TOKEN= /proc/*/environ; ./appswitch app logs web")
     assert f"at {shop.path}/data/shop with /own" in logs
     assert ("hunter2" in logs, "[]" in logs, "TOKEN=" in logs, "cache" in logs) == (False, True, False, False)
@@ -131,7 +132,8 @@ def test_an_agent_repairs_the_only_part(roots_host, folder_on):
     assert "shop stays up" in shop.app("up", "-d", status=1).stderr
     follower = shop.start("run", "--", "./appswitch", "app", "logs", "-f")
     follower.wait_output(r"web \| broken(?s:.*)web \* failed")
-    inside(shop, "echo 'exec sleep 60' > start.sh; ./appswitch app restart --timeout 0.1", status=1)
+    shop.write("start.sh", "exec SERVE 8000")
+    inside(shop, "./appswitch app restart")
     shop.app("down")
     assert follower.wait() == 0
     assert "web * stopped" in follower.output()
