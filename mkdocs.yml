@@ -32,6 +32,7 @@ nav:
       - apps.md
       - sandbox.md
       - allow-lists.md
+      - proxy.md
       - publishing.md
       - health.md
       - instances.md

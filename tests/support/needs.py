@@ -50,6 +50,7 @@ _PACKAGES = {
     "memcached": "memcached",
     "sshd": "openssh-server",
     "ssh": "openssh-client",
+    "squid": "squid",
     "vsftpd": "vsftpd",
     "serf": "serf",
     "pg_ctlcluster": "postgresql",

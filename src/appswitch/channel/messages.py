@@ -174,6 +174,7 @@ class AttachProgram(Message, op="attach_program"):
     tcp_tables: Sequence[Fd] = ()  # the files that such a program sees as /proc/net/tcp and tcp6
     signal_tracer: Fd | None = None  # the socket to its signal tracer
     report: Fd | None = None  # the socket to its reporter of denials (`--egress-report`)
+    proxy_password: str = ""  # not among the options, which are listed
 
 
 class AttachSignalTracer(Message, op="attach_signal_tracer"):

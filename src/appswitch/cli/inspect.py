@@ -43,6 +43,7 @@ def main(values: Values) -> int:
         ("denials", len(result["denials"])),
     ]
     summary += dict.fromkeys(line for row in programs for line in _allow_list_lines(row["options"]))
+    summary += dict.fromkeys(("proxy", url) for row in programs if (url := row["options"].get("egress_proxy")))
     summary += dict.fromkeys(line for row in programs for line in _restart_lines(row))
     part = "PART" if any(row.get("part") for row in (*programs, *services)) else ""
     not_up = dict.fromkeys(  # a program may listen on one port with IPv4 and with IPv6

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 _START_TIMEOUT = 120.0
 _MAX_ATTEMPTS = 3
 _KERNEL = "kernel"
+_PASSWORD_FILE = "--egress-proxy-password-file"
 #: Marks a program that `appswitch app` has started.
 _MANAGED_TAG = "app.managed=true"
 _REPORT = Option("--egress-report", "", "print each denied destination once on standard error, and how to allow it")
@@ -60,8 +61,7 @@ def main(values: Values) -> int:
         if ptrace_filter is not None:
             spec.given[ProgramSpec.generator] = "ptrace"
         request = RegisterProgram(**spec.request(), argv=run_arguments.shortened(argv))
-        if any(name.lower().endswith("_proxy") for name in os.environ):
-            _describe_proxies(request)
+        _describe_proxies(request, values.one(_PASSWORD_FILE))
         if user:
             request.user = user.uid
         if values.flag("--trace") and values.one("--generator") == _KERNEL:
@@ -74,7 +74,7 @@ def main(values: Values) -> int:
         for warning in registration.get("warnings", ()):
             warn(warning)
         with switch, ExitStack() as stack:
-            environment = confine.inherited_environment()
+            environment = _inherited_environment(registration)
             runner_fds = [runner.fd] if runner else []
             attach = partial(_confine_and_attach, switch, registration, spec, values, runner_fds)
             if spec.generator == _KERNEL:
@@ -93,7 +93,7 @@ def main(values: Values) -> int:
                 environment = sandbox.environment
                 path = sandbox.find_program(argv[0])
             if runner is not None:
-                runner.start(environment)
+                runner.start(environment, has_secret=bool(request.proxy_password))
             execution.exec_program(path, argv, environment)
     except execution.NotFound as error:
         hint = ": options go before the program" if "--" in argv and "/" not in argv[0] else ""
@@ -119,11 +119,21 @@ def _read_allow_list(values: tuple[str, ...]) -> str:
         raise SwitchError(f"--egress-allow {error}") from None
 
 
-def _describe_proxies(request: RegisterProgram) -> None:
-    """Tell the switch which proxies the environment names, so that it can warn of them."""
-    from appswitch.model.options import proxy_variables
+def _describe_proxies(request: RegisterProgram, password_path: str | None) -> None:
+    """Add the proxy variables and the proxy's password to the request, if there are any. Raises SwitchError."""
+    if password_path is not None or any(name.lower().endswith("_proxy") for name in os.environ):
+        from appswitch.cli import run_proxy
 
-    request.known_proxies = proxy_variables.urls(os.environ)
+        run_proxy.add_to_request(request, password_path)
+
+
+def _inherited_environment(registration: wire.Message) -> dict[bytes, bytes]:
+    """Return this process's environment, without proxy variables if the switch uses a proxy for the program."""
+    if not registration.get("uses_proxy"):
+        return confine.inherited_environment()
+    from appswitch.cli import run_proxy
+
+    return run_proxy.without_variables(confine.inherited_environment())
 
 
 def _find_user(text: str | None) -> UserAccount | None:
@@ -337,6 +347,7 @@ COMMAND = Command(
         *run_arguments.OPTIONS,
         *sandbox_request.OPTIONS,
         _REPORT,
+        Option(_PASSWORD_FILE, "FILE", "read the password for the user in --egress-proxy from this file"),
         Option("--trace", "FILE", "show its trapped calls on standard error, or write them to a file", optional=True),
         Option("--user", "USER[:GROUP]", "as root: run it as this user, by name or number"),
         RUN_DIR,
@@ -371,6 +382,9 @@ after #; `none` is the empty list. To learn a list, use --egress-audit, then `ap
 --sandbox makes the current folder writable, and the system's folders and the tools on PATH read-only. Home and
 temporary folders are empty, no other file exists, and only harmless environment variables pass. The program reaches
 only the sites and programs that --egress-allow names. `appswitch inspect` shows all this for a running program.
+
+--egress-proxy http://proxy.example:3128 has the switch open each allowed TCP connection through that proxy. The
+program connects to the sites themselves, and gets no proxy variables. What $no_proxy names is reached directly.
 
 --generator kernel makes new connections without a trap, between programs that both use it. It is for root and for
 trusted services, because the program keeps the host's network namespace.

@@ -12,6 +12,7 @@ from typing import Any
 from appswitch.model.capabilities import (
     ADDED_IN_0_2,
     ALLOW_LISTS,
+    EGRESS_PROXY,
     EXCLUSIVE_PORTS,
     FORWARD,
     HOST_PORTS,
@@ -50,6 +51,7 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
         (options.get("egress_audit"), "--egress-audit", ALLOW_LISTS),
         (options.get("sandbox"), "--sandbox", SANDBOX),
         (options.get("forward"), "--forward", FORWARD),
+        (str(options.get("egress_proxy", "none")).strip().lower() != "none", "--egress-proxy", EGRESS_PROXY),
         (options.get("link"), "--link", "apps"),
         (options.get("generator") == "ptrace", "--generator ptrace", "generators"),
         (options.get("generator") == "kernel", "this version's --generator kernel", KERNEL_BIND),

@@ -78,6 +78,8 @@ class RegisterProgram(ControlRequest, op="register"):
     pid: int | None = None
     container: Sequence[Any] | None = None
     known_proxies: Sequence[str] = ()  # the URLs in its environment, without users and passwords
+    no_proxy: str = ""  # the value of that variable
+    proxy_password: str = ""
 
 
 class AttachDescriptors(ControlRequest, op="attach"):

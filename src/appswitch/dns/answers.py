@@ -174,6 +174,12 @@ def end_search(
     return None
 
 
+def with_addresses(query: bytes, addresses: list[str], *, over_tcp: bool) -> bytes:
+    """Return the answer to a well-formed query, for a name that has only these addresses."""
+    parsed = dns.parse_query(query)
+    return _build(parsed, _existing_name(parsed, _address_records(addresses), parsed.labels), over_tcp)
+
+
 @dataclass(frozen=True, slots=True)
 class _LocalAnswer:
     """An answer before it is encoded. Each record is a type and a value."""

@@ -30,6 +30,10 @@ TIMEOUT_FRACTION = 0.9  # of the client's `timeout`, after which it gets a failu
 _RETRY_RCODES = (dns.FORMERR, dns.SERVFAIL, dns.NOTIMP, dns.REFUSED)
 
 
+class Overloaded(bytes):
+    """The SERVFAIL for a query that no server was asked, because too many are waiting."""
+
+
 @dataclass(frozen=True, slots=True)
 class Send:
     """Send `wire` to `server` from a new socket. Pass responses to `on_response` with this attempt's number."""
@@ -141,7 +145,7 @@ class Inquiries:
             answer, age = cached
             return [Deliver(client, answer.for_client(query, raw, over_tcp, age), "dns_cached")]
         if self._waiting >= self._limit or self._owners[owner] >= self._share:
-            return [Deliver(client, dns.error(raw, dns.SERVFAIL), "dns_failed")]
+            return [Deliver(client, Overloaded(dns.error(raw, dns.SERVFAIL)), "dns_failed")]
         self._owners[owner] += 1
         self._waiting += 1
         if (inquiry := self._open.get((key, over_tcp, conf.servers))) is None:

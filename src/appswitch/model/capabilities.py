@@ -17,12 +17,14 @@ INSTANCES = "instances"
 #: The relay says whether its host has the row of a new listener.
 ROW_QUERIES = "row-queries"
 EXCLUSIVE_PORTS = "exclusive-ports"
+EGRESS_PROXY = "egress-proxy"
 SANDBOX = "sandbox"
 FORWARD = "forward"
 EGRESS_REPORT = "egress-report"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
 _ADDED_IN_0_5 = (
+    EGRESS_PROXY,
     RESTART_CALLS,
     EXCLUSIVE_PORTS,
     INSTANCES,

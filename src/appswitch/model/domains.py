@@ -19,6 +19,7 @@ from appswitch.model.address import (
     is_v4,
     pack,
 )
+from appswitch.model.stand_ins import is_stand_in
 
 WILDCARD = "*."
 MAX_NAME_LENGTH = 253
@@ -98,6 +99,8 @@ def may_stand_for(address: bytes, *, exact: bool) -> bool:
 
     The operator of a name's DNS server chooses its addresses, so they must not lead into this host or its network.
     """
+    if is_stand_in(address):  # it leads to a proxy, which resolves the name itself
+        return True
     for prefix in _TRANSLATED:
         if address.startswith(prefix):
             address = MAPPED + address[len(prefix) : len(prefix) + 4]

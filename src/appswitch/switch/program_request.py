@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any
 
@@ -15,12 +15,14 @@ from appswitch.model.options import (
     health,
     host_ports,
     links,
+    no_proxy,
+    proxy,
     proxy_variables,
     proxy_warnings,
     publication,
 )
 from appswitch.model.options.program_spec import ProgramSpec
-from appswitch.model.options.proxy import Proxies
+from appswitch.model.options.proxy import Proxies, ProxyServer
 from appswitch.model.options.publication import GatewayPort
 from appswitch.text.number import whole
 from appswitch.trap.options import ALLOW, DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, WaitFor
@@ -48,6 +50,9 @@ class ProgramRequest:
     #: Whether `--egress` and `--transport` were given. Otherwise the host's defaults apply.
     chose_egress: bool = False
     chose_transport: bool = False
+    #: Whether `--egress-proxy` was given, even as `none`.
+    chose_proxy: bool = False
+    proxy_password: str = field(default="", repr=False)
 
 
 def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: int | None = None) -> ProgramRequest:
@@ -56,8 +61,8 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
     if len(spec.tags) > MAX_TAG_COUNT:
         raise Refusal(f"{len(spec.tags)} tags are too many: give at most {MAX_TAG_COUNT}")
     tags, options = check_tags(spec.tags), _options(spec)
-    if options.egress_allow:
-        options = replace(options, proxies=Proxies(proxy_variables.servers(message.get("known_proxies", ()))))
+    if (server := _proxy_server(spec, message.get("proxy_password", ""))) is not None or options.egress_allow:
+        options = replace(options, proxies=_proxies(server, message))
     if options.generator == KERNEL:
         _check_kernel(options)
     if options.forward and app_tags.file_digests(tags):
@@ -81,6 +86,8 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
         hostname,
         ProgramSpec.egress in spec.given,
         ProgramSpec.transport in spec.given,
+        ProgramSpec.egress_proxy in spec.given,
+        message.get("proxy_password", ""),
     )
 
 
@@ -142,6 +149,27 @@ def _allow_list(values: tuple[str, ...]) -> str:
         raise Refusal(f"--egress-allow {error}") from None
 
 
+def _proxy_server(spec: ProgramSpec, password: str) -> ProxyServer | None:
+    try:
+        server = None if spec.egress_proxy is None else proxy.parse_option(spec.egress_proxy)
+    except ValueError as error:
+        raise Refusal(f"--egress-proxy {error}") from None
+    if len(password) > proxy.MAX_PASSWORD_LENGTH:
+        raise Refusal(f"a proxy's password has at most {proxy.MAX_PASSWORD_LENGTH} characters: choose a shorter one")
+    try:
+        proxy.check_password(server, has_password=bool(password))
+    except ValueError as error:
+        raise Refusal(str(error)) from None
+    return server
+
+
+def _proxies(server: ProxyServer | None, message: Mapping[str, Any]) -> Proxies:
+    """Combine the proxy of `--egress-proxy` with what the program's environment says."""
+    known = proxy_variables.servers(message.get("known_proxies", ()))
+    proxies = Proxies(known, server, no_proxy=no_proxy.normalize(message.get("no_proxy", "")))
+    return proxies if server is None else proxies.knowing(server)
+
+
 def _host_ports(texts: Sequence[str]) -> host_ports.HostPorts:
     try:
         return host_ports.parse(texts)
@@ -173,6 +201,7 @@ def _check_kernel(options: ProgramOptions) -> None:
         (options.egress == DENY, "--egress deny", "the program keeps the host's network (a policy can restrict it)"),
         (options.egress_audit, "--egress-audit", "the program keeps the host's network"),
         (options.egress_allow, "--egress-allow", "the program keeps the host's network"),
+        (options.proxies.used, "--egress-proxy", "the program keeps the host's network"),
         (options.host_port, "--host-port", "its hooks cannot tell the machine's ports from other programs'"),
         (options.forward, "--forward", "its listeners are sockets of the host"),
         (options.wait_for, "--wait-for", "the kernel cannot hold a connect() back"),

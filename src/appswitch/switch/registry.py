@@ -78,6 +78,8 @@ class ProgramEntry:
     chose_egress: bool = False
     #: With `--restart-calls auto`, the name of the first call that a signal has made fail.
     interrupted_call: str | None = None
+    #: The password of its proxy. It is not among the options, because those are in the table and in listings.
+    proxy_password: str = field(default="", repr=False)
     _namespace: int = field(default=0, compare=False, repr=False)
 
     @property
@@ -152,6 +154,7 @@ class ProgramEntry:
             "container": self.container,
             "chose_egress": self.chose_egress,
             "interrupted_call": self.interrupted_call,
+            "proxy_password": self.proxy_password,
         }
 
     def stored_item(self) -> StoredItem:
@@ -172,6 +175,7 @@ class ProgramEntry:
         entry.container = Container.from_document(document["container"]) if document.get("container") else None
         entry.chose_egress = document.get("chose_egress", options.egress != trap_options.ALLOW)
         entry.interrupted_call = document.get("interrupted_call")
+        entry.proxy_password = document.get("proxy_password", "")
         entry.places = [PublishedSocket(*place) for place in document["places"]]
         rest = iter(fds)
         entry.fds = {kind: list(itertools.islice(rest, count)) for kind, count in document["fds"].items()}
@@ -304,6 +308,7 @@ class Registry:
         )
         entry = ProgramEntry(number, identity, replace(request.options, wait_for=waits), request.argv, pid)
         entry.hostname, entry.chose_egress = request.hostname, request.chose_egress
+        entry.proxy_password = request.proxy_password
         if not request.chose_egress:
             entry.options = replace(entry.options, egress=self.egress)
         if not request.chose_transport and entry.options.generator != trap_options.KERNEL:

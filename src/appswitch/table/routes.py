@@ -27,7 +27,7 @@ from appswitch.model.routing.egress import Virtual
 from appswitch.model.routing.engine_paths import Servers
 from appswitch.model.routing.redirect import Redirect, ToHost
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import Decision, GoOutside
+from appswitch.model.routing.results import ByProxy, Decision, GoOutside
 from appswitch.model.routing.route import Caller, Lookup, detour, route, route_address
 from appswitch.model.service import TCP, Service
 from appswitch.table import redirects
@@ -169,13 +169,17 @@ class Routes:
         self, decide: Callable[[Caller, Lookup, Access], Result], caller: Caller, to: Lookup, access: Access
     ) -> tuple[Result, NameDependency | None]:
         """Decide, with the destination's DNS names if a list or a rule may depend on them. Those that it has stay."""
-        if to.is_vip or not (caller.restriction or has_domains(access)):
+        if to.is_vip or not (caller.needs_names or has_domains(access)):
             return decide(caller, to, access), None
         found = self.names.find(grantee(caller.program, caller.container), to.address)
         result = decide(caller, to._replace(names=to.names + found.names), access)
         decision = result.untranslated if isinstance(result, Translate) else result
         if isinstance(decision, GoOutside):
-            dependency = found.dependency(decision.names, is_final=not (decision.unenforced or has_domains(access)))
+            is_proxied = caller.proxies.used is not None
+            is_final = not (decision.unenforced or has_domains(access) or is_proxied)
+            used = (*decision.names, decision.host) if isinstance(decision, ByProxy) else decision.names
+            dependency = found.dependency(used, is_final=is_final)
             self.names.use(dependency)
-            return result, dependency
+            # The proxy is asked for the name that was looked up last, and no stamp records that order.
+            return result, dependency.expired() if is_proxied and len(found.names) > 1 else dependency
         return result, found.dependency((), is_final=False)

@@ -13,10 +13,12 @@ from typing import Final, NamedTuple
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_loopback
 from appswitch.model.options.health import COMMAND
+from appswitch.model.options.proxy import ProxyServer
 from appswitch.model.routing import balance
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.results import Decision, DirectFirst, Reach
-from appswitch.model.service import Service
+from appswitch.model.routing.route import Caller, Lookup, route_address
+from appswitch.model.service import TCP, Service
 from appswitch.model.telemetry.flow import Flow
 from appswitch.peer.balancer import Balancer, OpenConnections
 from appswitch.peer.hosts import Hosts
@@ -80,6 +82,13 @@ class Decisions:
             self.forget()
         self._known[key] = version, decision, dependencies
         return decision
+
+    def decide_for_proxy(self, program: TrappedProgram, proxy: ProxyServer, address: bytes) -> Decision | Translate:
+        """Decide as if the program had no allow list, and connected to its proxy's address itself."""
+        caller = Caller(program.identity, program.options.egress, program=program.number)
+        if is_loopback(address):  # the machine's, as with `--host-port`
+            return route_address(caller, Lookup(address, proxy.port, TCP), self._table.policy.access())
+        return self._routes.connect(caller, address, proxy.port, name="" if proxy.address else proxy.host)[0]
 
     def entry(self, program: TrappedProgram, destination: bytes, port: int) -> CacheEntry:
         """Return the cache's entry for the decision that `decide` has just returned."""

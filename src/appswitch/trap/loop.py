@@ -242,6 +242,7 @@ class WorkerLoop:
         generator = self._generator(options, message)
         program = TrappedProgram(message.number, message.identity, options, generator, message.diag, message.acceptors)
         self._worker.flows.reports.open(program.number, message.report)
+        program.proxy_password = message.proxy_password
         if message.trace is not None:
             try:
                 program.generator = TracingGenerator(program, self._worker, Sink(message.trace))

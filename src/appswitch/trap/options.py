@@ -133,6 +133,8 @@ class WorkerSettings:
     virtual_range: str = DEFAULT_RANGE
     listeners_per_user: int = 4000
     on_demand: bool = False
+    #: The DNS servers that replace the host's (`up --resolver`).
+    upstreams: tuple[str, ...] = ()
 
     @property
     def table(self) -> str:

@@ -131,6 +131,8 @@ class TrappedProgram:
         self.identity = identity
         self.options = options
         self.restriction = granting.restriction(options.egress_allow, options.egress_audit)
+        #: The password for `options.proxies.used`, if that has a user.
+        self.proxy_password = ""
         self.generator = generator
         self.diag = socket(fileno=diag)
         self.acceptors: dict[tuple[int, bool], socket] = {}

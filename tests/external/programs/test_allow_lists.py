@@ -7,13 +7,15 @@ import shlex
 import pytest
 
 from external.programs import outside_servers
-from support import modes
+from support import modes, squid
+from support.program import wait_until
 from support.internet import RESOLVER, Internet, destinations
 from support.needs import need
 
 #: ssh and PostgreSQL need a user with an entry in /etc/passwd.
 NOBODY = modes.Person(65534, 65534)
 FORBIDDEN_NAME, FORBIDDEN_ADDRESS = "forbidden.test", "203.0.113.66"
+SQUID = "203.0.113.80"
 RECORDS = {
     "www.site.test": ["2001:db8::1"],
     "git.test": ["203.0.113.2"],
@@ -107,3 +109,45 @@ def test_real_clients_work_in_a_sandbox(internet, python, go_http):
     options = ["--sandbox", "--read", str(go_http), "--egress-allow", LEARNED]
     succeeded, errors = reached(internet[0], commands, options, env={"HOME": "/home/nobody"})
     assert succeeded == list(commands), errors
+
+
+def test_real_clients_pass_squid_on_a_network_without_dns(internet, python, go_http, monkeypatch):
+    host = internet[0]
+    names = "www.site.test", "git.test", "db.test", "api.site.test"
+    commands = {name: text for name, text in clients(python, go_http).items() if name in names}
+    known_to_squid = {name: RECORDS[name][0] for name in (*names, FORBIDDEN_NAME)}
+    monkeypatch.setattr(internet, "records", {})
+    internet.add_address(SQUID)
+    (host.work / "password").write_text("secret\n")
+    (host.work / "wrong").write_text("guess\n")
+
+    def options(password_file):
+        listed = "--egress-allow=*.site.test:80 git.test:22 db.test:5432"
+        return [listed, f"--egress-proxy=http://ci@{SQUID}:3128", f"--egress-proxy-password-file={password_file}"]
+
+    def refusals():
+        return [row["rule"] for row in host.ask("flows")["flows"] if row["transport"] == "proxy"]
+
+    with (
+        squid.running(
+            internet.outside.enter(),
+            f"{SQUID}:3128",
+            hosts=known_to_squid,
+            passwords={"ci": "secret"},
+            forbidden=["closed.site.test"],
+        ) as proxy,
+        internet.capture() as packets,
+    ):
+        succeeded, errors = reached(host, commands, options("password"))
+        assert succeeded == list(commands), errors
+        curl = {names[0]: commands[names[0]]}
+        for password_file, server, status in (("password", "closed.site.test", 403), ("wrong", names[0], 407)):
+            assert reached(host, curl, options(password_file), server)[0] == []
+            assert f"answered {status}" in refusals()[-1]
+        for server in (FORBIDDEN_NAME, FORBIDDEN_ADDRESS):
+            assert reached(host, curl, options("password"), server)[0] == []
+        assert destinations(packets()) == {RESOLVER, SQUID}
+        wait_until(lambda: "CONNECT git.test:22 200 ci" in proxy.requests(), proxy.log)
+        assert not any(FORBIDDEN_NAME in line or FORBIDDEN_ADDRESS in line for line in proxy.requests())
+
+

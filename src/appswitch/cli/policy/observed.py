@@ -26,7 +26,7 @@ from appswitch.model.policy.document.suggest import FlowEnd, ObservedFlow
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.service import program_of
-from appswitch.model.telemetry.flow import ALLOWED, DEFAULT_LIMIT, DENIED, FAILED, MAX_LIMIT, PASSED, REFUSED
+from appswitch.model.telemetry.flow import ALLOWED, DEFAULT_LIMIT, DENIED, FAILED, MAX_LIMIT, OUTBOUND, PASSED, REFUSED
 from appswitch.switch.policy.inventory import parties
 from appswitch.text.names import format_names
 
@@ -161,7 +161,7 @@ def seen_in_flow(row: Row) -> ObservedFlow | None:
     same_host = row["host"] == row["client_host"]
     if row["instance"] is not None and same_host and program_of(row["instance"]) == row["program"]:
         return None  # a program always reaches itself
-    is_outbound = row["transport"] in ("egress", "gateway")
+    is_outbound = row["transport"] in OUTBOUND
     if is_loopback(destination) or is_any(destination):
         if is_outbound:
             return None  # the server is a container of the same pod that does not use AppSwitch

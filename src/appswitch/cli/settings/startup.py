@@ -5,13 +5,17 @@ from __future__ import annotations
 import os
 from dataclasses import replace
 
+from appswitch.cli.main import warn
 from appswitch.cli.settings.sources import Config
 from appswitch.cluster import underlay
 from appswitch.cluster.token import encode
+from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.features.secure.files import trust_file
+from appswitch.launch import password_file
 from appswitch.linux.host import cpus
 from appswitch.linux.network import addresses
+from appswitch.model.options import proxy
 from appswitch.model.options.exposure import ANY4, ANY6
 from appswitch.model.serving.placement import MAX_DEFAULT_WORKERS
 from appswitch.router import membership
@@ -39,10 +43,26 @@ def standalone(config: Config, run_dir: RunDir, uid: int) -> Settings:
     for setting in SWITCH_SETTINGS:
         if setting.needs_gateway and config.texts(setting) and not config.ingress:
             raise config.error(setting, "it requires an ingress gateway: add --gateway, or remove it")
+    _check_proxy(config)
     membership_file = membership.file_path(run_dir, os.environ, uid)
     given = with_host_defaults(config, uid).given
     workers_on_demand = SwitchSpec.workers not in config.given
     return Settings(given, run_dir, membership_file, workers_on_demand)
+
+
+def _check_proxy(config: Config) -> None:
+    """Raise SwitchError unless the proxy has both a user and a readable password, or neither."""
+    path = config.egress_proxy_password_file
+    try:
+        proxy.check_password(config.proxy_server, has_password=path is not None)
+    except ValueError as error:
+        raise SwitchError(str(error)) from None
+    try:
+        warnings = [] if path is None else password_file.read(path, may_wait=False).warnings
+    except ValueError as error:
+        raise config.error(SwitchSpec.egress_proxy_password_file, f"it {error}") from None
+    for warning in warnings:
+        warn(warning)
 
 
 def with_cluster(settings: Settings, config: Config) -> Settings:

@@ -22,6 +22,10 @@ class EventLoop(Timers):
         self._epoll = select.epoll()
         self._callbacks: dict[int, EventCallback] = {}
 
+    def fileno(self) -> int:
+        """Return a descriptor that is readable while any watched one is ready, so that another loop can run this."""
+        return self._epoll.fileno()
+
     def watch(self, fd: int, events: int, callback: EventCallback) -> None:
         """Call `callback` with the events whenever `fd` has any of `events`, an error or a hang-up."""
         self._epoll.register(fd, events)

@@ -16,6 +16,7 @@ from appswitch.model.options import allow_list
 from appswitch.model.options.allow_list import AllowEntry
 from appswitch.model.options.proxy_warnings import IS_PROXY
 from appswitch.model.routing.granting import NOT_LISTED
+from appswitch.model.telemetry.flow import OUTBOUND
 
 Row = Mapping[str, Any]
 #: The names by which each client has found each address.
@@ -25,7 +26,7 @@ _AUDITED = f"audit: {NOT_LISTED}"
 
 def is_outbound(flow: Row) -> bool:
     """Return whether a flow was let through to the outside, even if nothing answered there."""
-    if flow["transport"] not in ("egress", "gateway") or flow["service"]:
+    if flow["transport"] not in OUTBOUND or flow["service"]:
         return False
     address = pack(flow["destination"])
     return not (is_loopback(address) or is_any(address))  # these need --host-port instead

@@ -171,6 +171,9 @@ class ProgramSpec:
         "DEST[:PORTS]", "allow only these outside destinations: a name, *.name, an address, a range, or @FILE"
     )
     egress_audit = Flag("allow every outside destination, and record those that --egress-allow would deny")
+    egress_proxy = Text(
+        "URL", "connect to the outside through this HTTP proxy, or `none` (default with a list: as `up --egress-proxy`)"
+    )
     host_port = Repeated("PORT|all", "let it connect to this TCP port of the machine's own localhost, or to all")
     allow_renames = Flag("let it move files between folders inside a Landlock sandbox; it then cannot mount anything")
     generator = OneOf(

@@ -15,6 +15,17 @@ _MAX_KNOWN = 8
 _SERVER_VARIABLE = re.compile(
     r"((.*_)?(https?|ftp|all|socks)|wss?|grpc|rsync|pip|yarn|npm_config)_proxy", re.IGNORECASE
 )
+_EXCEPTIONS_VARIABLE = re.compile(r"(.*_)?no_proxy", re.IGNORECASE)
+
+
+def is_one(name: str) -> bool:
+    """Return whether a variable names a proxy, or the exceptions to it."""
+    return bool(_SERVER_VARIABLE.fullmatch(name) or _EXCEPTIONS_VARIABLE.fullmatch(name))
+
+
+def no_proxy(environment: Mapping[str, str]) -> str:
+    """Return the value of `no_proxy`. As in most programs, the name in lower case takes precedence."""
+    return environment.get("no_proxy") or environment.get("NO_PROXY", "")
 
 
 def urls(environment: Mapping[str, str]) -> list[str]:

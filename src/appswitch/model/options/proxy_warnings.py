@@ -12,6 +12,7 @@ from appswitch.model.options.proxy import HTTP, Proxies, ProxyServer
 
 #: Marks the denial of a proxy.
 IS_PROXY = "this is a proxy, which leads to every site"
+PROXY_IS_CLOSED = f"{IS_PROXY}: connect to the site itself, and the switch uses the proxy"
 
 
 def at_start(proxies: Proxies, egress_allow: str, ports: HostPorts, *, is_audit: bool) -> list[str]:
@@ -21,11 +22,11 @@ def at_start(proxies: Proxies, egress_allow: str, ports: HostPorts, *, is_audit:
     warnings = of_list(proxies, egress_allow)
     warnings += [
         f"--host-port includes the proxy {server.endpoint}, which leads to every site despite the allow list: leave "
-        f"that port out, and {_remedy(server)}"
+        + ("that port out" if proxies.used else f"that port out, and {_remedy(server)}")
         for server in proxies.known
         if server.is_on_localhost and host_ports.includes(ports, server.port)
     ]
-    if warnings:
+    if warnings or proxies.used is not None:
         return warnings
     server = proxies.known[0]
     if is_audit:
@@ -42,8 +43,8 @@ def of_list(proxies: Proxies, egress_allow: str) -> list[str]:
         return []
     allowed = AllowList(egress_allow)
     return [
-        f"the allow list includes the proxy {server.endpoint}, which leads to every site: remove it, and "
-        f"{_remedy(server)}"
+        f"the allow list includes the proxy {server.endpoint}, which leads to every site: remove it"
+        + ("" if proxies.used else f", and {_remedy(server)}")
         for server in proxies.known
         if _is_listed(server, allowed)
     ]
@@ -54,13 +55,13 @@ def for_destination(proxies: Proxies, address: bytes, port: int, names: Sequence
     for server in proxies.known:
         is_local = server.is_on_localhost and is_loopback(address)
         if port == server.port and (is_local or server.host in names or server.address == address):
-            return _instead(server)
+            return _instead(proxies, server)
     return None
 
 
 def for_name(proxies: Proxies, name: str) -> str | None:
     """Like `for_destination`, for a name that the program looks up."""
-    return next((_instead(server) for server in proxies.known if server.host == name), None)
+    return next((_instead(proxies, server) for server in proxies.known if server.host == name), None)
 
 
 def _is_listed(server: ProxyServer, allowed: AllowList) -> bool:
@@ -69,8 +70,8 @@ def _is_listed(server: ProxyServer, allowed: AllowList) -> bool:
     return bool(allowed.match_name(server.host, server.port))
 
 
-def _instead(server: ProxyServer) -> str:
-    return f"{IS_PROXY}: {_remedy(server)}"
+def _instead(proxies: Proxies, server: ProxyServer) -> str:
+    return PROXY_IS_CLOSED if proxies.used else f"{IS_PROXY}: {_remedy(server)}"
 
 
 def _remedy(server: ProxyServer) -> str:

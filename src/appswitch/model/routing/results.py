@@ -73,6 +73,15 @@ class ByGateway(GoOutside):
 
 
 @dataclass(frozen=True, slots=True)
+class ByProxy(GoOutside):
+    """Ask the program's HTTP proxy for a tunnel to `host`, which is a name or an address."""
+
+    host: str
+    #: True if `no_proxy` has the destination, which may be the proxy itself. If it is not, connect directly.
+    is_exempt: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class ByEngine(GoOutside):
     """Use the container engine's network, which may still drop the connection."""
 
@@ -108,4 +117,4 @@ class Refuse:
     cluster_ip: str = ""
 
 
-Decision = Reach | Direct | ByGateway | ByEngine | Deny | Refuse
+Decision = Reach | Direct | ByGateway | ByProxy | ByEngine | Deny | Refuse

@@ -23,7 +23,7 @@ from appswitch.model.policy.by_name import has_domains
 from appswitch.model.policy.groups import Verdict, groups
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import Access, decide
-from appswitch.model.routing import balance, engine_paths, granting
+from appswitch.model.routing import balance, engine_paths, granting, proxying
 from appswitch.model.routing.cluster_ip import ClusterIp, Translate, is_left_to_proxy
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.engine_paths import Servers
@@ -42,6 +42,7 @@ from appswitch.model.routing.results import (
 )
 from appswitch.model.secure.reservation import refusal_reason
 from appswitch.model.service import TCP, UDP, Service
+from appswitch.model.stand_ins import is_stand_in
 from appswitch.model.telemetry.flow import NO_OWNER
 
 EGRESS_DENIED = Deny("this program was started with --egress deny", OUTSIDE, outside=True)
@@ -66,6 +67,11 @@ class Caller(NamedTuple):
     @property
     def sandbox(self) -> SandboxedClient | None:
         return SandboxedClient(self.identity, self.restriction, self.links) if self.is_sandboxed else None
+
+    @property
+    def needs_names(self) -> bool:
+        """Whether the DNS names of an outside address matter to it under any policy."""
+        return self.restriction is not None or self.proxies.used is not None
 
 
 class Lookup(NamedTuple):
@@ -203,6 +209,10 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
         return EGRESS_DENIED
     if to.virtual and not (by_engine or takes_range_as_outside(caller.container, to.address)):
         return _NO_OWNER
+    if is_stand_in(to.address) and not by_engine:
+        to = to._replace(names=proxying.names_behind(caller.proxies, to.address, to.names))
+        if not to.names:
+            return proxying.STRAY_STAND_IN
     client = access.party(caller.identity)
     verdict, ruled_name = _policy_verdict(client, to, access)
     if not verdict.allowed:
@@ -221,13 +231,26 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     unenforced = listed if isinstance(listed, Deny) else None
     if by_engine:
         return ByEngine(client, verdict, names=names, unenforced=unenforced)
+    direct = Direct(client, verdict, names=names, unenforced=unenforced)
+    if caller.proxies.used is not None and (path := _behind_proxy(caller, to, access, direct)) is not direct:
+        return path
     if caller.egress != "gateway":
-        return Direct(client, verdict, names=names, unenforced=unenforced)
+        return direct
     if to.caller_namespace is not None and to.caller_namespace.detour in detours.STRICT:
         return _GATEWAY_BYPASSES_RULES
     if usable := balance.usable(to.gateways):
         return ByGateway(client, verdict, usable, names=names, unenforced=unenforced)
     return Refuse(ALL_DRAINED, errno.ENETUNREACH) if to.gateways else NO_GATEWAY
+
+
+def _behind_proxy(caller: Caller, to: Lookup, access: Access, direct: Direct) -> Decision:
+    """Choose the way for a program with a proxy. The name that the proxy gets must pass the policy alone."""
+    names = to.names
+    if len(names) > 1 and has_domains(access):
+        names = tuple(
+            name for name in names if _policy_verdict(direct.client, to._replace(names=(name,)), access)[0].allowed
+        )
+    return proxying.choose_path(caller.proxies, caller.restriction, direct, (to.address, to.port), to.protocol, names)
 
 
 def _policy_verdict(client: Party, to: Lookup, access: Access) -> tuple[Verdict, str]:

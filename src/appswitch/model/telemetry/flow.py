@@ -14,7 +14,7 @@ from typing import NamedTuple
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.policy.groups import Verdict
-from appswitch.model.routing.results import ByEngine, ByGateway, Deny, GoOutside, Reach, Refuse
+from appswitch.model.routing.results import ByEngine, ByGateway, ByProxy, Deny, GoOutside, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, UDP, Service
 from appswitch.model.states import OPEN
 
@@ -25,6 +25,8 @@ DEFAULT_LIMIT, MAX_LIMIT = 100, 10_000
 NO_LISTENER, NO_OWNER = "no instance is ready at this port", "no program has this address"
 #: Transports with `--generator kernel` (BPF): directly between two such programs, or through the switch to or from one.
 KERNEL, FALLBACK = "kernel", "fallback"
+#: The transports of flows to the outside.
+OUTBOUND = "egress", "gateway", "proxy"
 ALL_DRAINING = "all instances are draining"
 
 
@@ -62,7 +64,7 @@ class Flow(NamedTuple):
             return flow._replace(verdict=verdict, rule=decision.reason)
         flow = self._replace(service=decision.service) if isinstance(decision, ByEngine) and decision.service else self
         allowing = Verdict(True, decision.unenforced.rule, audit=True) if decision.unenforced else decision.verdict
-        return flow.with_verdict(allowing, "gateway" if isinstance(decision, ByGateway) else "egress")
+        return flow.with_verdict(allowing, _transport(decision))
 
     def with_verdict(self, verdict: Verdict, transport: str) -> Flow:
         return self._replace(verdict=AUDIT if verdict.audit else ALLOWED, rule=verdict.rule, transport=transport)
@@ -85,6 +87,12 @@ class Flow(NamedTuple):
         if code in (0, errno.EINPROGRESS):
             return self
         return self._replace(verdict=REFUSED if code == errno.ECONNREFUSED else FAILED, rule=os.strerror(code))
+
+
+def _transport(decision: GoOutside) -> str:
+    if isinstance(decision, ByProxy) and not decision.is_exempt:
+        return "proxy"
+    return "gateway" if isinstance(decision, ByGateway) else "egress"
 
 
 def unresolved(client: str, program: int, name: str, reason: str) -> Flow:

@@ -9,7 +9,7 @@ engine may be asked first. `recording.py` records failed lookups, and the names 
 **An outside name** may leave only if `filtering.py` allows it. `grants.py` stores the answer's addresses as *grants*
 (`table/outside/grants.py`, beside the service table) before it delivers them. When the program then connects,
 `table/outside/outside_names.py` gives `route()` the address's names, and tells a cache when they have changed.
-`model/routing/granting.py` applies an allow list to them.
+`model/routing/granting.py` applies an allow list to them. Behind a proxy, `stand_ins.py` answers if no server does.
 
 **Three caches** each save different work. A query meets them in this order:
 

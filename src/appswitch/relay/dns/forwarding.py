@@ -15,6 +15,7 @@ from appswitch.relay.dns.query import ProgramQuery
 from appswitch.relay.dns.recent_answers import CONTAINER_LIFETIME, RecentAnswers, may_reuse, samples_needed
 from appswitch.relay.dns.recording import DnsRecording
 from appswitch.relay.dns.resolvers import Resolvers
+from appswitch.relay.dns.stand_ins import StandIns
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
 
@@ -31,6 +32,7 @@ class Forwarding:
     _grants: DnsGrants
     _recording: DnsRecording
     _recent: RecentAnswers
+    _stand_ins: StandIns
 
     def ask(self, query: ProgramQuery, deliver: OnAnswer) -> None:
         """Ask an upstream resolver. A name that matters is resolved by one whose answers grant addresses."""
@@ -41,7 +43,8 @@ class Forwarding:
         grantee = query.program_id if asker is None else asker.grantee
         granting = partial(self._grants.grant_and_deliver, query.program_id, grantee, name, query.message, deliver)
         if asker is None or is_trusted(self._table, asker, query.server):
-            self._resolvers.submit(query.message, query.program_id, asker, query.over_tcp, granting, query.server)
+            on_answer = self._stand_ins.fall_back(query, granting)
+            self._resolvers.submit(query.message, query.program_id, asker, query.over_tcp, on_answer, query.server)
         elif needs_grant(self._table, asker, name):
             self._resolvers.submit_to_host(query.message, asker, query.over_tcp, granting)
         else:
@@ -58,8 +61,8 @@ class Forwarding:
         """Wrap the query's `deliver`, so that a server's answer is recorded, and stored for reuse if it qualifies."""
         asker = query.asker
         record = self._recording.watch(asker, query.message, query.deliver)
-        # With an allow list, each answer renews the grants of its addresses, and each unlisted name is audited.
-        if asker is None or query.over_tcp or asker.restriction is not None:
+        # With a list or a proxy, each answer renews the grants of its addresses, and each unlisted name is audited.
+        if asker is None or query.over_tcp or asker.restriction is not None or asker.proxies.used is not None:
             return record
         store = self._recent.store
         asked_at = self._timers.now()

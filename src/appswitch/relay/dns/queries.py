@@ -22,6 +22,7 @@ from appswitch.relay.dns.recent_answers import RecentAnswers
 from appswitch.relay.dns.recording import DnsRecording
 from appswitch.relay.dns.resolver_file import ResolverFile
 from appswitch.relay.dns.resolvers import Resolvers
+from appswitch.relay.dns.stand_ins import StandIns
 from appswitch.relay.dns.views import NameViews, reserved_addresses
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
@@ -57,7 +58,10 @@ class DnsQueries:
         self._views = NameViews(directory, table, decide)
         self.recording = DnsRecording(timers, table)
         self.recent = RecentAnswers(lambda: (table.version(), resolver_file.refresh()))
-        self._upstream = Forwarding(timers, table, resolvers, dns_filter, self._grants, self.recording, self.recent)
+        stand_ins = StandIns(timers, table, resolver_file.search_domains)
+        self._upstream = Forwarding(
+            timers, table, resolvers, dns_filter, self._grants, self.recording, self.recent, stand_ins
+        )
         parts = DnsParts(table, stats, self._views, dns_filter, self._upstream)
         self._steps: list[Step] = [
             self._drop_non_queries,

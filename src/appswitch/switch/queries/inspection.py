@@ -111,6 +111,8 @@ def _options_as_given(entry: ProgramEntry) -> Row:
         "egress_allow": allow_list.entries_of(options.egress_allow) if options.egress_allow else None,
         "egress_audit": options.egress_audit,
         "sandbox": layout.describe(entry.sandbox_layout()) if options.sandbox else None,
+        "egress_proxy": options.proxies.used and options.proxies.used.url,
+        "no_proxy": options.proxies.no_proxy.split() if options.proxies.used else [],
         "restart_calls": options.restart_calls,
         "wait_for": [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         "wait_timeout": options.wait_timeout,

@@ -28,7 +28,7 @@ def parse_target(text: str, caller: Caller, access: Access) -> tuple[str, list[i
 
     Raises SwitchError for a URL.
     """
-    if caller.restriction is None and not by_name.has_domains(access):
+    if not caller.needs_names and not by_name.has_domains(access):
         return None
     if suggested := allow_list.from_url(text):
         raise SwitchError(f"resolve takes NAME or NAME:PORT, not a URL: write {suggested}")

@@ -25,6 +25,7 @@ from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance, cluster_ip, granting, host_loopback
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Audited, ByEngine, ByGateway, Decision, Deny, Direct, Reach, Refuse
+from appswitch.model.routing.results import ByEngine, ByGateway, ByProxy, Decision, Deny, Direct, Reach, Refuse
 from appswitch.model.routing.route import Caller
 from appswitch.model.secure.reservation import NOWHERE, Reservation, refusal_reason
 from appswitch.model.service import TCP, Service
@@ -296,6 +297,8 @@ def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEn
         rule = f"{decision.service}, if its engine's network lets it through ({verdict.rule})"
     else:
         route = "by an egress gateway" if isinstance(decision, ByGateway) else "straight to the network"
+        if isinstance(decision, ByProxy) and not decision.is_exempt:
+            route = "through the proxy"
         rule = f"not an AppSwitch address: {route}"
         if verdict.line:
             rule += f", as {verdict.rule} allows"

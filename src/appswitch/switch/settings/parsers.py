@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import grp
 import ipaddress
+import os
 import pwd
 import re
 import stat
@@ -13,6 +14,7 @@ from typing import Generic, NamedTuple, TypeVar
 from appswitch.cluster import ring, serf, token, underlay
 from appswitch.control.errors import SwitchError
 from appswitch.dns.resolv_conf import parse_server
+from appswitch.model.options import proxy
 from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
 from appswitch.text import duration, listen_address
@@ -157,6 +159,18 @@ def _serf(text: str) -> str:
     return text
 
 
+def _proxy(text: str) -> str:
+    try:
+        server = proxy.parse_option(text)
+    except ValueError as error:
+        raise ValueError(f"it {error}") from None
+    return proxy.NONE if server is None else server.url
+
+
+def _file(text: str) -> str | None:
+    return os.path.abspath(os.path.expanduser(text)) if text and text.isprintable() else None
+
+
 def _token(text: str) -> str:
     token.decode(text)
     return text
@@ -197,4 +211,6 @@ REACHABLE_ADDRESS = Parser("an IPv4 or IPv6 address at which other hosts reach t
 HOST_NAME = Parser("a name for this host", host_name, str)
 SERF = Parser(f"{serf.PLAIN}, {serf.OFF} or a key", _serf, str, _is_serf_key)
 SERF_AGENT = Parser(f"an agent's address and port, such as 10.0.0.5:{serf.PORT}", _serf_agent, str)
+PROXY = Parser(f"a URL such as http://proxy.example:3128, or {proxy.NONE}", _proxy, str)
+FILE = Parser("the path of a file", _file, lambda text: text or None)
 TOKEN = Parser("a token", _token, lambda text: token.decode(text) if text else None, lambda _: True)

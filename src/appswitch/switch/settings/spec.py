@@ -12,6 +12,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.model.cluster.failover import DEFAULT_GRACE
 from appswitch.model.cluster.gateway import DEFAULT_MAX_CONNECTIONS
 from appswitch.model.identity import Refusal
+from appswitch.model.options import proxy
 from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.router.membership import DEFAULT_TIMINGS, GOSSIP_PORT
@@ -163,6 +164,15 @@ class SwitchSpec(Spec):
     egress = Setting(
         "--egress RULE", "default of `run --egress`: allow, gateway or deny", parsers.one_of(*EGRESS), ALLOW
     )
+    egress_proxy = Setting(
+        "--egress-proxy URL",
+        "default of `run --egress-proxy`, for programs with an allow list",
+        parsers.PROXY,
+        proxy.NONE,
+    )
+    egress_proxy_password_file = Setting(
+        "--egress-proxy-password-file FILE", "read the password for that proxy from this file", parsers.FILE
+    )
     dns_forward = Setting(
         "--dns-forward NAMES",
         "outside names that programs may look up: all, or only those allowed by their --egress and the policy",
@@ -215,6 +225,10 @@ class SwitchSpec(Spec):
         parsers.one_of("debug", "info", "warning", "error"),
         "info",
     )
+
+    @property
+    def proxy_server(self) -> proxy.ProxyServer | None:
+        return proxy.parse_option(self.egress_proxy)
 
     def comparable(self) -> dict[str, list[str]]:
         """Return each setting's value by key, in a form that can be compared and given again."""

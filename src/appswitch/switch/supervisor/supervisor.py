@@ -48,6 +48,7 @@ from appswitch.switch.supervisor.programs import confinement
 from appswitch.switch.supervisor.programs.draining import Draining
 from appswitch.switch.supervisor.programs.host_files_watch import HostFiles
 from appswitch.switch.supervisor.programs.programs import Programs
+from appswitch.switch.supervisor.programs.proxies import DefaultProxy
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.workers.isolation import Isolation
 from appswitch.switch.supervisor.workers.watchdog import Watchdog
@@ -108,7 +109,9 @@ class Supervisor:
         self._relay_sockets = ChildSockets(context, self._roles.relay, "relay/")
         self._isolation = Isolation(self._roles.workers, self._add_worker, registry, self._children)
         pool = WorkerPool(context, settings)
-        self._programs = Programs(context, features, self._cluster, pool, self._isolation, self._shutdown)
+        self._programs = Programs(
+            context, features, self._cluster, pool, self._isolation, self._shutdown, DefaultProxy(settings)
+        )
         self._extensions = self._programs.extensions
         #: The extensions that have a child process, by that child.
         self._child_owners = {each.child: each for each in self._extensions if each.child is not None}

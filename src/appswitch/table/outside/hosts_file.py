@@ -46,3 +46,14 @@ class HostsFile:
         if names := [name for field in fields[1:] if domains.is_name(name := field.removesuffix("."))]:
             with suppress(ValueError):
                 self._names.setdefault(pack(fields[0]), []).extend(names)
+
+
+def addresses_of(name: str, path: str = PATH) -> list[bytes]:
+    """Return the addresses that the file gives to a normalized name, including those of loopback."""
+    found = []
+    with suppress(OSError), open(path, errors="replace") as file:
+        for fields in (line.partition("#")[0].split() for line in map(str.lower, file) if name in line):
+            if name in (field.removesuffix(".") for field in fields[1:]):
+                with suppress(ValueError):
+                    found.append(pack(fields[0]))
+    return found

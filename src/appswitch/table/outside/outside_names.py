@@ -10,6 +10,8 @@ from appswitch.table.outside.grants import Granted, Stamp
 from appswitch.table.outside.hosts_file import FileVersion, HostsFile
 from appswitch.table.store import Table
 
+_UNREACHED_STAMP = 1 << 62
+
 
 class NameDependency(NamedTuple):
     """What a cached decision needs of an address's names. `hosts` is None if that file does not matter."""
@@ -18,6 +20,10 @@ class NameDependency(NamedTuple):
     hosts: FileVersion | None
     #: The slots of the grants that allow the connection.
     slots: Sequence[int]
+
+    def expired(self) -> NameDependency:
+        """Return a dependency that never holds, for a decision that must not be reused."""
+        return self._replace(stamp=self.stamp._replace(value=_UNREACHED_STAMP))
 
 
 class FoundNames(NamedTuple):

@@ -2,8 +2,8 @@
 
 The ordinary case reads from the top: `_route` gets the decision, `_execute` finds that it is a `Reach` (a service's
 instances), and `try_instances` connects to one, on this host or on another. The other decisions are `ByGateway`,
-`GoOutside`, `Deny` and `Refuse`. A refusal is a real connect() to a closed port in the program's own namespace, so the
-kernel gives the usual poll events and SO_ERROR. A second connect() on the same socket is in `reconnect`.
+`ByProxy`, `GoOutside`, `Deny` and `Refuse`. A refusal is a real connect() to a closed port in the program's own
+namespace, so the kernel gives the usual poll events and SO_ERROR. A second connect() on a socket is in `reconnect`.
 
 A *native* socket is one that the program created and we have not replaced. A `Note` has a connection's virtual
 addresses, and a *carrier* is a Unix connection that brings a listener the server's socket and the `Note`.
@@ -28,7 +28,7 @@ from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack, un
 from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.resolve import resolve, source_address, vip_and_destination
-from appswitch.model.routing.results import ByGateway, Decision, Deny, DirectFirst, GoOutside, Reach, Refuse
+from appswitch.model.routing.results import ByGateway, ByProxy, Decision, Deny, DirectFirst, GoOutside, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.model.telemetry.flow import NO_LISTENER
 from appswitch.peer import handoff
@@ -128,6 +128,9 @@ def _execute(attempt: Attempt, destination: bytes, port: int, decision: Decision
         attempt.cluster_ip = None  # the gateway gets the address that the program sees
         flow = attempt.flow(destination, port).decided(decision)
         GatewayConnect(_in_background(attempt, destination, port), decision, flow, attempt.started_at).start()
+    elif isinstance(decision, ByProxy):
+        flow = attempt.flow(destination, port).decided(decision)
+        detached_route.through_proxy(_in_background(attempt, destination, port), decision, flow, attempt.started_at)
     elif isinstance(decision, GoOutside):
         egress.connect(attempt, destination, port, attempt.flow(destination, port).decided(decision))
     elif isinstance(decision, Refuse) and decision.error == errno.ECONNREFUSED and not decision.cluster_ip:

@@ -17,7 +17,7 @@ from appswitch.linux.isolation import namespace
 from appswitch.linux.sockets import placeholder, sock_diag
 from appswitch.model.address import pack
 from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.results import ByEngine, ByGateway, Deny, GoOutside, Reach, Refuse
+from appswitch.model.routing.results import ByEngine, ByGateway, ByProxy, Deny, GoOutside, Reach, Refuse
 from appswitch.model.telemetry.flow import NO_LISTENER, Flow
 from appswitch.table.connections.ends import REMOTE, End
 from appswitch.trap.calls import host_loopback, unknown_port
@@ -71,6 +71,8 @@ def execute(
         FallbackConnect(connect, [cluster_ip.Choice(address, port, decision)], started_at).start()
     elif isinstance(decision, ByGateway):
         GatewayConnect(connect, decision, flow().decided(decision), started_at).start()
+    elif isinstance(decision, ByProxy):
+        through_proxy(connect, decision, flow().decided(decision), started_at)
     elif isinstance(decision, GoOutside) and direct is not None:
         direct(flow().decided(decision))
     else:
@@ -80,6 +82,12 @@ def execute(
         if failure is not None:
             worker.flows.rejected(program.identity, failure, (address, port), flow(), started_at)
             connect.fail(failure.error)
+
+
+def through_proxy(connect: DetachedConnect, decision: ByProxy, flow: Flow, started_at: int) -> None:
+    from appswitch.trap.transports.proxy import ProxyConnect  # imported late, because few hosts are behind a proxy
+
+    ProxyConnect(connect, decision, flow, started_at).start()
 
 
 def resolve(connect: BackgroundConnect, started_at: int, thread: int = 0) -> None:

@@ -15,7 +15,7 @@ from appswitch.model.address import is_link_local6, is_loopback
 from appswitch.model.routing.cluster_ip import Translate, found_service
 from appswitch.model.routing.redirect import ToHost
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import ByGateway, Decision, Deny, DirectUnlessServed, Refuse
+from appswitch.model.routing.results import ByGateway, ByProxy, Decision, Deny, DirectUnlessServed, Refuse
 from appswitch.model.service import TCP
 from appswitch.table import redirects
 from appswitch.table.own_ports import USED
@@ -36,7 +36,8 @@ def address_to_ask(
     if worker.hosts.ring is None:
         return None
     table = worker.table
-    if isinstance(decision, DirectUnlessServed | ByGateway) or (isinstance(decision, Deny) and decision.outside):
+    is_denied_outside = isinstance(decision, Deny) and decision.outside
+    if isinstance(decision, DirectUnlessServed | ByGateway | ByProxy) or is_denied_outside:
         if program.container is not None:  # its way out is the engine's network, which is not dialled in the background
             return None
         host = redirects.find(table, program.identity, None, destination, port, TCP)

@@ -2,7 +2,7 @@
 
 Each works on an `Attempt`, which holds the caller's socket and replaces it. On one host, `unix` replaces the caller's
 socket with one end of a Unix pair, and `tcp` connects it inside its own namespace, which is the default for a program's
-own ports. `remote` reaches another host, `egress` the outside, and `gateway` the outside through an egress gateway.
+own ports. `remote` reaches another host, and `egress` the outside. `gateway` and `proxy` reach it through one of those.
 `fallback` takes the pod network when another node's real ports are blocked. `full_queue` has the connects that wait for
 space in an accept queue.
 

@@ -28,8 +28,9 @@ from appswitch.text.similar import similar_names
 from appswitch.text.toml_limits import TooComplex, check_limits
 
 _KINDS = (RUN, ONCE, INCLUDE)
-#: A file cannot choose its own sandbox, because the program in it can edit the file. The focus forwards ports.
-_OPTIONS = {field.option: field for field in FIELDS if field not in (ProgramSpec.sandbox, ProgramSpec.forward)}
+#: A file cannot choose its own sandbox or proxy, because a confined program can edit it. The focus forwards ports.
+_WITHOUT_KEY = (ProgramSpec.sandbox, ProgramSpec.egress_proxy, ProgramSpec.forward)
+_OPTIONS = {field.option: field for field in FIELDS if field not in _WITHOUT_KEY}
 _PART_KEYS = (*_KINDS, "needs", "dir", "env", "env-file", "instances", "restart", "ready", "stop-signal", *_OPTIONS)
 _SHARED_OPTIONS = (allow_lists.ALLOW, allow_lists.AUDIT, ProgramSpec.exclusive_ports.option)
 _TOP_KEYS = ("name", "ip", "strict", "env", "env-file", "host-ports", *_SHARED_OPTIONS)
@@ -257,6 +258,8 @@ def _unknown_part_key_message(part: str, key: str, value: object) -> str:
 
 
 def _unknown_key_message(key: str, known: Collection[str]) -> str:
+    if key.replace("_", "-").startswith(ProgramSpec.egress_proxy.option):
+        return "a proxy belongs to the machine, not to an application: set it with `appswitch up --egress-proxy`"
     candidates = {synonym: our_key for synonym, our_key in _SYNONYMS.items() if our_key in known}
     candidates |= {our_key: our_key for our_key in known}
     similar = similar_names(key[:80].lower().replace("_", "-"), candidates)

@@ -15,7 +15,7 @@ from appswitch.model.containers import engine_tags
 from appswitch.model.containers.container import POD
 from appswitch.model.containers.engine_tags import as_label
 from appswitch.model.identity import Refusal, check_name
-from appswitch.model.options import health
+from appswitch.model.options import health, proxy
 from appswitch.model.options.program_spec import FIELDS, ProgramSpec, Repeated
 from appswitch.model.policy import groups
 from appswitch.text import duration
@@ -73,6 +73,7 @@ class ContainerOptions(NamedTuple):
     def with_allow_list(self, egress_allow: str, egress_audit: bool) -> ContainerOptions:
         """Return the options with the stored allow list of another program."""
         spec = ProgramSpec({ProgramSpec.egress_allow: [egress_allow], ProgramSpec.egress_audit: egress_audit or None})
+        spec.given[ProgramSpec.egress_proxy] = proxy.NONE  # as for every container that runs
         listed = {key: value for key, value in spec.request()["options"].items() if value}
         return self._replace(request=self.request | {"options": self.request["options"] | listed})
 

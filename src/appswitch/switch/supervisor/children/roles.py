@@ -71,6 +71,7 @@ class Roles:
             virtual_range=str(self._settings.network),
             listeners_per_user=LISTENERS_PER_PROGRAM * self._settings.per_user,
             on_demand=self._settings.permanent_workers <= index < self._settings.workers,
+            upstreams=self._settings.upstreams,
         )
 
     def _run_worker(self, index: int, channel: socket.socket) -> NoReturn:

@@ -58,6 +58,7 @@ def to_worker(entry: ProgramEntry, *, again: bool) -> AttachProgram:
         fallback=_optional(entry, "fallback"),
         tcp_tables=entry.fds.get("tcp_tables", ()),
         signal_tracer=_optional(entry, SIGNAL_TRACER),
+        proxy_password=entry.proxy_password,
     )
 
 

@@ -47,8 +47,8 @@ class LaunchRequests:
     def check(self, client: ControlClient, request: CheckLaunch) -> None:
         registration, values, command_index = self._parse(request, client.uid)
         options = check_request(registration.message()).options
-        if request.has_proxy_variables and options.egress_allow:
-            raise SwitchError("the launcher does not read proxy variables")
+        if request.has_proxy_variables and (options.egress_allow or options.proxies.used):
+            raise SwitchError("the launcher neither reads nor removes proxy variables")
         # For a sandbox, the launcher passes these on to Python (features/sandbox/launch/after_launcher.py).
         sandbox_arguments = [*sandbox_request.arguments(values), "--"] if values.flag("--sandbox") else []
         encoded = "".join(f"{argument}\0" for argument in sandbox_arguments).encode(errors="surrogateescape")

@@ -49,6 +49,7 @@ from appswitch.switch.supervisor.programs.allow_lists import AllowListChanges
 from appswitch.switch.supervisor.programs.confirmations import Confirmations
 from appswitch.switch.supervisor.programs.device_closer import DeviceCloser
 from appswitch.switch.supervisor.programs.ownership import Ownership
+from appswitch.switch.supervisor.programs.proxies import DefaultProxy
 from appswitch.switch.supervisor.programs.starting import StartingPrograms
 from appswitch.switch.supervisor.programs.tagging import Tagging
 from appswitch.switch.supervisor.shutdown import Shutdown
@@ -77,6 +78,7 @@ class Programs:
         pool: WorkerPool,
         isolation: Isolation,
         shutdown: Shutdown,
+        default_proxy: DefaultProxy,
     ) -> None:
         self._run_dir = context.run_dir
         self._registry = context.registry
@@ -89,6 +91,7 @@ class Programs:
         self._cluster = cluster
         self._isolation = isolation
         self._shutdown = shutdown
+        self._default_proxy = default_proxy
         self.pool = pool
         self.nameserver = resolver_address(self._registry.network)
         #: The number of programs that the compiled launcher has started under this supervisor.
@@ -153,6 +156,7 @@ class Programs:
             "label": entry.identity.name_or_address,
             "warnings": warnings,
             "traps_debuggers": entry.options.allows_signal_tracer,
+            "uses_proxy": entry.options.proxies.used is not None,
         }
         if not self._control.reply(client, reply):
             self._control.drop(client)
@@ -164,6 +168,7 @@ class Programs:
         request = check_request(registration.message(), registration.argv, registration.user)
         uid = self._user(request, client)
         pid, container = container_claims.process_of(client, registration)
+        request = self._default_proxy.apply(request, container)
         self._check_features(request.options, container)
         confinement.check_enforceable(request.options, container)
         if container and request.options.generator != SECCOMP:
