@@ -1,8 +1,6 @@
 """Runs Debian's squid as a forward proxy, for tests and benchmarks. Needs root, and a network namespace to run in."""
 
-import base64
 import contextlib
-import hashlib
 import os
 import shutil
 import signal
@@ -10,11 +8,13 @@ import subprocess
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from urllib.parse import quote
 
 from .needs import need
 from .program import wait_until
 
-_AUTHENTICATOR = "/usr/lib/squid/basic_ncsa_auth"
+#: For each line `USER PASSWORD` from squid, this says whether the file has it.
+_AUTHENTICATOR = 'while read -r line; do grep -qxF -- "$line" "$1" && echo OK || echo ERR; done\n'
 _SETTINGS = """
 visible_hostname squid.test
 pid_filename none
@@ -91,7 +91,7 @@ def _configure(
     ]
     if passwords:
         lines += [
-            f"auth_param basic program {_AUTHENTICATOR} {folder}/passwords",
+            f"auth_param basic program /bin/sh {folder}/authenticate {folder}/passwords",
             "acl known proxy_auth REQUIRED",
             "http_access deny !known",
         ]
@@ -99,10 +99,7 @@ def _configure(
         lines += [f"acl forbidden dstdomain -n {' '.join(forbidden)}", "http_access deny forbidden"]
     (folder / "squid.conf").write_text(_SETTINGS + "\n".join([*lines, "http_access allow all", ""]))
     (folder / "hosts").write_text("".join(f"{address} {name}\n" for name, address in hosts.items()))
-    (folder / "passwords").write_text("".join(f"{user}:{_digest(text)}\n" for user, text in passwords.items()))
+    (folder / "passwords").write_text("".join(f"{user} {quote(text)}\n" for user, text in passwords.items()))
+    (folder / "authenticate").write_text(_AUTHENTICATOR)
     for path in (folder, *folder.iterdir()):
         shutil.chown(path, "proxy")  # the user that squid becomes
-
-
-def _digest(password: str) -> str:
-    return "{SHA}" + base64.b64encode(hashlib.sha1(password.encode()).digest()).decode()

@@ -8,9 +8,9 @@ import pytest
 
 from external.programs import outside_servers
 from support import modes, squid
-from support.program import wait_until
 from support.internet import RESOLVER, Internet, destinations
 from support.needs import need
+from support.program import wait_until
 
 #: ssh and PostgreSQL need a user with an entry in /etc/passwd.
 NOBODY = modes.Person(65534, 65534)

@@ -8,8 +8,8 @@ import pytest
 
 from support import launcher, modes
 from support.policies import apply, rule
-from support.switch import pids_with_environment
 from support.program import wait_until
+from support.switch import pids_with_environment
 from system.grants.world import denials, world
 from system.proxy.network import PORT, PROXY4, URL
 from system.proxy.scripted_proxy import Request

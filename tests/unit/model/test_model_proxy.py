@@ -12,7 +12,7 @@ from appswitch.model import stand_ins
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity, Refusal
-from appswitch.model.options import no_proxy, proxy
+from appswitch.model.options import no_proxy
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.options.proxy import Proxies, ProxyServer
 from appswitch.model.policy.document.reader import read
