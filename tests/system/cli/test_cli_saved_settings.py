@@ -50,8 +50,10 @@ def test_every_option_is_restored_and_compared(tmp_path: Path) -> None:
     everything = (
         "--range=10.9.0.0/16 --per-user=3 --workers=9 --socket-mode=0666 --socket-group=7 --share=b,a --egress=deny "
         "--resolver=127.0.0.9 --egress-gateway --gateway=lo --gateway-allow=7 --gateway-connections=3 --metrics=9742 "
-        "--proxy-protocol=192.0.2.0/24 --log-level=debug --transport=tcp --dns-forward=allowed --failover-grace=off"
+        "--proxy-protocol=192.0.2.0/24 --log-level=debug --transport=tcp --dns-forward=allowed --failover-grace=off "
+        f"--egress-proxy=me@proxy.test:3128 --egress-proxy-password-file={tmp_path}/password"
     )
+    (tmp_path / "password").write_text("secret")
     run_dir, names = RunDir(str(tmp_path)), {setting.key for setting in SWITCH_SETTINGS}
 
     def start(text: str, saved: dict) -> already_up.RunningSwitch:

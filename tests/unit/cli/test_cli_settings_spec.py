@@ -46,6 +46,8 @@ def test_settings_are_stored_under_the_released_keys():
     settings = startup.standalone(collect(FLAGS), RunDir("/nonexistent/run"), 1000)
     assert json.loads(json.dumps(settings.document())) == STATE | {
         "transport": "auto",
+        "egress_proxy": "none",
+        "egress_proxy_password_file": None,
         "dns_forward": "all",
         "failover_grace": "5s",
     }

@@ -16,6 +16,7 @@ from appswitch.model.address import pack
 from appswitch.model.containers import detours
 from appswitch.model.containers.container import DOCKER_DNS, Attachment, Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
+from appswitch.model.options.proxy import NO_PROXIES
 from appswitch.model.routing import granting
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.queries import DnsQueries
@@ -58,7 +59,7 @@ class Scene:
             Mock(),
             decide,
             DnsFilter(table, Mock(), list, is_strict=False),
-            SimpleNamespace(search=(), refresh=lambda: self.host_file),
+            SimpleNamespace(search=(), search_domains=list, refresh=lambda: self.host_file),
         )
 
     def _serve(self, message, *arguments):
@@ -73,6 +74,7 @@ class Scene:
             id=number,
             grantee=number,
             identity=None,
+            proxies=NO_PROXIES,
             container=Container("id", "", "", None, resolvers, number, engine_first=True, **fields),
             engine_first=True,
             has_engine_names=True,

@@ -52,6 +52,8 @@ def standalone(config: Config, run_dir: RunDir, uid: int) -> Settings:
 
 def _check_proxy(config: Config) -> None:
     """Raise SwitchError unless the proxy has both a user and a readable password, or neither."""
+    if config.proxy_server is None:  # a saved password file must not keep `none` from taking effect
+        return
     path = config.egress_proxy_password_file
     try:
         proxy.check_password(config.proxy_server, has_password=path is not None)

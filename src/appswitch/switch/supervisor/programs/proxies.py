@@ -25,7 +25,7 @@ class DefaultProxy:
         self._password = ""
         #: Why the password is missing. A supervisor must start all the same, because programs may be running.
         self._problem = ""
-        if settings.egress_proxy_password_file is not None:
+        if self._server is not None and settings.egress_proxy_password_file is not None:
             try:
                 self._password = password_file.read(settings.egress_proxy_password_file, may_wait=False).password
             except ValueError as error:
