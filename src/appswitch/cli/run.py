@@ -93,7 +93,7 @@ def main(values: Values) -> int:
                 environment = sandbox.environment
                 path = sandbox.find_program(argv[0])
             if runner is not None:
-                runner.start(environment, has_secret=bool(request.proxy_password))
+                runner.start(environment)
             execution.exec_program(path, argv, environment)
     except execution.NotFound as error:
         hint = ": options go before the program" if "--" in argv and "/" not in argv[0] else ""

@@ -117,6 +117,21 @@ def test_an_audit_learns_the_names_behind_the_proxy(internet, proxy, client_with
     assert (learned["entries"], learned["warnings"]) == (["a.far:443", "four.test:7"], [])
 
 
+def test_a_sandbox_follows_the_changes_of_its_list(internet, proxy, actor_file, client_with):
+    host = internet[0]
+    (home := host.base / "home").mkdir()  # a sandbox refuses the home folder as its working folder
+    options = BY_PROXY, "--sandbox", f"--read={actor_file.parent}", "--pass-env=https_proxy"
+    client = client_with(*options, name="agent", env={"https_proxy": URL, "HOME": str(home)})
+    assert client("[tunnel('a.far'), proxy_variables()]") == ["unknown", []]
+    host.cli("allow", "agent", "a.far", "slow.far")
+    client("address = socket.gethostbyname('a.far'); slow = begin('slow.far')")
+    assert client("tunnel(address)") == "proxy"
+    host.cli("allow", "agent", "a.far", "slow.far", "--remove")
+    proxy.release.set()
+    assert client("[tunnel(address), finish(slow)]") == ["EACCES"] * 2
+    assert "includes the proxy" in host.control("allow", "agent", "proxy.test").stderr
+
+
 def test_a_slow_proxy_holds_up_nothing_and_restarts_change_nothing(internet, proxy, client_with):
     host = internet[0]
     client = client_with(BY_PROXY, allow("*.far", "four.test"))

@@ -9,7 +9,7 @@ TCP, UDP, every generator and `appswitch resolve` only execute or print the resu
 addresses that never leave the host, `granting` for allow lists, and `other_programs` for sandboxes. For a container's
 engine address, `containers.engine_namespace` applies the same policy, and then connects directly if both sides share a
 network, or else over the engine's. `route` then chooses the path: `engine_paths` decides detours and the fallback of
-pods, and a Kubernetes ClusterIP becomes a list of endpoints.
+pods, and a Kubernetes ClusterIP becomes a list of endpoints. `proxying` chooses between a proxy and the direct way.
 
 Two choices differ from one connection to the next, so they are not part of the decision, which is cached: `cluster_ip`
 picks among endpoints, and `balance` among instances.

@@ -70,11 +70,11 @@ def _may_name(restriction: Restriction | None, name: str, port: int) -> bool:
 
 def may_stand_in(proxies: Proxies, restriction: Restriction | None, name: str, search_domains: Sequence[str]) -> bool:
     """Return whether a name that may be looked up gets a stand-in address if the host's resolvers give it none."""
-    if proxies.used is None or not domains.is_name(name):
+    if proxies.used is None or not domains.is_name(name) or "." not in name:  # a short name may be a late program's
         return False
     if no_proxy.has_name(proxies.no_proxy, name, no_proxy.EVERY_PORT):
         return False
     if restriction is not None and restriction.allowed.match_name(name) is NameMatch.EXACT:
         return True
-    # An answer for a short name, or for one below a search domain, would end a resolver's search at its first guess.
-    return "." in name and not name.endswith(tuple(f".{domain.lower().rstrip('.')}" for domain in search_domains))
+    # An answer for a name below a search domain would end a resolver's search at its first guess.
+    return not name.endswith(tuple(f".{domain.lower().rstrip('.')}" for domain in search_domains))

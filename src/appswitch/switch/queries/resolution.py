@@ -24,8 +24,7 @@ from appswitch.model.options import links
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance, cluster_ip, granting, host_loopback
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import Audited, ByEngine, ByGateway, Decision, Deny, Direct, Reach, Refuse
-from appswitch.model.routing.results import ByEngine, ByGateway, ByProxy, Decision, Deny, Direct, Reach, Refuse
+from appswitch.model.routing.results import Audited, ByEngine, ByGateway, ByProxy, Decision, Deny, Direct, Reach, Refuse
 from appswitch.model.routing.route import Caller
 from appswitch.model.secure.reservation import NOWHERE, Reservation, refusal_reason
 from appswitch.model.service import TCP, Service
