@@ -149,5 +149,3 @@ def test_real_clients_pass_squid_on_a_network_without_dns(internet, python, go_h
         assert destinations(packets()) == {RESOLVER, SQUID}
         wait_until(lambda: "CONNECT git.test:22 200 ci" in proxy.requests(), proxy.log)
         assert not any(FORBIDDEN_NAME in line or FORBIDDEN_ADDRESS in line for line in proxy.requests())
-
-
