@@ -11,6 +11,8 @@ from appswitch.model.address import MAPPED
 
 #: 253.0.0.0/8 is reserved (RFC 1112, 4), so no site has such an address. Linux treats it as unicast.
 _PREFIX = MAPPED + bytes([253])
+#: The ending of the names by which these addresses are looked up in reverse.
+REVERSE_ZONE = ".253.in-addr.arpa"
 #: A name has several addresses to choose from, in case another name of the same program has taken one.
 _CHOICES = 4
 

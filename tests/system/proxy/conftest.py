@@ -28,8 +28,8 @@ def proxy(shared_proxy):
 def client_with(internet, actor_on):
     """Starts an actor with these options of `run`. It knows HELPERS and client.py."""
 
-    def start(*options, name=None, env=None):
-        actor = actor_on(internet[0], name, options=options, env=env)
+    def start(*options, name=None, **keywords):
+        actor = actor_on(internet[0], name, options=options, **keywords)
         actor(HELPERS + Path(__file__).with_name("client.py").read_text())
         return actor
 

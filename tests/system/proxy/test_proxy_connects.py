@@ -113,6 +113,8 @@ def test_a_resolver_that_stays_silent_delays_only_the_first_lookup(internet, pro
 def test_an_audit_learns_the_names_behind_the_proxy(internet, proxy, client_with):
     client = client_with(BY_PROXY, "--egress-audit", name="audited")
     assert client("[tunnel('a.far', 443), tunnel('four.test'), tunnel('nobody')]") == ["proxy", "proxy", "unknown"]
+    assert client("socket.getfqdn(socket.gethostbyname('a.far'))").startswith("253.")
+    assert not any(name.endswith(".arpa") for name in internet.asked)
     learned = internet[0].cli("policy", "suggest", "--allow-list", "audited", "-o", "json")
     assert (learned["entries"], learned["warnings"]) == (["a.far:443", "four.test:7"], [])
 

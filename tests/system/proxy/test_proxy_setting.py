@@ -38,6 +38,7 @@ def test_the_setting_applies_to_programs_with_a_list(internet, proxy, client_wit
     variables = {"HTTPS_PROXY": URL}
     assert client_with(LIST, env=variables)("[tunnel('a.far'), proxy_variables()]") == ["proxy", []]
     assert proxy.requests == [Request("a.far:7", f"corp\\ci:{ROOTS_PASSWORD}")]
+    assert client_with(LIST, user=modes.MYSELF)("tunnel('a.far')") == "proxy"
     for options in ([], [LIST, "--egress-proxy=none"]):
         client = client_with(*options, env=variables)
         assert client("[tunnel('four.test'), proxy_variables()]") == ["direct", ["HTTPS_PROXY"]]
@@ -115,10 +116,13 @@ def test_a_users_own_proxy_must_be_within_that_users_reach(internet, proxy, clie
 
     by_default = client_with(LIST)
     chosen = client_with(LIST, f"--egress-proxy={URL}", name="chosen")
-    by_default("slow = begin('slow.far')")
-    wait_until(lambda: proxy.targets() == ["slow.far:7"], host.describe)
+    by_default("kept, cut = connected('a.far', 7), connected('b.far', 7); slow = begin('slow.far')")
+    wait_until(lambda: len(proxy.requests) == 3, host.describe)
+    proxy.requests.clear()
     allowed = rule("allow", server="domain = 'a.far'")
-    apply(host, f"default = 'deny'\n{allowed}")
+    apply(host, f"default = 'deny'\n{allowed}", "--cut")
+    assert by_default("way_of(kept)") == "proxy"
+    assert by_default.errno("way_of(cut)") == "ECONNRESET"
     proxy.release.set()
     assert by_default("[tunnel('a.far'), tunnel('b.far'), finish(slow)]") == ["proxy", "EACCES", "EACCES"]
     assert chosen("tunnel('a.far')") == "EACCES"

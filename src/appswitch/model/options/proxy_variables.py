@@ -10,11 +10,9 @@ from appswitch.model.options import proxy
 from appswitch.model.options.proxy import ProxyServer
 
 _MAX_KNOWN = 8
-#: The common names, also after a tool's prefix as in CARGO_HTTP_PROXY, and some tools' own. Others, such as
+#: The common names and some tools' own, also after a prefix as in CARGO_HTTP_PROXY. Others, such as
 #: TRUST_PROXY, mean something else. native/launcher/requests.c relies on their common ending.
-_SERVER_VARIABLE = re.compile(
-    r"((.*_)?(https?|ftp|all|socks)|wss?|grpc|rsync|pip|yarn|npm_config)_proxy", re.IGNORECASE
-)
+_SERVER_VARIABLE = re.compile(r"(.*_)?(https?|ftp|all|socks|wss?|grpc|rsync|pip|yarn|npm_config)_proxy", re.IGNORECASE)
 _EXCEPTIONS_VARIABLE = re.compile(r"(.*_)?no_proxy", re.IGNORECASE)
 
 

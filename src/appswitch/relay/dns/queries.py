@@ -14,6 +14,7 @@ from appswitch.dns.forward import Stats
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timers
 from appswitch.model.instance_address import listed_name
+from appswitch.model.stand_ins import REVERSE_ZONE
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.forwarding import Forwarding
 from appswitch.relay.dns.grants import DnsGrants
@@ -68,6 +69,7 @@ class DnsQueries:
             *extension_steps(parts),  # containers: the engine's DNS server may know a name of the table too
             self._answer_from_table,
             self._end_search_for_reserved_name,
+            self._deny_reverse_of_stand_in,
             self._deny_filtered_name,
             self._fail_until_attached,
             self._forward,
@@ -161,6 +163,12 @@ class DnsQueries:
             query.deliver(answer)
 
         return reply
+
+    def _deny_reverse_of_stand_in(self, query: ProgramQuery) -> Action | None:
+        """Keep a stand-in address on this host, even as the question of a reverse lookup."""
+        if query.asker is None or query.asker.proxies.used is None or not query.name.endswith(REVERSE_ZONE):
+            return None
+        return partial(query.deliver, dns.error(query.message, dns.NXDOMAIN))
 
     def _deny_filtered_name(self, query: ProgramQuery) -> Action | None:
         """Deny a name that an allow list, or the policy with `--dns-forward allowed`, does not let leave the host."""

@@ -64,7 +64,7 @@ class HostResolver:
             found = [LOOPBACK4, LOOPBACK6] if is_localhost else hosts_file.addresses_of(name)
             self._waiting[name] = [deliver]
             self._continue(name, found, self._search_list(name))
-            self._run_loop()
+            self._wake_for_timers()
 
     def prefer(self, name: str, address: bytes) -> None:
         """Put first the address at which a connection has succeeded."""
@@ -73,6 +73,9 @@ class HostResolver:
 
     def _run_loop(self) -> None:
         self._loop.turn(0)
+        self._wake_for_timers()
+
+    def _wake_for_timers(self) -> None:
         if (timeout := self._loop.next_timeout()) is None:
             self._timer.cancel()
         else:
