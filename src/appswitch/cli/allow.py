@@ -41,10 +41,19 @@ def main(values: Values) -> int:
         raise SwitchError(f"an allow list {error}") from None
     result = ask(values, ChangeAllowLists(target=target, entries=[entries], remove=is_removal))
     rows = [row for row in ask(values, GetAllowLists()) if row["id"] in result["programs"]]
+    if any(row["part"] for row in rows):
+        _tell_runners(values, target, rows, entries)
     print_status(indented(rows) if as_json else _summary(target, entries, is_removal, result["changed"]))
     for warning in result["warnings"]:
         warn(warning)
     return _check_removed(rows, entries) if is_removal else 0
+
+
+def _tell_runners(values: Values, target: str, rows: Sequence[Row], entries: str) -> None:
+    from appswitch.cli.app import list_changes  # imported late, because few programs are parts of an application
+
+    targets = {target.lower(), *(app_tags.row_label(row) for row in rows if row["part"])}
+    list_changes.tell_runners(values, targets, entries, remove=values.flag(_REMOVE.name))
 
 
 def _as_file(rows: Sequence[Row]) -> str:

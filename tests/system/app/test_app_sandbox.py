@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from support.program import wait_until
 from system.app.fixtures import folder_on, own_host, roots_host
 
 __all__ = ["folder_on", "own_host", "roots_host"]
@@ -94,10 +95,15 @@ def test_a_confined_copy(own_host, folder_on):
     assert "hunter2" in shop.app("logs").stdout
 
 
-def test_the_runner_distrusts_requests_from_inside(own_host, folder_on, python):
+def test_no_request_from_inside_widens_or_stops(own_host, folder_on, python):
     shop = folder_on(own_host, "shop2", '[web]\nrun = "SERVE 8000"')
     shutil.copy(Path(__file__).parent / "src/ask_runner.py", shop.path)
-    confine(shop)
+    confine(shop, "--egress-allow", "a.example b.example", "--egress-report")
+    own_host.cli("allow", "shop2", "--remove", "a.example")
+    inside(shop, "./appswitch app restart")
+    assert own_host.cli("allow", "shop2/web").splitlines()[1:] == ["b.example"]
+    reporter = shop.start("run", "--", "sh", "-c", "getent hosts c.example; sleep 60")
+    wait_until(lambda: "denied c.example" in reporter.errors(), reporter.errors)
     pid = shop.ps()["web"]["pid"]
     requests = (
         {"op": "down", "keys": None, "timeout": 0},

@@ -15,11 +15,11 @@ from appswitch.cli.options import Option, UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import host_ports as plan_ports
-from appswitch.features.apps.file import allow_lists, loader
+from appswitch.features.apps.file import loader
 from appswitch.features.apps.file.document import EXTERNAL, format_names
 from appswitch.features.apps.file.reading import Opener, display_path
 from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.sandbox import files, permissions
+from appswitch.features.apps.sandbox import files, lists, permissions
 from appswitch.features.apps.sandbox.permissions import Permission
 from appswitch.features.apps.sandbox.settings import Sandbox
 from appswitch.features.apps.sandbox.store import Confinement, Store
@@ -36,6 +36,7 @@ _SETTINGS = (
     Option("--hide", "PATH", "up: keep this from the sandbox, or none", many=True),
     Option("--pass-env", "NAME", "up: pass this variable of your shell into the sandbox, or none", many=True),
     Option("--egress-allow", "DEST[:PORTS]", "up: let the sandbox reach this, or @FILE, or none", many=True),
+    Option("--egress-report", "no", "up: print each destination that the sandbox is denied", optional=True),
     Option(_ACCEPT, "", "up: accept edits of the application's files that widen the sandbox"),
 )
 OPTIONS = (
@@ -57,7 +58,7 @@ class Confiner:
         self._is_up = is_up
         self._store = Store(os.environ)
         self._stored = self._find_stored(start)
-        self._wanted = self._with_options() if is_up else self._stored
+        self._wanted = self._updated() if is_up else self._stored
         self._added: list[Permission] = []
         self._visible = _visible_files(values, self._wanted.sandbox) if self._wanted else None
 
@@ -81,11 +82,13 @@ class Confiner:
         plan = loader.load(self._file, name, passed, options._replace(withheld=shell.keys() - passed.keys()))
         for part in plan.parts.values():
             self._visible.check(part.folder, part.folder)
-        lists = {value: self._read_allow_list(value) for value in wanted.egress_allow}
-        self._check_permissions(wanted, plan, lists)
+        given_lists = {value: self._read_allow_list(value) for value in wanted.egress_allow}
+        self._check_permissions(wanted, plan, given_lists)
         given_ports = host_ports.given(self._values)
         plan = plan_ports.added(plan, wanted.host_ports if given_ports is None else given_ports)
-        plan = _with_allow_list(plan, lists.values())
+        for entries in given_lists.values():
+            plan = lists.extended(plan, entries)
+        plan = _with_options(plan, wanted.run_options)
         return plan._replace(sandbox=sandbox._replace(read=[*sandbox.read, *_writable_lists(wanted)]))
 
     def save(self, name: str) -> None:
@@ -118,7 +121,7 @@ class Confiner:
             )
         return self._store.read(folder) if self._store.confined_folder(folder) else None
 
-    def _with_options(self) -> Confinement | None:
+    def _updated(self) -> Confinement | None:
         """Return the stored confinement, in which each option that is given has replaced its earlier values."""
         values = self._values
         if values.flag(_OFF) or not (self._stored or values.flag(_ON)):
@@ -147,6 +150,7 @@ class Confiner:
         return old._replace(
             sandbox=sandbox,
             egress_allow=replaced("--egress-allow", old.egress_allow, _with_absolute_file),
+            egress_report=_report(values, old.egress_report),
             host_ports=old.host_ports if ports is None else ports,
         )
 
@@ -167,11 +171,11 @@ class Confiner:
         except ValueError as error:
             raise SwitchError(f"--egress-allow {error}") from None
 
-    def _check_permissions(self, wanted: Confinement, plan: Plan, lists: Mapping[str, str]) -> None:
+    def _check_permissions(self, wanted: Confinement, plan: Plan, given_lists: Mapping[str, str]) -> None:
         """Raise SwitchError if the files ask for more than the user has accepted. Otherwise note what they ask for."""
         asked = permissions.of_plan(plan)
         given = permissions.of_host_ports(wanted.host_ports)
-        for value, entries in lists.items():
+        for value, entries in given_lists.items():
             is_editable = value.startswith("@") and files.may_redirect(wanted.sandbox, value[1:])
             if is_editable:
                 asked |= permissions.of_allow_list(entries)
@@ -211,6 +215,13 @@ def _given(values: Values, option: str) -> list[str] | None:
     return [text for text in values.all(option) if text.strip().lower() != allow_list.NONE]
 
 
+def _report(values: Values, stored: bool) -> bool:
+    text = values.one("--egress-report")
+    if text and text.lower() != "no":
+        raise UsageError(f"--egress-report takes no value, or =no to turn it off, not {text[:80]!r}")
+    return stored if text is None else not text
+
+
 def _variable_name(text: str) -> str:
     try:
         environment.check_name(text)
@@ -230,13 +241,11 @@ def _writable_lists(confinement: Confinement) -> list[str]:
     return [path for path in paths if sandbox.may_write(path) and sandbox.shows(path) and path not in sandbox.write]
 
 
-def _with_allow_list(plan: Plan, lists: Iterable[str]) -> Plan:
-    """Return the plan in which the parts, and the commands of `app run`, may also reach the entries of these lists."""
-    texts = tuple(text for text in lists if text != allow_list.NONE)
-    added = [f"--{allow_lists.ALLOW}={chunk}" for text in texts for chunk in allow_lists.split(text)]
+def _with_options(plan: Plan, options: Sequence[str]) -> Plan:
+    """Return the plan in which all parts, and the commands of `app run`, have these further options of `run`."""
     parts = {
-        key: part._replace(options=[*part.options, *added])
+        key: part._replace(options=[*part.options, *options])
         for key, part in plan.parts.items()
-        if part.kind != EXTERNAL and "--egress=deny" not in part.options
+        if part.kind != EXTERNAL
     }
-    return plan._replace(parts=plan.parts | parts, options=[*plan.options, *added])
+    return plan._replace(parts=plan.parts | parts, options=[*plan.options, *options])

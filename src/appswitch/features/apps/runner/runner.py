@@ -104,6 +104,14 @@ class Runner:
         self._raise_file_limit()
         self._mark_dirty()
 
+    def replace_options(self, plan: Plan) -> None:
+        """Adopt a plan that differs only in options which the running parts have already been given."""
+        changed = {key for key, part in plan.parts.items() if part != self.plan.parts[key]}
+        self.plan = plan
+        for instance in self._all_instances():
+            if instance.part.key in changed:
+                instance.part = plan.parts[instance.part.key]
+
     def restart(self, keys: Collection[str]) -> None:
         """Restart those of these parts that were started on this host, with the plan and the variables in use."""
         restart = [key for key in self._instances if key in keys]

@@ -7,6 +7,7 @@ The application stops when no command *holds* it any more. Requests are messages
     release  ends the command's hold; so does closing the connection
     down     {keys, timeout}; if keys is null, all parts stop and the runner exits
     input    {text}; a typed line, one character for each byte, for one of the parts that the command follows
+    allow    {targets, entries, remove}; in a sandbox, changes the allow lists with which these parts restart
     watch    {follow}; only subscribes to events
 Each command gets `lines` events, and a `status` event after every request and change. A confined program may only
 `watch`, and gets a `refused` event for any other request. `sandbox_requests.py` has the requests that
@@ -32,6 +33,7 @@ from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.runner.clients import CommandConnection
 from appswitch.features.apps.runner.runner import Runner
 from appswitch.features.apps.runner.sandbox_requests import MAX_CONNECTIONS, SandboxRequests
+from appswitch.features.apps.sandbox import lists
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.installation import contents, pinning
 from appswitch.linux.events.acceptor import Acceptor
@@ -187,6 +189,9 @@ class _Server:
                     runner.apply(plan, start, restart, env)
             case {"op": "input", "text": text}:
                 runner.pass_input(client.follows, text.encode("latin-1"))
+            case {"op": "allow", "targets": targets, "entries": entries, "remove": remove} if runner.plan.sandbox:
+                with suppress(ValueError):  # the list would be too long
+                    runner.replace_options(lists.changed(runner.plan, targets, entries, remove=remove))
             case {"op": "hold"}:
                 client.holds = client.lingers = True
             case {"op": "keep"}:

@@ -29,6 +29,12 @@ class Confinement(NamedTuple):
     egress_allow: Sequence[str] = ()  # entries, and each @FILE with its absolute path
     host_ports: HostPorts = ()
     accepted: frozenset[Permission] = frozenset()
+    egress_report: bool = False
+
+    @property
+    def run_options(self) -> list[str]:
+        """The options that go to `run` as they are."""
+        return ["--egress-report"] if self.egress_report else []
 
 
 class Store:
@@ -91,6 +97,7 @@ def _encode(confinement: Confinement) -> dict[str, object]:
         "egress_allow": confinement.egress_allow,
         "host_ports": host_ports.show(confinement.host_ports),
         "accepted": sorted(confinement.accepted),
+        "egress_report": confinement.egress_report,
     }
 
 
@@ -102,6 +109,7 @@ def _decode(document: Mapping[str, Any], folder: str) -> Confinement:
         _strings(document["egress_allow"]),
         host_ports.parse([document["host_ports"]]),
         frozenset(Permission(*_strings(pair)) for pair in document["accepted"]),
+        document["egress_report"] is True,
     )
 
 
