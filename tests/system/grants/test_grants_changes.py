@@ -4,6 +4,9 @@ import os
 import signal
 import subprocess
 
+import pytest
+
+from appswitch.control.requests import GetAllowLists
 from appswitch.launch.denial_reporter import MAX_REPORTS
 from support.program import DEADLINE, wait_until
 from system.grants.world import DENIED, EVIL, GIT4, GIT6, LISTED, OPEN, UNKNOWN
@@ -41,6 +44,23 @@ def test_a_change_is_enforced_at_once_and_outlives_restarts(internet, client_on)
     host.cli("up", "--upgrade")
     host.cli("allow", "build", "none")  # it returns when the new relay has the program
     assert client(probe) == [OPEN, DENIED, OPEN]
+
+
+@pytest.mark.parametrize(("role", "wake"), [("relay", signal.SIGKILL), ("worker-0", signal.SIGCONT)])
+def test_the_command_waits_for_each_process_that_enforces_the_list(internet, client_on, role, wake):
+    host = internet[0]
+    client = client_on(host, "none", name=role)
+    assert client(f"reach({LISTED!r})") == DENIED
+    os.kill(pid := host.role(role), signal.SIGSTOP)
+    try:
+        command = host.start([host.command_line([])[0], "allow", role, LISTED], "allow", host.mode.program_owner)
+        wait_until(lambda: [LISTED] in (row["entries"] for row in host.request(GetAllowLists())), host.describe)
+        with pytest.raises(subprocess.TimeoutExpired):
+            command.process.wait(0.3)
+    finally:
+        os.kill(pid, wake)
+    assert command.wait() == 0
+    assert client(f"reach({LISTED!r})") == OPEN
 
 
 def test_only_an_unconfined_user_changes_a_list(internet, client_on):

@@ -4,6 +4,8 @@ import json
 
 from appswitch.control import restricted, validation
 from appswitch.switch.supervisor.control import MAX_CLIENTS_PER_SANDBOX
+from support import modes
+from support.needs import need
 from system.grants.world import DENIED, EVIL, UNKNOWN
 
 SOCKET = f"""
@@ -55,6 +57,10 @@ def test_the_socket_refuses_other_requests_and_limits_its_clients(internet, sand
     assert {op for op in validation.TYPES if agent(f"request(op={op!r})")["ok"]} <= ANSWERED
     for fields in ("op='down', force=True, on_behalf_of=0", "op='allow', target='1', entries=['evil.test']"):
         assert "cannot ask the switch for this" in agent(f"request({fields})")["error"]
+
+    # The control socket knows a sandbox by its network namespace, even if it has no list.
+    inside = [need("nsenter"), f"--net=/proc/{agent.pid}/ns/net", host.command_line([])[0], "drain", "nobody"]
+    host.start(inside, "inside", modes.MYSELF).wait_output("may only read from the switch")
 
     agent(f"held = [dial() for _ in range({MAX_CLIENTS_PER_SANDBOX})]")
     assert "too many requests" in agent("reply(dial())")["error"]

@@ -4,6 +4,7 @@ import os
 import signal
 import socket
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.children.forks import Forks
 from appswitch.switch.supervisor.children.query_processes import QueryProcesses
+from appswitch.switch.supervisor.control import ControlClient
 from support.program import wait_until
 
 ME = os.geteuid()
@@ -89,6 +91,14 @@ def test_query_slots_are_limited_to_two_per_user_and_six_for_all_users(desk: Des
     desk.ask(0)
     desk.ask(0)
     assert desk.asked[6:] == [ME, 0], "eight in all"
+
+
+def test_the_sandboxes_of_the_switchs_owner_count_as_another_user(desk: Desk) -> None:
+    with socket.socket(socket.AF_UNIX) as sock:
+        account = ControlClient(sock, SimpleNamespace(identity=SimpleNamespace(uid=ME))).account  # type: ignore[arg-type]
+    for each in (account, account, account, ME):
+        desk.ask(each)
+    assert desk.asked == [account, account, ME]
 
 
 def test_a_freed_slot_goes_to_the_next_eligible_query(desk: Desk) -> None:
