@@ -74,7 +74,7 @@ def main(values: Values) -> int:
         for warning in registration.get("warnings", ()):
             warn(warning)
         with switch, ExitStack() as stack:
-            environment = _inherited_environment(registration)
+            environment = _inherited_environment(registration, values.one("--env-prefix") or "")
             runner_fds = [runner.fd] if runner else []
             attach = partial(_confine_and_attach, switch, registration, spec, values, runner_fds)
             if spec.generator == _KERNEL:
@@ -127,13 +127,13 @@ def _describe_proxies(request: RegisterProgram, password_path: str | None) -> No
         run_proxy.add_to_request(request, password_path)
 
 
-def _inherited_environment(registration: wire.Message) -> dict[bytes, bytes]:
+def _inherited_environment(registration: wire.Message, prefix: str) -> dict[bytes, bytes]:
     """Return this process's environment, without proxy variables if the switch uses a proxy for the program."""
     if not registration.get("uses_proxy"):
         return confine.inherited_environment()
     from appswitch.cli import run_proxy
 
-    return run_proxy.without_variables(confine.inherited_environment())
+    return run_proxy.without_variables(confine.inherited_environment(), prefix)
 
 
 def _find_user(text: str | None) -> UserAccount | None:

@@ -28,6 +28,13 @@ def add_to_request(request: RegisterProgram, password_path: str | None) -> None:
         warn(warning)
 
 
-def without_variables(environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """Return the environment for a program whose connections the switch takes to the proxy."""
-    return {name: value for name, value in environment.items() if not proxy_variables.is_one(os.fsdecode(name))}
+def without_variables(environment: Mapping[bytes, bytes], prefix: str) -> dict[bytes, bytes]:
+    """Return the environment for a program whose connections the switch takes to the proxy.
+
+    `prefix` is that of --env-prefix, or "".
+    """
+    return {
+        name: value
+        for name, value in environment.items()
+        if not proxy_variables.is_one(os.fsdecode(name).removeprefix(prefix))
+    }

@@ -67,6 +67,9 @@ def test_a_confined_copy(own_host, folder_on):
     assert ("hunter2" in logs, "[]" in logs, "TOKEN=" in logs, "cache" in logs) == (False, True, False, False)
     assert (places["INSIDE"].exists(), places["OUTSIDE"].exists()) == (True, False)
 
+    tool = shutil.copy("/bin/true", own_host.work)
+    assert "not found" in shop.app("run", "--", tool, status=127).stderr  # a command's path grants nothing
+
     before = shop.ps()
     own_host.cli("up", "--upgrade")
     script = """
@@ -98,9 +101,11 @@ def test_a_confined_copy(own_host, folder_on):
 def test_no_request_from_inside_widens_or_stops(own_host, folder_on, python):
     shop = folder_on(own_host, "shop2", '[web]\nrun = "SERVE 8000"')
     shutil.copy(Path(__file__).parent / "src/ask_runner.py", shop.path)
-    confine(shop, "--egress-allow", "a.example b.example", "--egress-report")
+    shop.write(".env", "https_proxy=http://127.0.0.1:3128")
+    confine(shop, "--egress-allow", "a.example b.example", "--egress-report", "--egress-proxy", "http://127.0.0.1:3128")
     own_host.cli("allow", "shop2", "--remove", "a.example")
-    inside(shop, "./appswitch app restart")
+    inside(shop, 'test -z "$https_proxy" && ./appswitch app restart')
+    assert "http://127.0.0.1:3128" in own_host.cli("inspect", "shop2/web")
     assert own_host.cli("allow", "shop2/web").splitlines()[1:] == ["b.example"]
     reporter = shop.start("run", "--", "sh", "-c", "getent hosts c.example; sleep 60")
     wait_until(lambda: "denied c.example" in reporter.errors(), reporter.errors)
@@ -111,9 +116,10 @@ def test_no_request_from_inside_widens_or_stops(own_host, folder_on, python):
         {"op": "restart", "keys": "web"},
         {"op": "restart", "keys": [{}, "../web"], "follow": 1},
         {"op": "logs", "keys": ["../runner"], "tail": -1, "until": 1e300},
+        [{"op": "ps"}] * 100,
     )
     answers = shop.app("run", "--", python, "-S", "ask_runner.py", "sandbox", *map(json.dumps, requests)).stdout
-    assert answers.split() == ["refused", "refused", "refused", "result", "result"]
+    assert answers.split() == ["refused", "refused", "refused", "result", "result", "closed"]
     assert shop.ps()["web"]["pid"] == pid
 
 
@@ -121,6 +127,12 @@ def test_an_agent_repairs_the_only_part(roots_host, folder_on):
     shop = folder_on(roots_host, "shop", '[web]\nrun = "sh start.sh"\nready = 8000\ngenerator = "ptrace"')
     shop.write("start.sh", "echo $APPSWITCH_SANDBOX >> sandboxed; exec SERVE 8000")
     shop.app("up", "-d")
+    command = shop.start("run", "--", "sh", "-c", "echo waiting; exec sleep 60")
+    command.wait_output("waiting")
+    assert "would stay outside the sandbox" in shop.app("up", "--sandbox", status=1).stderr
+    assert "shop runs from" in shop.app("up", "--sandbox", "--as", "second", status=1).stderr
+    command.stop()
+    wait_until(lambda: "app-run" not in roots_host.cli("ps"), "the end of the command")
     assert "stopping shop first" in confine(shop).stderr
     script = """
         mv start.sh good.sh; echo 'echo broken; exit 3' > start.sh

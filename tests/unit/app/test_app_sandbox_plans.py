@@ -223,6 +223,21 @@ def test_damaged_settings_start_nothing(project, text):
     assert str(file) in project.refusal()
 
 
+def test_a_proxy_and_its_password(project):
+    proxy = "--sandbox --egress-proxy http://al@proxy.example:3128"
+    assert "needs a password" in project.refusal(proxy)
+    assert "takes no password" in project.refusal(proxy.replace("al@", f"al:{SECRET}@"))
+    assert "could read or replace" in project.refusal(f"{proxy} --egress-proxy-password-file sites.txt")
+    project.up(f"{proxy} --egress-proxy-password-file ../secrets/key --egress-report")
+    assert project.up().parts["web"].options[-3:] == [
+        "--egress-proxy=http://al@proxy.example:3128",
+        f"--egress-proxy-password-file={project.base}/secrets/key",
+        "--egress-report",
+    ]
+    assert "could read or replace" in project.refusal("--read ../secrets")
+    assert project.up("--egress-proxy none --egress-report=no").options[-1] == "--egress-proxy=none"
+
+
 def test_mistaken_options(project, monkeypatch):
     assert "needs --sandbox" in project.refusal("--egress-allow a.example")
     assert "contradicts" in project.refusal("--sandbox --no-sandbox")

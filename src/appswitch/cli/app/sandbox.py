@@ -24,12 +24,14 @@ from appswitch.features.apps.sandbox.permissions import Permission
 from appswitch.features.apps.sandbox.settings import Sandbox
 from appswitch.features.apps.sandbox.store import Confinement, Store
 from appswitch.launch import allow_list_file
-from appswitch.model.options import allow_list
+from appswitch.model.options import allow_list, proxy
 from appswitch.model.sandbox import environment
 
 _ON = "--sandbox"
 _OFF = "--no-sandbox"
 _ACCEPT = "--accept-changes"
+_PROXY = "--egress-proxy"
+_PASSWORD_FILE = "--egress-proxy-password-file"
 _SETTINGS = (
     Option("--read", "PATH", "up: let the sandbox read this too, or none", many=True),
     Option("--write", "PATH", "up: let the sandbox write this too, or none", many=True),
@@ -37,6 +39,8 @@ _SETTINGS = (
     Option("--pass-env", "NAME", "up: pass this variable of your shell into the sandbox, or none", many=True),
     Option("--egress-allow", "DEST[:PORTS]", "up: let the sandbox reach this, or @FILE, or none", many=True),
     Option("--egress-report", "no", "up: print each destination that the sandbox is denied", optional=True),
+    Option(_PROXY, "URL", "up: connect the sandbox to the outside through this HTTP proxy, or none"),
+    Option(_PASSWORD_FILE, "FILE", "up: read the password for the user in --egress-proxy from this file"),
     Option(_ACCEPT, "", "up: accept edits of the application's files that widen the sandbox"),
 )
 OPTIONS = (
@@ -77,6 +81,8 @@ class Confiner:
         if wanted is None or self._visible is None:
             plan = loader.load(self._file, name, shell, options._replace(on_include=self._check_include))
             return host_ports.apply(self._values, plan)
+        if wanted.password_file:
+            self._visible.check_secret(_PASSWORD_FILE, wanted.password_file)
         sandbox = wanted.sandbox
         passed = sandbox._replace(pass_env=[*sandbox.pass_env, "PORT"]).passed(shell)  # a Procfile's first port
         plan = loader.load(self._file, name, passed, options._replace(withheld=shell.keys() - passed.keys()))
@@ -147,7 +153,7 @@ class Confiner:
             pass_env=replaced("--pass-env", old.sandbox.pass_env, _variable_name),
         )
         ports = host_ports.given(values)
-        return old._replace(
+        return _with_proxy(values, old)._replace(
             sandbox=sandbox,
             egress_allow=replaced("--egress-allow", old.egress_allow, _with_absolute_file),
             egress_report=_report(values, old.egress_report),
@@ -213,6 +219,23 @@ def _given(values: Values, option: str) -> list[str] | None:
     if not values.flag(option):
         return None
     return [text for text in values.all(option) if text.strip().lower() != allow_list.NONE]
+
+
+def _with_proxy(values: Values, old: Confinement) -> Confinement:
+    """Return the confinement with the proxy of the options. Another proxy does not inherit the password."""
+    url = values.one(_PROXY)
+    new = old if url in (None, old.egress_proxy) else old._replace(egress_proxy=url or "", password_file="")
+    if (path := values.one(_PASSWORD_FILE)) is not None:
+        new = new._replace(password_file=os.path.abspath(os.path.expanduser(path)))
+    try:
+        server = proxy.parse_option(new.egress_proxy) if new.egress_proxy or url is not None else None
+    except ValueError as error:
+        raise UsageError(f"{_PROXY} {error}") from None
+    try:
+        proxy.check_password(server, has_password=bool(new.password_file))
+    except ValueError as error:
+        raise UsageError(str(error)) from None
+    return new
 
 
 def _report(values: Values, stored: bool) -> bool:

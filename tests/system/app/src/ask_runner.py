@@ -1,6 +1,7 @@
 """Sends requests, given as JSON, to a runner, and prints the kind of each answer.
 
-The first argument is the folder of the runner's socket, or `sandbox` to get the connection from the switch.
+The first argument is the folder of the runner's socket, or `sandbox` to get the connection from the switch. A list
+of requests is sent at once.
 """
 
 import json
@@ -9,8 +10,16 @@ import socket
 import sys
 
 
-def send(sock, text):
-    sock.sendall(len(text).to_bytes(4) + text.encode())
+def send(sock, message):
+    texts = map(json.dumps, message if isinstance(message, list) else [message])
+    sock.sendall(b"".join(len(text).to_bytes(4) + text.encode() for text in texts))
+
+
+def answers(sock):
+    reader = sock.makefile("rb")
+    while length := reader.read(4):
+        if (event := json.loads(reader.read(int.from_bytes(length)))["event"]) != "lines":
+            yield event
 
 
 def connect(place):
@@ -21,7 +30,7 @@ def connect(place):
         return sock
     with sock:
         sock.connect("\0appswitch-sandbox")
-        send(sock, '{"op": "runner"}')
+        send(sock, {"op": "runner"})
         [fd] = socket.recv_fds(sock, 100, 1)[1]
     os.set_blocking(fd, True)
     return socket.socket(fileno=fd)
@@ -29,7 +38,5 @@ def connect(place):
 
 for request in sys.argv[2:]:
     with connect(sys.argv[1]) as runner:
-        send(runner, request)
-        reader = runner.makefile("rb")
-        events = (json.loads(reader.read(int.from_bytes(reader.read(4))))["event"] for _ in range(100))
-        print(next(event for event in events if event != "lines"))
+        send(runner, json.loads(request))
+        print(next(answers(runner), "closed"))

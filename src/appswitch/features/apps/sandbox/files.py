@@ -53,6 +53,13 @@ class VisibleFiles:
 
         return open_visible
 
+    def check_secret(self, option: str, path: str) -> None:
+        """Raise SwitchError unless an option names a regular file that the sandbox can neither read nor replace."""
+        if not os.path.isfile(path):
+            raise SwitchError(f"{option}: {path} is not a regular file: name one, because it is read at each start")
+        if may_redirect(self._sandbox, path) or self._layout.is_visible(os.path.realpath(path)):
+            raise SwitchError(f"{option}: the sandbox could read or replace {path}: keep it in another folder")
+
     def check(self, path: str, real_path: str) -> None:
         """Raise SwitchError unless the sandbox sees `real_path`, to which a path of the application's files leads."""
         if self._layout.is_visible(real_path):

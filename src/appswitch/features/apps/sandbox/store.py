@@ -30,11 +30,15 @@ class Confinement(NamedTuple):
     host_ports: HostPorts = ()
     accepted: frozenset[Permission] = frozenset()
     egress_report: bool = False
+    egress_proxy: str = ""
+    password_file: str = ""  # the absolute path of the proxy's password
 
     @property
     def run_options(self) -> list[str]:
         """The options that go to `run` as they are."""
-        return ["--egress-report"] if self.egress_report else []
+        values = {"--egress-proxy": self.egress_proxy, "--egress-proxy-password-file": self.password_file}
+        options = [f"{option}={value}" for option, value in values.items() if value]
+        return [*options, "--egress-report"] if self.egress_report else options
 
 
 class Store:
@@ -98,18 +102,23 @@ def _encode(confinement: Confinement) -> dict[str, object]:
         "host_ports": host_ports.show(confinement.host_ports),
         "accepted": sorted(confinement.accepted),
         "egress_report": confinement.egress_report,
+        "egress_proxy": confinement.egress_proxy,
+        "password_file": confinement.password_file,
     }
 
 
 def _decode(document: Mapping[str, Any], folder: str) -> Confinement:
     if (document["version"], document["folder"]) != (formats.SANDBOX_FILE, folder):
         raise ValueError("it has another version or folder")
+    egress_proxy, password_file = _strings([document["egress_proxy"], document["password_file"]])
     return Confinement(
         Sandbox(folder, *(_strings(document[field]) for field in Sandbox._fields[1:])),
         _strings(document["egress_allow"]),
         host_ports.parse([document["host_ports"]]),
         frozenset(Permission(*_strings(pair)) for pair in document["accepted"]),
         document["egress_report"] is True,
+        egress_proxy,
+        password_file,
     )
 
 
