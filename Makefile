@@ -5,7 +5,7 @@ SHELL := /bin/bash
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
   differential soak reloads cli-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
-  bench-all bench-detection bench-app bench-health bench-flows bench-generators sim sim-signing docs clean
+  bench-all bench-detection bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -56,7 +56,7 @@ In depth   make compat | suites | differential       Compare with native sockets
 Measure    make bench               Run host and, as root, workloads (gunicorn, PHP-FPM, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app
-             as root: workloads cluster secure gateway containers kubernetes kernel health approaches detection
+             as root: workloads cluster secure gateway containers kubernetes kernel health approaches detection sandbox
            make sim | sim-signing | bench-all        Simulate 5,000 hosts; rewrite all measured pages (root)
 Release    make packages            Build a deb, an rpm, a wheel and an sdist into dist/
            make test-packages       Install them on bare Debian 12 and 13 (root)
@@ -369,6 +369,12 @@ bench-policy: core
 bench-detection: core
 	@tools/debian-packages.sh iproute2 iptables nftables >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.detection $(BENCH_ARGS)
+
+# Measure the start and the downloads of a sandbox, beside a native program and sandbox-runtime (as root).
+bench-sandbox: core
+	@tools/debian-packages.sh bubblewrap curl git iproute2 nginx-light nodejs npm openssl ripgrep socat squid >/dev/null
+	@npm install --silent --prefix build/sandbox-runtime @anthropic-ai/sandbox-runtime@0.0.78
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.sandbox
 
 # Measure how long `app up` takes for ten parts, beside a native start.
 bench-app: core
