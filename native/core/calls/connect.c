@@ -2,6 +2,8 @@
  */
 #include "calls.h"
 
+#include <sys/resource.h>
+
 enum { DNS_PORT = 53 };
 
 /* Read the destination. It is read only once, so the caller cannot change it after the decision. */
@@ -74,6 +76,15 @@ static bool confirm(const struct attempt *attempt, Object end)
     return true;
 }
 
+/* Return whether the caller may have Landlock rules of its own, which trap/calls/landlock.py applies. */
+static bool may_restrict_itself(const struct call *call)
+{
+    struct rlimit mark;
+    if (!IS(call->program, landlock_domains))
+        return false;
+    return prlimit((pid_t)as_int(caller_thread(call)), RLIMIT_LOCKS, NULL, &mark) || mark.rlim_cur != RLIM_INFINITY;
+}
+
 bool handle_connect(struct call *call)
 {
     union address address;
@@ -82,7 +93,7 @@ bool handle_connect(struct call *call)
         return false;
     if (address.any.sa_family == AF_UNIX)
         return connect_unix_socket(call, &address, size);
-    if (!is_ip_address(&address, size) || ntohs(address.v4.sin_port) == DNS_PORT)
+    if (!is_ip_address(&address, size) || ntohs(address.v4.sin_port) == DNS_PORT || may_restrict_itself(call))
         return false;
     struct attempt attempt = {
         .call = call,

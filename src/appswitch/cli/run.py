@@ -229,6 +229,7 @@ def _confine_and_attach(
         source4=source4(registration["addresses"][0]),
         hostname=spec.hostname or "",
         traps_debuggers=registration.get("traps_debuggers", False),  # up to 0.4.0, the call would fail
+        traps_landlock=registration.get("traps_landlock", False),  # likewise
         sandbox=spec.sandbox,
         allow_renames=spec.allow_renames,
         hostname_address=registration.get("hostname_address", ""),

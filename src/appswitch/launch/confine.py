@@ -16,9 +16,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from appswitch.launch import filter, namespace_setup, outer_listener, sysfs
+from appswitch.launch import filter, landlock_filter, namespace_setup, outer_listener, sysfs
 from appswitch.launch.namespace_setup import NamespacePlan
 from appswitch.linux import arch
+from appswitch.linux.bpf.classic import NOTIFY, TRACE
 from appswitch.linux.isolation import landlock, program_cgroup
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sock_diag
@@ -97,11 +98,12 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         advice = "check that Landlock and sock_diag are allowed here, or run appswitch outside of this container"
         remedy = namespace_setup.remedy(error, advice)
         raise LaunchError(f"the program cannot be confined ({error.strerror or error}): {remedy}") from None
+    prefix = landlock_filter.build(NOTIFY if ptrace_filter is None else TRACE) if plan.traps_landlock else b""
     try:
         if ptrace_filter is not None:
-            seccomp.install(ptrace_filter, listener=False)
+            seccomp.install(prefix + ptrace_filter, listener=False)
             return handover(None, program_namespace, diags)
-        listener = seccomp.install(filter.build(debuggers=plan.traps_debuggers, sandbox=plan.sandbox))
+        listener = seccomp.install(prefix + filter.build(debuggers=plan.traps_debuggers, sandbox=plan.sandbox))
     except seccomp.AlreadyFiltered:
         raise LaunchError(
             "this process is already under another seccomp supervisor, and the kernel allows only one: use --generator "

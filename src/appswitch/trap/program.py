@@ -28,6 +28,7 @@ from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller
+from appswitch.model.serving.landlock_domains import Domain
 from appswitch.trap.addresses.port_range import open_range
 from appswitch.trap.answering import answers
 from appswitch.trap.generators import Generator
@@ -115,8 +116,8 @@ class TrappedProgram:
 
     # The C extension (native/core/) reads these on every call, and slots are faster.
     __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors",
-                 "connection_ports", "epolls", "failed_calls", "generator", "identity", "interruptions", "number",
-                 "options", "refused", "strays", "touched")  # fmt: skip
+                 "connection_ports", "epolls", "failed_calls", "generator", "identity", "interruptions",
+                 "landlock_domains", "number", "options", "refused", "strays", "touched")  # fmt: skip
 
     def __init__(
         self,
@@ -160,6 +161,11 @@ class TrappedProgram:
         self.members = {number}
         #: The ports of localhost whose refusal was explained to its user (`calls.host_loopback`).
         self.explained_ports: set[int] = set()
+        #: What its own Landlock rules allow, the ports of its latest rules, and whether its user was warned of a
+        #: ruleset that is not enforced (`calls.landlock`).
+        self.landlock_domains: list[Domain] = []
+        self.landlock_ports: dict[int, None] = {}
+        self.has_landlock_warning = False
         self.interruptions = Interruptions()
         self.failed_calls = FailedCalls(self.interruptions)
         #: The cookies of sockets that interrupted calls have left behind, by process and number (`new_descriptors`).

@@ -140,6 +140,7 @@ class Worker:
         self.pending_installs: Final = PendingInstalls(f"{settings.run_dir}/state/installs-{settings.index}")
         #: The extensions' `delay_listen`.
         self.listen_delays: list[Callable[[TrappedProgram, Call], bool]] = []
+        self.supervisor = supervisor
         self.diag = sock_diag.open_socket()
         self.hosts: Final = Hosts()  # this host's cluster membership, and the state of the other hosts
         self.egress_gateways = EgressGateways(self.table)

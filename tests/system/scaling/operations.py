@@ -339,6 +339,21 @@ def epoll_create1(own):
 
 
 @operation
+def landlock_add_rule(own):
+    yield
+    libc.syscall(445, -1, 2, struct.pack("QQ", 2, 443), 0)
+    yield
+
+
+@operation
+def landlock_restrict_self(own):
+    """It names no ruleset, because a process can apply only 16."""
+    yield
+    libc.syscall(446, -1, 0, 0)
+    yield
+
+
+@operation
 def udp_conversation(own):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         yield

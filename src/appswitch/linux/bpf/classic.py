@@ -48,6 +48,10 @@ class FilterAssembler:
         """Load the lower 32 bits of a system call's argument, which is all that the kernel reads of an int."""
         self._code.append((_LD_ABS, 0, 0, _ARGS + 8 * index + _LOW))
 
+    def load_upper_half(self, index: int) -> None:
+        """Load the upper 32 bits of a system call's argument."""
+        self._code.append((_LD_ABS, 0, 0, _ARGS + 8 * index + 4 - _LOW))
+
     def mask(self, value: int) -> None:
         self._code.append((_AND, 0, 0, value))
 

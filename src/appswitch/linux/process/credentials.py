@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import ctypes
-import errno
 import os
 import struct
 import sys
-import threading
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
 from appswitch.linux import libc
 from appswitch.linux.arch import MACHINE
+from appswitch.linux.process.threads import call_in_thread
 
 #: The numbers of setgroups, setresgid and setresuid. The C library's wrappers would change all threads.
 _SYSCALL_NUMBERS = {"x86_64": (116, 119, 117), "aarch64": (159, 149, 147)}
@@ -63,29 +62,18 @@ def call_as(credentials: Credentials, function: Callable[[], _T]) -> _T:
     The thread keeps its real and saved user ID, so that the other user can neither signal nor trace it.
     """
     setgroups, setresgid, setresuid = _SYSCALL_NUMBERS[MACHINE]
-    errors: list[Exception] = []
-    results: list[_T] = []
 
-    def run() -> None:
-        try:
-            groups = credentials.groups
-            if sorted(groups) != sorted(os.getgroups()):  # a user namespace may forbid even a no-op
-                libc.syscall(setgroups, len(groups), struct.pack(f"{len(groups)}I", *groups))
-            libc.syscall(setresgid, _UNCHANGED, credentials.gid, _UNCHANGED)
-            libc.syscall(setresuid, _UNCHANGED, credentials.uid, _UNCHANGED)
-            results.append(function())
-        except Exception as error:
-            errors.append(error)
+    def run() -> _T:
+        groups = credentials.groups
+        if sorted(groups) != sorted(os.getgroups()):  # a user namespace may forbid even a no-op
+            libc.syscall(setgroups, len(groups), struct.pack(f"{len(groups)}I", *groups))
+        libc.syscall(setresgid, _UNCHANGED, credentials.gid, _UNCHANGED)
+        libc.syscall(setresuid, _UNCHANGED, credentials.uid, _UNCHANGED)
+        return function()
 
     dumpable = libc.call("prctl", _PR_GET_DUMPABLE, 0, 0, 0, 0)
-    thread = threading.Thread(target=run)
     try:
-        thread.start()
-    except RuntimeError:
-        raise OSError(errno.ENOBUFS, "cannot start a thread") from None
-    thread.join()
-    if dumpable == 1:  # the kernel has cleared the flag for the whole process
-        libc.call("prctl", _PR_SET_DUMPABLE, 1, 0, 0, 0)
-    if errors:
-        raise errors[0]
-    return results[0]
+        return call_in_thread(run)
+    finally:
+        if dumpable == 1:  # the kernel has cleared the flag for the whole process
+            libc.call("prctl", _PR_SET_DUMPABLE, 1, 0, 0, 0)

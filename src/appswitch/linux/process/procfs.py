@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import socket
@@ -121,6 +122,23 @@ def login_uid(pid: int) -> int | None:
     """Return the user who logged in to a process's session, or None if there is none or it cannot be inspected."""
     text = read_text(f"/proc/{pid}/loginuid")
     return int(text) if text.isdigit() and int(text) != _NO_LOGIN else None
+
+
+def status(thread: int) -> dict[str, str]:
+    """Return the fields of /proc/TID/status. Raises OSError if the thread has exited."""
+    with open(f"/proc/{thread}/status", "rb") as file:
+        lines = (line.decode(errors="replace").partition(":") for line in file)
+        return {key: value.strip() for key, _, value in lines}
+
+
+def file_lock_limits(thread: int) -> tuple[int, int]:
+    """Return the soft and the hard RLIMIT_LOCKS, or -1 for none. Unlike prlimit(2), this needs no privilege."""
+    with open(f"/proc/{thread}/limits", "rb") as file:
+        words = file.read().partition(b"Max file locks")[2].split()
+    if not words:
+        raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
+    soft, hard = (-1 if word == b"unlimited" else int(word) for word in words[:2])
+    return soft, hard
 
 
 def has_seccomp_filter(process: int | str) -> bool:

@@ -37,7 +37,7 @@ from appswitch.table.connections.ends import REMOTE, UNIX
 from appswitch.trap import memory, options
 from appswitch.trap.addresses import link_local
 from appswitch.trap.answering import answers
-from appswitch.trap.calls import detached_route, host_loopback, reconnect, unknown_port, wait_for
+from appswitch.trap.calls import detached_route, host_loopback, landlock, reconnect, unknown_port, wait_for
 from appswitch.trap.calls.accept import deliver_established
 from appswitch.trap.listeners.listener_options import RECEIVE_BUFFER, read_window
 from appswitch.trap.program import Failure, TrappedProgram, as_int, remember
@@ -83,6 +83,7 @@ def connect_to(
 def _start(attempt: Attempt, raw: bytes, retry: Handler) -> None:
     """Start a new connection, unless the program waits for its service (`--wait-for`)."""
     destination, port = _destination(raw, attempt.family)
+    landlock.check_connect(attempt.program, attempt.call, port)
     is_ipv4_on_ipv6 = attempt.family == _INET6 and attempt.previous_end is None and is_v4(destination)
     if is_ipv4_on_ipv6 and attempt.sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
         raise Failure(errno.ENETUNREACH)

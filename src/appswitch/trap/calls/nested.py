@@ -27,7 +27,7 @@ from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff
 from appswitch.trap.answering import new_descriptors
 from appswitch.trap.answering.waiting_calls import deadline_of
-from appswitch.trap.calls import restarts
+from appswitch.trap.calls import landlock, restarts
 from appswitch.trap.calls.accept import VALID_FLAGS, flags_of
 from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.options import REUSEPORT, is_netfilter
@@ -159,6 +159,7 @@ def connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed,
     if raw[:2] == _UNSPEC or sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP:
         code = raw_connect(fd, raw)  # this never blocks
     else:
+        landlock.check_connect(program, call, int.from_bytes(raw[2:4], "big"))
         code = _connect_nonblocking(sock, raw)
         if code in _IN_PROGRESS and os.get_blocking(fd):
             code = _connect_nonblocking(sock, raw)  # a second call reports a local connection, established by now

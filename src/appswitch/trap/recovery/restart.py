@@ -12,7 +12,7 @@ from itertools import chain
 
 from appswitch.table.connections.ends import TCP
 from appswitch.trap.answering import new_descriptors
-from appswitch.trap.calls import detached_route
+from appswitch.trap.calls import detached_route, landlock
 from appswitch.trap.extension import WorkerExtension
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
@@ -91,6 +91,7 @@ class Recovery:
         program.is_recovered = True
         program.epolls.on_create()  # only the previous worker saw its epoll_create() calls
         stored = self._stored.pop(program.number, {})
+        landlock.recover(program, stored)
         self._recover_ends(program, stored)
         self._call_state.restore(program)
         undelivered = handover.take(self._supervisor, stored)

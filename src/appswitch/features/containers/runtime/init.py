@@ -15,7 +15,7 @@ import struct
 from pathlib import Path
 
 from appswitch.features.containers.runtime import profile
-from appswitch.launch import filter
+from appswitch.launch import filter, landlock_filter
 from appswitch.linux import features, libc
 from appswitch.linux.isolation import landlock
 from appswitch.linux.process import pidfd
@@ -53,7 +53,7 @@ def _sealed_copy(program: Path) -> int:
 
 @functools.cache
 def seccomp_filter() -> bytes:
-    return profile.deny_marked_calls() + filter.build(raw_icmp=True, debuggers=True)
+    return profile.deny_marked_calls() + landlock_filter.build() + filter.build(raw_icmp=True, debuggers=True)
 
 
 def copy_from(pid: int, number: int) -> int:

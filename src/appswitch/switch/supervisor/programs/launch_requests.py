@@ -13,7 +13,7 @@ from functools import cache
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import CheckLaunch, DescribeVeth, Launch, RegisterProgram
-from appswitch.launch import filter, host_files, launcher, namespace_setup
+from appswitch.launch import filter, host_files, landlock_filter, launcher, namespace_setup
 from appswitch.linux import features
 from appswitch.linux.network import device
 from appswitch.model.address import unpack
@@ -42,7 +42,6 @@ class LaunchRequests:
 
     def __init__(self, context: SupervisorContext, programs: Programs) -> None:
         self._run_dir, self._control, self._programs = context.run_dir, context.control, programs
-        self._filter = cache(filter.build)
 
     def check(self, client: ControlClient, request: CheckLaunch) -> None:
         registration, values, command_index = self._parse(request, client.uid)
@@ -79,7 +78,7 @@ class LaunchRequests:
             b"".join(diagnostics.line(diagnostics.warning(sentence)) for sentence in warnings),
             namespace_setup.netlink_requests(plan, request.ifindex),
             host_files.hosts(hosts, hostname, address),
-            self._filter(debuggers=entry.options.allows_signal_tracer, sandbox=entry.options.sandbox),
+            _filter(debuggers=entry.options.allows_signal_tracer, sandbox=entry.options.sandbox),
         )
 
     def _parse(self, request: CheckLaunch, uid: int) -> tuple[RegisterProgram, Values, int]:
@@ -114,6 +113,11 @@ class LaunchRequests:
     def _reply(self, client: ControlClient, *parts: bytes) -> None:
         if not self._control.send(client, wire.encode_parts(*parts)):
             self._control.drop(client)
+
+
+@cache
+def _filter(*, debuggers: bool, sandbox: bool) -> bytes:
+    return landlock_filter.build() + filter.build(debuggers=debuggers, sandbox=sandbox)
 
 
 def _bytes(value: str) -> bytes:

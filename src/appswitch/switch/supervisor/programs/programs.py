@@ -157,6 +157,7 @@ class Programs:
             "warnings": warnings,
             "traps_debuggers": entry.options.allows_signal_tracer,
             "uses_proxy": entry.options.proxies.used is not None,
+            "traps_landlock": True,
         }
         if not self._control.reply(client, reply):
             self._control.drop(client)

@@ -1,0 +1,32 @@
+"""Runs a function in a thread of its own, so that what it changes about that thread ends with it."""
+
+from __future__ import annotations
+
+import errno
+import threading
+from collections.abc import Callable
+from typing import TypeVar
+
+_T = TypeVar("_T")
+
+
+def call_in_thread(function: Callable[[], _T]) -> _T:
+    """Call `function` in a new thread, and wait for it. Raises OSError, or what `function` raises."""
+    errors: list[Exception] = []
+    results: list[_T] = []
+
+    def run() -> None:
+        try:
+            results.append(function())
+        except Exception as error:
+            errors.append(error)
+
+    thread = threading.Thread(target=run)
+    try:
+        thread.start()
+    except RuntimeError:
+        raise OSError(errno.ENOBUFS, "cannot start a thread") from None
+    thread.join()
+    if errors:
+        raise errors[0]
+    return results[0]
