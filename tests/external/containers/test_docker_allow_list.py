@@ -48,6 +48,8 @@ def test_the_engines_resolver_and_network_are_no_way_out(machine: Machine) -> No
     # A container without keys takes the list with the identity. One with another list gets a namespace of its own.
     machine.sh(f"{RUN} -d --name plain --network container:bridged {BOX}")
     assert probe(machine, "plain", *asked, "look_up evil.test") == [*held, "unknown"]
+    machine.sh("appswitch allow bridged good.test:8")  # a change reaches all of them, and later execs
+    assert probe(machine, "plain", *asked[2:]) == held[:2]
     twin = f"{RUN} -d -l appswitch.name=twin"
     machine.sh(f"{twin} --name free {BOX}")
     machine.sh(f"{twin} --name joined --network container:free --pid container:free {LIST} {BOX}")
