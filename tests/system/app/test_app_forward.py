@@ -4,6 +4,7 @@ import os
 import signal
 import socket
 from contextlib import ExitStack, closing
+from functools import partial
 
 import pytest
 
@@ -98,6 +99,17 @@ def test_a_port_is_open_from_listen_to_close_for_the_same_user(host, start, gene
     plain = start()
     plain("server = listen(4000)")
     assert status(host, 4000) == REFUSED
+
+
+def test_a_random_port_is_free_on_the_machine(host, start):
+    actor = start(FORWARD, user=modes.MYSELF)  # root may narrow the program's range
+    with ExitStack() as stack:
+        for port in range(61001, 61020):
+            stack.enter_context(host.namespace.call(partial(socket.create_server, ("127.0.0.1", port))))
+        actor("os.write(os.open('/proc/sys/net/ipv4/ip_local_port_range', os.O_WRONLY), b'61001 61020')")
+        for _ in range(5):
+            actor("server = socket(); server.bind(('127.0.0.1', 0))")
+            assert actor("server.getsockname()[1]") == 61020
 
 
 def test_listen_waits_for_the_port(host, start):

@@ -1,4 +1,4 @@
-"""Binds a socket to a port within a range, and finds which ports are privileged."""
+"""Binds a socket to a port within a range, and finds which ports are privileged or taken."""
 
 from __future__ import annotations
 
@@ -16,6 +16,18 @@ def first_unprivileged() -> int:
     """Return the lowest port that can be bound without CAP_NET_BIND_SERVICE."""
     with open(FIRST_UNPRIVILEGED, encoding="ascii") as file:
         return int(file.read())
+
+
+def is_taken_on_loopback(port: int) -> bool:
+    """Return whether a socket of this namespace has a TCP port at 127.0.0.1 or ::1, even one of a closed connection."""
+    for family, address in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
+        try:
+            with socket.socket(family) as probe:
+                probe.bind((address, port))
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                return True
+    return False
 
 
 def bind_in(sock: socket.socket, address: str, port_range: tuple[int, int] | None) -> None:

@@ -30,6 +30,7 @@ from socket import (
 from appswitch.linux import libc
 from appswitch.linux.process import capabilities
 from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.ports import is_taken_on_loopback
 from appswitch.linux.sockets.sockopt import DNS_PORT, SO_PROTOCOL
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.serving.port_conflicts import PortBinding
@@ -279,6 +280,8 @@ def bind_ephemeral(
         if worker.bound_clients.reserves(program, sock, (address, port)):
             continue
         if worker.port_claims.is_claimed(program, port):
+            continue
+        if program.options.forward and is_taken_on_loopback(port):  # the machine must have it too
             continue
         code = raw_bind(fd, raw[:2] + port.to_bytes(2, "big") + raw[4:])
         if code != errno.EADDRINUSE:
