@@ -9,7 +9,6 @@ from appswitch.cli.main import warn
 from appswitch.control.errors import SwitchError
 from appswitch.control.wire import RegisterProgram
 from appswitch.launch import password_file
-from appswitch.linux.process import companion
 from appswitch.model.options import proxy_variables
 
 
@@ -19,7 +18,6 @@ def add_to_request(request: RegisterProgram, password_path: str | None) -> None:
     request.no_proxy = proxy_variables.no_proxy(os.environ)
     if password_path is None:
         return
-    companion.hide_memory()
     try:
         request.proxy_password, warnings = password_file.read(password_path, may_wait=True)
     except ValueError as error:

@@ -67,18 +67,19 @@ def test_parts_of_an_application_use_the_setting(internet, proxy):
     assert "set it with `appswitch up --egress-proxy`" in program.errors()
 
 
-def test_passwords_reach_only_their_own_proxy_and_appear_nowhere(internet, proxy, client_with):
+def test_passwords_reach_only_their_own_proxy_and_appear_nowhere(internet, proxy, actor_file, client_with):
     host = internet[0]
     path = host.work / "own"
     path.touch(0o600)
     path.write_text(USERS_PASSWORD)
     host.mode.program_owner.give(path)
     own = f"--egress-proxy=me@{PROXY4}:{PORT}", f"--egress-proxy-password-file={path}"
+    (home := host.base / "home").mkdir()  # a sandbox refuses the home folder as its working folder
+    sandbox = "--sandbox", f"--read={actor_file.parent}", "--pass-env=http_proxy"
+    environment = {"http_proxy": f"me:{USERS_PASSWORD}@proxy", "HOME": str(home)}
     clients = [
         client_with(LIST, name="secretive"),
-        client_with(
-            LIST, *own, "--health=cmd:true", name="secretive", env={"http_proxy": f"me:{USERS_PASSWORD}@proxy"}
-        ),
+        client_with(LIST, *own, *sandbox, "--health=cmd:true", name="secretive", env=environment),
         client_with(LIST, f"--egress-proxy={URL}", name="secretive"),
     ]
     host.cli("up", "--upgrade")
@@ -93,7 +94,7 @@ def test_passwords_reach_only_their_own_proxy_and_appear_nowhere(internet, proxy
     for data in (*map(str.encode, shown), host.control("logs").stdout.encode(), *files):
         assert b"r00t" not in data
         assert USERS_PASSWORD.encode() not in data
-    # The process that runs the health command is a fork of `run`.
+    # The process that runs the health command is a fork of `run`. Its capabilities keep the program out of it.
     [runner] = filter(_is_health_runner, pids_with_environment(f"APPSWITCH_RUN_DIR={host.run_dir}"))
     assert clients[1].errno(f"open('/proc/{runner}/environ')") == "EACCES"
 

@@ -11,15 +11,7 @@ from contextlib import suppress
 from appswitch.linux import libc
 from appswitch.linux.process import procfs
 
-_PR_SET_DUMPABLE = 4
 _PR_SET_NAME = 15
-_has_secret = False
-
-
-def hide_memory() -> None:
-    """Keep the program from reading the memory of later companions, because they get a copy of a secret in ours."""
-    global _has_secret
-    _has_secret = True
 
 
 def start(name: str, body: Callable[[int], object], keep: Collection[int]) -> None:
@@ -34,8 +26,6 @@ def start(name: str, body: Callable[[int], object], keep: Collection[int]) -> No
                 code = 1
                 try:
                     os.setsid()
-                    if _has_secret:
-                        libc.call("prctl", _PR_SET_DUMPABLE, 0, 0, 0, 0)
                     if not os.fork():
                         _detach(name, {*keep, pidfd})
                         body(pidfd)
