@@ -47,7 +47,8 @@ def test_the_setting_applies_to_programs_with_a_list(internet, proxy, client_wit
     # The compiled launcher starts such a program, unless there are variables to remove.
     user = host.mode.program_owner
     command = launcher.without_python(launcher.launcher_of(appswitch_command(user)), LIST, "getent", "hosts", "a.far")
-    for environment, start in (({}, "253."), (variables, launcher.FELL_BACK)):
+    usual = launcher.FELL_BACK if "APPSWITCH_WITHOUT" in host.environment() else "253."
+    for environment, start in (({}, usual), (variables, launcher.FELL_BACK)):
         program = host.start(command, "launcher", user, environment)
         assert (program.wait(), program.output()[: len(start)]) == (0, start)
 
