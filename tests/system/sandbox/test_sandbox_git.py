@@ -74,6 +74,31 @@ def test_a_linked_worktree_commits_and_leaves_the_others_alone(laptop):
     assert refused(laptop.actor(), "touch outer", "touch inner/file") == ["touch inner/file"]
 
 
+def test_automatic_maintenance_waits_while_other_worktrees_exist(laptop):
+    laptop.native("git config gc.autoPackLimit 1; git config gc.autoDetach false; git worktree add -q ../other")
+    pack = "git commit -qm $round --allow-empty; git repack -q"
+    assert laptop.run(f"for round in 1 2 3; do {pack}; done").stderr == ""
+
+
+def test_the_users_own_hooks_and_those_of_pre_commit_run(laptop):
+    laptop.file(laptop.home / ".cache/pre-commit/check", "echo checked")
+    laptop.script(laptop.project / ".git/hooks/pre-commit", "sh ~/.cache/pre-commit/check  # pre-commit.com")
+    assert laptop.run("git commit -qm hooked --allow-empty").stderr == "checked\n"
+    laptop.script(laptop.home / ".githooks/pre-commit", "exit 1")
+    laptop.native("git config --global core.hooksPath '~/.githooks'")
+    laptop.run("git commit -qm refused --allow-empty", status=1)
+
+
+def test_hiding_a_tracked_file_gets_a_warning(laptop):
+    for name in ("keys/a", "app.env", ".env", "keys2/a"):
+        laptop.file(laptop.project / name, "secret")
+    laptop.native("git add keys app.env")
+    done = laptop.run("true", *(f"--hide={name}" for name in ("keys", "keys2", "app.env", ".env")))
+    assert [line.split()[4] for line in done.stderr.splitlines()] == [
+        f"{laptop.project}/{name}," for name in ("keys", "app.env")
+    ]
+
+
 def test_submodules_commit_and_keep_their_hooks(laptop):
     laptop.native(
         "git clone -q . ../library; git -c protocol.file.allow=always submodule -q add ../library deps/library"

@@ -37,6 +37,14 @@ def test_tools_on_path_work_without_the_credentials_beside_them(laptop):
     assert laptop.run(script, env={"PATH": path}).stdout.split() == ["npm", "cargo", "python", "linter", "own"]
 
 
+def test_a_version_manager_rewrites_only_a_copy_of_its_shims(laptop):
+    root = laptop.home / ".pyenv"
+    laptop.script(root / "versions/3.13/bin/pip", "echo installed")
+    shim = laptop.script(root / "shims/pip", f"{root}/versions/3.13/bin/pip && touch {root}/shims/new")
+    assert laptop.run("pip; rm $(which pip)", env={"PATH": f"{root}/shims:/usr/bin:/bin"}).stdout == "installed\n"
+    assert list(shim.parent.iterdir()) == [shim]
+
+
 def test_the_command_itself_is_readable(laptop):
     command = laptop.script(laptop.home / "Downloads/installer", "ls ~/Downloads")
     laptop.file(command.with_name("statement.pdf"))

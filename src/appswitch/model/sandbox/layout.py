@@ -53,6 +53,8 @@ class Layout:
         self.entries: dict[str, str] = {}
         #: The host's symbolic links that lead to entries, with their targets.
         self.links: dict[str, str] = {}
+        #: The private folders that start with a copy of the host's files.
+        self.copies: list[str] = []
         self._granted: set[str] = set()
 
     def access(self, path: str) -> str | None:
@@ -95,6 +97,12 @@ class Layout:
             return
         if not any(kind == PRIVATE and contains(path, other) for other, kind in self.entries.items()):
             self.entries[path] = access
+
+    def offer_copy(self, path: str) -> None:
+        """Add a private copy of a small folder, unless the sandbox has that path already."""
+        if self.access(path) in (None, PRIVATE) and not any(contains(path, other) for other in self.entries):
+            self.entries[path] = PRIVATE
+            self.copies.append(path)
 
     def protect(self, path: str) -> None:
         """Make a writable path read-only, unless the user has granted exactly that path."""

@@ -46,7 +46,8 @@ class Sandbox:
         self._run_dir, run_dir_links = paths.resolve(run_dir)
         self._layout.links |= run_dir_links
         #: The program's environment.
-        self.environment = variables.filtered(environment, request.pass_env) | {b"HOME": os.fsencode(survey.home)}
+        self.environment = {name.encode(): value.encode() for name, value in survey.variables.items()}
+        self.environment |= variables.filtered(environment, request.pass_env) | {b"HOME": os.fsencode(survey.home)}
         if request.env_prefix:
             self.environment |= variables.unprefixed(environment, request.env_prefix)
         self._warnings = survey.warnings
@@ -106,6 +107,8 @@ class Sandbox:
         root.add_system()
         for path, access in sorted((self._mounts | own_files).items()):
             root.add(path, access)
+        for folder in self._layout.copies:
+            root.copy_files(folder)
         root.add_links(self._layout.links)
         root.enter()
         os.umask(old_umask)

@@ -74,17 +74,21 @@ def protect(layout: Layout, path: str) -> None:
 
 
 def read_text(path: str) -> str:
-    """Return the start of a regular file, or "" for anything else. A pipe in its place does not block."""
+    return os.fsdecode(read_bytes(path))
+
+
+def read_bytes(path: str, limit: int = _MAX_FILE_SIZE) -> bytes:
+    """Return the start of a regular file, or nothing for anything else. A pipe in its place does not block."""
     try:
         if not stat.S_ISREG(os.stat(path).st_mode):
-            return ""
+            return b""
         fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
         try:
-            return os.fsdecode(os.read(fd, _MAX_FILE_SIZE))
+            return os.read(fd, min(limit, os.fstat(fd).st_size))
         finally:
             os.close(fd)
     except OSError:
-        return ""
+        return b""
 
 
 def list_folder(path: str) -> list[os.DirEntry[str]]:

@@ -9,13 +9,22 @@ from __future__ import annotations
 import os
 
 from appswitch.features.sandbox.launch import paths
-from appswitch.model.sandbox import git_config
-from appswitch.model.sandbox.layout import WRITE, Layout
+from appswitch.model.sandbox import git_config, git_index
+from appswitch.model.sandbox.layout import HIDDEN, WRITE, Layout
 
 _INCLUDES = ("include.path", "includeif.path")
 #: The limit of git itself.
 _MAX_INCLUDE_DEPTH = 10
 _MAX_SUBMODULE_DEPTH = 12
+_MAX_INDEX_SIZE = 256 << 20
+#: git's automatic maintenance locks the files of all worktrees, so it would fail after each commit.
+_NO_MAINTENANCE = {
+    "GIT_CONFIG_COUNT": "2",
+    "GIT_CONFIG_KEY_0": "maintenance.auto",
+    "GIT_CONFIG_VALUE_0": "false",
+    "GIT_CONFIG_KEY_1": "gc.auto",
+    "GIT_CONFIG_VALUE_1": "0",
+}
 
 
 class Repositories:
@@ -25,10 +34,13 @@ class Repositories:
         self._layout = layout
         self._home = home
         self._config_home = environment.get("XDG_CONFIG_HOME") or f"{home}/.config"
+        self._cache_home = environment.get("XDG_CACHE_HOME") or f"{home}/.cache"
         self._seen: set[str] = set()
         #: The values of core.hooksPath in the user's configuration.
         self._user_hooks: list[str] = []
         self.warnings: list[str] = []
+        #: The variables that git needs in the sandbox.
+        self.variables: dict[str, str] = {}
 
     def add_user_configuration(self) -> None:
         """Add the user's settings, read-only. git keeps passwords in other files."""
@@ -38,6 +50,9 @@ class Repositories:
                 self._add_settings(file)
                 for named in git_config.values(text, "core.excludesfile", "core.attributesfile", "commit.template"):
                     self._add_settings(self._expand(named, self._home))
+        for folder in self._user_hooks:
+            if folder.startswith(("/", "~/")):  # otherwise it is in each worktree
+                paths.offer(self._layout, self._expand(folder, self._home))
         for name in ("ignore", "attributes"):
             self._add_settings(f"{self._config_home}/git/{name}")
 
@@ -73,6 +88,20 @@ class Repositories:
         self._protect_other_worktrees(common, own)
         if is_linked:
             self._protect_linked_worktree(common, own, folder)
+        if "pre-commit.com" in paths.read_text(f"{common}/hooks/pre-commit"):  # that tool keeps the hooks in its cache
+            paths.offer(self._layout, f"{self._cache_home}/pre-commit")
+        self._warn_of_hidden_files(own, folder)
+
+    def _warn_of_hidden_files(self, own: str, worktree: str) -> None:
+        entries = self._layout.entries
+        hidden = [path for path in entries if entries[path] == HIDDEN and path.startswith(f"{worktree}/")]
+        index = paths.read_bytes(f"{own}/index", _MAX_INDEX_SIZE) if hidden else b""
+        for path in hidden:
+            if git_index.is_tracked(index, os.fsencode(path[len(worktree) + 1 :])):
+                self.warnings.append(
+                    f"git tracks {path}, so the program can read it in the history, and `git commit -a` would commit "
+                    "it as emptied: hide only files that git does not track"
+                )
 
     def _protect_repository(self, repository: str, worktree: str, depth: int = 0) -> None:
         """Protect the hooks and the configuration of a repository, and those of its submodules."""
@@ -115,6 +144,7 @@ class Repositories:
             self._layout.entries[own] = WRITE
         for entry in paths.list_folder(f"{common}/worktrees"):
             if entry.path != own and (dot_git := _first_line(f"{entry.path}/gitdir")):
+                self.variables = _NO_MAINTENANCE
                 paths.protect(self._layout, os.path.dirname(os.path.join(entry.path, dot_git)))
 
     def _protect_linked_worktree(self, common: str, own: str, worktree: str) -> None:

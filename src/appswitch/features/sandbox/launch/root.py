@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import stat
 
+from appswitch.features.sandbox.launch import paths
 from appswitch.linux import libc
 from appswitch.linux.isolation import mounts
 from appswitch.linux.isolation.mounts import NO_DEVICES, NO_SETUID, READ_ONLY
@@ -26,6 +27,7 @@ _DEVICE_LINKS = {
 #: In the program's private directory: the mount point of the new root, and the file that covers hidden files.
 _NEW_ROOT = "root"
 _EMPTY_FILE = "empty"
+_MAX_COPY_SIZE = 1 << 30
 
 
 class NewRoot:
@@ -73,6 +75,16 @@ class NewRoot:
                 f"{path} cannot be mounted in the sandbox ({os.strerror(error.errno or 0)}): check that you can "
                 "open it, and that nothing is replacing it"
             ) from None
+
+    def copy_files(self, path: str) -> None:
+        """Fill a private folder with the links and the executable files of the host's folder."""
+        folder = self._folders[path]
+        for entry in paths.list_folder(path):
+            if entry.is_symlink():
+                os.symlink(os.readlink(entry.path), entry.name, dir_fd=folder)
+            elif entry.is_file() and os.access(entry.path, os.X_OK):
+                with libc.closing_fd(os.open(entry.name, os.O_WRONLY | os.O_CREAT, 0o755, dir_fd=folder)) as copy:
+                    os.write(copy, paths.read_bytes(entry.path, _MAX_COPY_SIZE))
 
     def add_links(self, links: dict[str, str]) -> None:
         """Create the symbolic links that no mounted folder of the host has brought along."""

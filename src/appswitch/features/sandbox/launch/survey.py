@@ -49,6 +49,8 @@ class Survey:
         for folder in writable_folders:
             repositories.add_worktree(folder)
         self.warnings = repositories.warnings
+        #: The variables that the sandbox sets, unless the user passes others of these names.
+        self.variables = repositories.variables
 
         self._add_tools(program)
         for path in request.list_files:

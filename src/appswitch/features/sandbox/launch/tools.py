@@ -50,8 +50,11 @@ class Tools:
         entries = paths.list_folder(folder)
         if not any(_is_program(entry.path) for entry in entries):
             return
-        self._layout.offer(folder)
-        if not self._layout.is_visible(folder):
+        if os.path.basename(folder) == "shims":
+            self._add_shims(folder)
+        else:
+            self._layout.offer(folder)
+        if not self._layout.is_visible(folder) and folder not in self._layout.copies:
             return
         self._add_installation(folder)
         for entry in entries:
@@ -62,14 +65,21 @@ class Tools:
         """Add one executable file, with its installation or its npm package."""
         if not _is_program(path) or (program := paths.find(self._layout, path)) is None:
             return
-        if self._layout.is_visible(program):
-            return
         folder = os.path.dirname(program)
+        if self._layout.is_visible(program) or folder in self._layout.copies:
+            return
         if _NODE_MODULES in program:
             self._layout.offer(program.partition(_NODE_MODULES)[0] + _NODE_MODULES.rstrip("/"))
         elif os.path.basename(folder) == "bin":
             self.add_folder(folder)
         self._layout.offer(program)
+
+    def _add_shims(self, folder: str) -> None:
+        """Add the shims of a version manager. They are copied, because pyenv rewrites them after each `pip install`."""
+        self._layout.offer_copy(folder)
+        state = self._environment.get("XDG_STATE_HOME") or f"{self._home}/.local/state"
+        for path in (f"{self._home}/.tool-versions", f"{state}/mise/trusted-configs"):
+            paths.offer(self._layout, path)
 
     def _add_installation(self, folder: str) -> None:
         prefix, name = os.path.split(folder)
