@@ -6,7 +6,6 @@ import socket
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -31,6 +30,8 @@ class Desk:
         self.control.open(listener)
 
     def _handle(self, client: ControlClient, message: wire.Message) -> None:
+        if message.get("op") == "bug":
+            raise RuntimeError("a bug")
         self.asked.append(message)
         if "error" in message:
             raise SwitchError(message["error"])
@@ -104,16 +105,11 @@ def test_a_second_request_before_the_answer_ends_the_connection(desk: Desk) -> N
         assert len(os.listdir("/proc/self/fd")) == before - 1
 
 
-def test_an_error_in_a_handler_ends_nothing(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(*_: Any) -> None:
-        raise RuntimeError("a bug")
-
+def test_an_error_in_a_handler_ends_nothing(desk: Desk) -> None:
     with desk.client() as sock, desk.client() as other:
-        monkeypatch.setattr(desk.control, "_on_request", fail)
-        wire.send(sock, {"op": "x"})
+        wire.send(sock, {"op": "bug"})
         desk.loop.turn(0)
         assert "failed on this request" in wire.receive(sock)["error"]
-        monkeypatch.undo()
         wire.send(other, {"op": "y"})
         desk.loop.turn(0)
         assert [message["op"] for message in desk.asked] == ["y"]
