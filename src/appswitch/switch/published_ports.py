@@ -141,9 +141,9 @@ def problem(entry: ProgramEntry, rows: Iterable[Service], now: float) -> str | N
     if (entry.options.open or (entry.options.expose and not entry.copy)) and not entry.places:
         return "its published ports were not available when this switch adopted it: free them, and restart it"
     own_rows = [row for row in rows if row.program == entry.number]
-    held = {place.host_port for place in entry.places if place.by_host}
     for row in own_rows:
-        if wants_forwarding(entry, row) and row.port not in held and now - row.since > _FORWARDING_DELAY:
+        is_due = wants_forwarding(entry, row) and now - row.since > _FORWARDING_DELAY
+        if is_due and Opening(row.port, row.port).places()[0] not in entry.places:
             return forwarding.notice(row.port, "it is taken or requires root")
     if now - entry.since < LISTEN_WARNING_DELAY:
         return None
