@@ -48,6 +48,18 @@ def finish(sock):
     return errno.errorcode[code] if code else way_of(sock)
 
 
+def tunnel_with_two_descriptors_of_an_epoll(host):
+    """Connect as Rust's tokio does, and wait for the greeting with the same registration."""
+    with select.epoll() as poller, select.epoll.fromfd(os.dup(poller.fileno())), begin(host) as sock:
+        poller.register(sock, select.EPOLLIN | select.EPOLLOUT | select.EPOLLET)
+        assert poller.poll(30)
+        if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            return errno.errorcode[code]
+        while not poller.poll(30)[0][1] & select.EPOLLIN:
+            pass
+        return way_of(sock)
+
+
 def query(name):
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
     return bytes.fromhex("000101000001000000000000") + labels + bytes.fromhex("0000010001")

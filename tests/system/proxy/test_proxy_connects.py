@@ -48,6 +48,10 @@ def test_the_program_has_the_socket_to_the_proxy_itself(internet, proxy, client_
     assert client("way_of(sock)") == "proxy"
 
 
+def test_an_epoll_with_two_descriptors_gets_the_new_socket(proxy, client_with):
+    assert client_with(BY_PROXY, allow("a.far"))("tunnel_with_two_descriptors_of_an_epoll('a.far')") == "proxy"
+
+
 def test_the_proxy_is_asked_for_the_latest_name_of_a_shared_address(proxy, client_with):
     client = client_with(BY_PROXY, allow("shared.test", "www.site.test"))
     names = ["shared.test", "www.site.test"] * 2

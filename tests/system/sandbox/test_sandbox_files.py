@@ -100,6 +100,11 @@ def test_only_listed_variables_pass(laptop, way):
     assert "LC_CTYPE" not in seen
 
 
+def test_a_passed_temporary_folder_is_private(laptop):
+    folder = laptop.file(laptop.home / "tmp/old").parent
+    laptop.run(f"mktemp; test ! -e {folder}/old", "--pass-env", "TMPDIR", env={"TMPDIR": str(folder)})
+
+
 def test_a_health_command_is_confined_and_its_runner_reveals_nothing(laptop):
     actor = laptop.actor("--health", f"cmd:echo $API_TOKEN $(cat {laptop.secret}) end > health", name="checked")
     actor("server = listen(80)")

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from appswitch.linux.arch import NR
 from appswitch.linux.libc import last_error, libc
 
+_KCMP_FILE = 0
 _KCMP_EPOLL_TFD = 7
 EVENTPOLL = "anon_inode:[eventpoll]"
 _CTL_ADD, _CTL_DEL, _CTL_MOD = 1, 2, 3
@@ -50,6 +51,11 @@ def registered(tid: int, epoll_number: int, number: int, ours: int) -> bool | No
         if result < 0:
             return False if ctypes.get_errno() == errno.ENOENT else None
         slot.toff += 1  # another file was registered under the same number; try the next one
+
+
+def is_same(first: tuple[int, int], second: tuple[int, int]) -> bool:
+    """Return whether two descriptors, each given as a thread and a number, refer to one epoll (kcmp(2))."""
+    return bool(libc.syscall(NR.kcmp, first[0], second[0], _KCMP_FILE, first[1], second[1]) == 0)
 
 
 def add(epoll: int, fd: int, events: int, data: int) -> None:

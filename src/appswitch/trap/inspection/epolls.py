@@ -177,13 +177,18 @@ class Epolls:
     def _search(
         self, call: Call, candidates: list[tuple[int, int]], number: int, ours: int
     ) -> tuple[list[tuple[int, int]], bool]:
-        """Return the epolls that contain the socket, and whether any candidate was no longer an epoll."""
-        group, gone, matches = self._group(call.tid), False, []
+        """Return the epolls that contain the socket, and whether any candidate was no longer an epoll.
+
+        An epoll is returned once, although it may have several descriptors, as Rust's tokio gives it.
+        """
+        group = self._group(call.tid)
+        gone = False
+        matches: list[tuple[int, int]] = []
         for pid, n in candidates:
             tid = call.tid if pid == group else pid  # the main thread may have exited
             registered = epoll.registered(tid, n, number, ours)
             gone = gone or registered is None
-            if registered:
+            if registered and not any(epoll.is_same(match, (tid, n)) for match in matches):
                 matches.append((tid, n))
         return matches, gone
 

@@ -154,6 +154,17 @@ def nothing_asked_for() -> object:
 
 
 @scene
+def epoll_with_two_descriptors() -> object:
+    found = []
+    with clients() as made:
+        for client, server in made:
+            with select.epoll() as epoll, select.epoll.fromfd(os.dup(epoll.fileno())):
+                add(epoll, client.fileno(), IN | OUT | ET)
+                found.append(life(epoll, client, server))
+    return found
+
+
+@scene
 def registered_under_a_dup() -> object:
     found = []
     with clients() as made:

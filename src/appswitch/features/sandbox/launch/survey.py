@@ -42,6 +42,8 @@ class Survey:
         for path in layouts.SYSTEM_FOLDERS:
             paths.offer(self.layout, path)
         self._add_private_folders(private_folders)
+        if "TMPDIR" in request.pass_env and _can_be_private(environment.get("TMPDIR", "")):
+            self._add_private(environment["TMPDIR"])
         self._hide_switch_files(run_dir)
 
         repositories = Repositories(self.layout, environment, self.home)
