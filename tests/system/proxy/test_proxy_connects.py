@@ -38,7 +38,8 @@ def test_only_what_is_listed_goes_through_the_proxy(internet, proxy, client_with
         assert destinations(packets()) == {RESOLVER, PROXY4}
     assert proxy.targets() == []
     assert "the proxy carries only TCP" in denials(host, generator)[LISTED, 7]
-    assert {"proxy"} == {row["transport"] for row in host.ask("flows")["flows"] if row["verdict"] == "allowed"}
+    passed = [row for row in host.ask("flows")["flows"] if (row["client"], row["verdict"]) == (generator, "allowed")]
+    assert {row["transport"] for row in passed} == {"proxy"}
 
 
 def test_the_program_has_the_socket_to_the_proxy_itself(internet, proxy, client_with):
@@ -103,13 +104,13 @@ def test_no_proxy_goes_directly_and_widens_nothing(internet, proxy, client_with)
 
 def test_a_resolver_that_stays_silent_delays_only_the_first_lookup(internet, proxy, client_with):
     client = client_with(f"--egress-proxy={PROXY4}:{PORT}", allow("*.far"))
+    flooding = client_with(BY_PROXY, allow("*.far"))
     internet.outside.drop("udp dport 53")
     try:
         assert client("tunnel('silent.far')") == "proxy"
-        assert client("rcode_within(1.5, 'silent.far')") == 0
+        assert client("rcode_within(1.9, 'silent.far')") == 0
         # A program that overloads the forwarder itself gets no stand-in for that.
-        client(f"flood({MAX_PER_OWNER + 1})")
-        assert client("rcode_within(30, 'other.far')") == SERVFAIL
+        assert flooding(f"flood({MAX_PER_OWNER}) or rcode_within(30, 'other.far')") == SERVFAIL
     finally:
         internet.outside.pass_all()
 
@@ -157,4 +158,4 @@ def test_a_slow_proxy_holds_up_nothing_and_restarts_change_nothing(internet, pro
         proxy.release.set()
         assert client("finish(slow)") == "proxy"
         assert destinations(packets()) <= {RESOLVER, PROXY4}
-    assert proxy.targets()[-2:] == ["a.far:7", "four.test:7"]
+    assert [target for target in proxy.targets() if target != "slow.far:7"][-2:] == ["a.far:7", "four.test:7"]

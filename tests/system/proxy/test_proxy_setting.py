@@ -121,15 +121,16 @@ def test_a_users_own_proxy_must_be_within_that_users_reach(internet, proxy, clie
     by_default("kept, cut = connected('a.far', 7), connected('b.far', 7); slow = begin('slow.far')")
     wait_until(lambda: len(proxy.requests) == 3, host.describe)
     proxy.requests.clear()
-    allowed = rule("allow", server="domain = 'a.far'")
-    apply(host, f"default = 'deny'\n{allowed}", "--cut")
-    assert by_default("way_of(kept)") == "proxy"
-    assert by_default.errno("way_of(cut)") == "ECONNRESET"
+    policy = "default = 'deny'\n" + rule("allow", server="domain = 'a.far'")
+    apply(host, policy)
     proxy.release.set()
     assert by_default("[tunnel('a.far'), tunnel('b.far'), finish(slow)]") == ["proxy", "EACCES", "EACCES"]
     assert chosen("tunnel('a.far')") == "EACCES"
     assert "the proxy proxy.test:3128 is forbidden" in repr(denials(host, "chosen"))
     assert proxy.targets() == ["a.far:7"]
+    apply(host, policy, "--cut")
+    assert by_default("way_of(kept)") == "proxy"
+    assert by_default.errno("way_of(cut)") == "ECONNRESET"
     apply(host, "default = 'allow'\n")
 
 
