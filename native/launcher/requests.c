@@ -151,6 +151,8 @@ char **ask_for_command(struct launch *launch)
         !split_reply((struct bytes *[]){&part, &sandbox}, 2) || !read_u32(&part, &index) || index >= count ||
         sandbox.size > sizeof sandbox_options)
         return NULL;
+    if (sandbox.size && sandbox.data[sandbox.size - 1]) /* each option must end with a zero byte */
+        return NULL;
     launch->sandbox = (struct bytes){memcpy(sandbox_options, sandbox.data, sandbox.size), sandbox.size};
     return launch->arguments + index;
 }

@@ -35,6 +35,7 @@ NAMES: dict[object, dict[str, object]] = {
     signal: {"pidfd_send_signal": _pidfd_send_signal},
     fcntl: {
         "F_ADD_SEALS": 1033,
+        "F_GET_SEALS": 1034,
         "F_SEAL_SEAL": 1,
         "F_SEAL_SHRINK": 2,
         "F_SEAL_GROW": 4,

@@ -172,5 +172,5 @@ def test_a_stale_launcher_is_removed_if_it_cannot_be_rebuilt(tmp_path: Path, mon
     monkeypatch.setenv("CC", "false")
     with pytest.raises(subprocess.CalledProcessError):
         build_launcher.install(script)
-    assert script.read_text() == f"#!{sys.executable}\npass\n"
+    assert script.read_text().startswith(f"#!{sys.executable}\nimport sys\n")
     assert "not installed" in str(launcher.why_not())

@@ -323,7 +323,16 @@ def test_starting_a_program_imports_no_library() -> None:
     assert not loaded & heavy
     assert not loaded & {"random", "appswitch.trap", "appswitch.table"}
     light = {"options", "options.program_spec", "options.run_arguments", "capabilities"}
+    light |= {"sandbox", "sandbox.request", "sandbox.environment"}
     assert {name.split(".", 2)[2] for name in loaded if name.startswith("appswitch.model.")} == light
+
+
+def test_the_launchers_sandbox_imports_almost_nothing() -> None:
+    script = "import appswitch.features.sandbox.launch.after_launcher; print(*sys.modules)"
+    command = [sys.executable, "-I", "-S", "-c", f"import sys; sys.path.append({_source()!r}); {script}"]
+    loaded = set(subprocess.run(command, capture_output=True, text=True, check=True).stdout.split())
+    assert "appswitch.features.sandbox.launch.root" in loaded
+    assert not loaded & {"typing", "socket", "enum", "re", "json"}
 
 
 def _source() -> str:

@@ -1,12 +1,15 @@
 """`appswitch allow` and `run --egress-report`."""
 
 import os
+import shutil
 import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 
-from appswitch.control.requests import GetAllowLists
+from appswitch.control import wire
+from appswitch.control.requests import ChangeAllowLists, GetAllowLists
 from appswitch.launch.denial_reporter import MAX_REPORTS
 from support.program import DEADLINE, wait_until
 from system.grants.world import DENIED, EVIL, GIT4, GIT6, LISTED, OPEN, UNKNOWN
@@ -109,3 +112,22 @@ def test_the_report_is_complete_and_ends_with_the_first_process(internet):
     errors = program.process.communicate(timeout=DEADLINE)[1].decode()
     [number] = [row["id"] for row in host.ask("ps") if script in row["command"]]  # its child still runs
     assert errors == f"appswitch: denied {EVIL}:7: to allow it, run `appswitch allow {number} {EVIL}:7`\n"
+
+
+def test_a_request_that_outlasts_its_confined_program_is_refused(internet, client_on, python):
+    host = internet[0]
+    client_on(host, "git.test", name="target")
+    request = wire.encode(ChangeAllowLists(target="target", entries=["evil.test"]).message())
+    script = shutil.copy(Path(__file__).with_name("leave_request.py"), host.work)
+    argv = [python, script, host.run_dir / "control.sock", request.hex()]
+    sender = host.run(argv, name="sender", options=["--egress-allow", "none"], stdin=subprocess.PIPE)
+    sender.wait_output("ready")
+    supervisor = host.role("supervisor")
+    os.kill(supervisor, signal.SIGSTOP)
+    try:
+        sender.stdin.write(b"\n")
+        sender.stdin.flush()
+        assert sender.wait() == 0
+    finally:
+        os.kill(supervisor, signal.SIGCONT)
+    assert "evil.test" not in host.cli("allow", "target")

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
+from appswitch.launch import sandbox_filter
 from appswitch.table.store import read_programs
 from appswitch.trap.calls import HANDLERS
 from support import modes, needs
@@ -126,7 +127,12 @@ def at_scale(switch: Switch, python: str, scale: int, counts: Path) -> Iterator[
 
 
 def test_every_handler_has_an_operation() -> None:
-    assert not HANDLERS.keys() - {*OPERATIONS, *(name.partition("_")[0] for name in OPERATIONS)}
+    """A sandbox's checks of a process ID are exempt: they read two namespaces, and no list."""
+    assert not HANDLERS.keys() - {
+        *sandbox_filter.TRAPPED,
+        *OPERATIONS,
+        *(name.partition("_")[0] for name in OPERATIONS),
+    }
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from appswitch.model.sandbox import git_config, layout
-from appswitch.model.sandbox.layout import FIXED, HIDDEN, PRIVATE, READ, WRITE, Layout
+from appswitch.model.sandbox.layout import FIXED, HIDDEN, PRIVATE, READ, WRITE, SandboxLayout
 from appswitch.model.sandbox.request import SandboxError
 
 
@@ -16,10 +16,10 @@ def random_path(rng):
 @pytest.mark.parametrize("seed", range(20))
 def test_the_mounts_give_each_path_its_access_and_no_protected_path_can_be_moved(seed):
     rng = random.Random(seed)
-    wanted = Layout()
+    wanted = SandboxLayout()
     for _ in range(25):
         wanted.grant(random_path(rng), rng.choice([READ, WRITE, WRITE, PRIVATE, HIDDEN]))
-    mounted = Layout()
+    mounted = SandboxLayout()
     mounted.entries = wanted.mounts()
     for path in (random_path(rng) for _ in range(200)):
         assert (mounted.is_writable(path), mounted.is_visible(path)) == (
@@ -35,7 +35,7 @@ def test_the_mounts_give_each_path_its_access_and_no_protected_path_can_be_moved
 
 
 def test_automatic_entries_yield_to_the_user_and_to_private_folders():
-    planned = Layout()
+    planned = SandboxLayout()
     planned.grant("/home/u/project", WRITE)
     planned.grant("/home/u/project/.git/hooks", WRITE)
     planned.grant("/home/u/.nvm", HIDDEN)
@@ -54,7 +54,7 @@ def test_automatic_entries_yield_to_the_user_and_to_private_folders():
 
 
 def test_too_many_paths_are_refused():
-    planned = Layout()
+    planned = SandboxLayout()
     for number in range(layout.MAX_ENTRIES + 1):
         planned.grant(f"/data/{number}", READ)
     with pytest.raises(SandboxError, match="at most 2,000 paths"):

@@ -21,8 +21,8 @@ from appswitch.features.apps.file.reading import Opener, display_path
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.sandbox import files, lists, permissions
 from appswitch.features.apps.sandbox.permissions import Permission
-from appswitch.features.apps.sandbox.settings import Sandbox
-from appswitch.features.apps.sandbox.store import Confinement, Store
+from appswitch.features.apps.sandbox.settings import SandboxSettings
+from appswitch.features.apps.sandbox.store import Confinement, ConfinementStore
 from appswitch.launch import allow_list_file
 from appswitch.model.options import allow_list, proxy
 from appswitch.model.sandbox import environment
@@ -60,7 +60,7 @@ class Confiner:
         self._values = values
         self._file = file
         self._is_up = is_up
-        self._store = Store(os.environ)
+        self._store = ConfinementStore(os.environ)
         self._stored = self._find_stored(start)
         self._wanted = self._updated() if is_up else self._stored
         self._added: list[Permission] = []
@@ -138,7 +138,7 @@ class Confiner:
             return None
         if os.geteuid() == 0:
             raise SwitchError(f"root could leave a sandbox: run `appswitch app up {_ON}` as an ordinary user")
-        old = self._stored or Confinement(Sandbox(str(self._file.parent)))
+        old = self._stored or Confinement(SandboxSettings(str(self._file.parent)))
         writes = [os.path.realpath(os.path.expanduser(text)) for text in _given(values, "--write") or ()]
         widest = old.sandbox._replace(write=[*old.sandbox.write, *writes])
 
@@ -204,12 +204,12 @@ class Confiner:
 
 def opener_for(values: Values, file: Path) -> Opener:
     """Return the function with which to open an application file whose plan is not needed. Raises SwitchError."""
-    store = Store(os.environ)
+    store = ConfinementStore(os.environ)
     folder = store.confined_folder(file.parent)
     return os.open if folder is None else _visible_files(values, store.read(folder).sandbox).opener()
 
 
-def _visible_files(values: Values, sandbox: Sandbox) -> files.VisibleFiles:
+def _visible_files(values: Values, sandbox: SandboxSettings) -> files.VisibleFiles:
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, os.geteuid())
     return files.VisibleFiles(sandbox, os.environ, run_dir.path)
 

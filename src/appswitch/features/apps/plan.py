@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file.document import EXTERNAL, LISTEN, ONCE
-from appswitch.features.apps.sandbox.settings import Sandbox, prefixed
+from appswitch.features.apps.sandbox.settings import SandboxSettings, prefixed
 from appswitch.model.apps import app_tags
 from appswitch.text import system_text
 from appswitch.text.similar import similar_names
@@ -93,7 +93,7 @@ class Part(NamedTuple):
         return {"PWD": self.folder, **self.env, **variables}
 
 
-class Launch(NamedTuple):
+class Invocation(NamedTuple):
     """The options, the current folder and the environment with which to start `appswitch run`."""
 
     options: list[str]
@@ -109,12 +109,12 @@ class Plan(NamedTuple):
     parts: dict[str, Part]
     env: dict[str, str]
     options: list[str]
-    sandbox: Sandbox | None = None
+    sandbox: SandboxSettings | None = None
 
     @classmethod
     def from_json(cls, fields: Sequence[Any]) -> Plan:
         name, file, parts, env, options, *rest = fields
-        sandbox = Sandbox(*rest[0]) if rest else None
+        sandbox = SandboxSettings(*rest[0]) if rest else None
         return cls(name, file, {key: Part(*part) for key, part in parts.items()}, env, options, sandbox)
 
     def to_json(self) -> Sequence[object]:
@@ -123,15 +123,15 @@ class Plan(NamedTuple):
 
     def launch(
         self, options: Sequence[str], folder: str, shell: Mapping[str, str], variables: Mapping[str, str]
-    ) -> Launch:
+    ) -> Invocation:
         """Return how to start a program of this copy, which runs in `folder` and adds `variables` to the shell's.
 
         The folder and the variables may come from files that a sandbox can write, so they apply only inside it.
         """
         if self.sandbox is None:
-            return Launch(list(options), folder, system_text.environment({**shell, **variables}))
+            return Invocation(list(options), folder, system_text.environment({**shell, **variables}))
         env = system_text.environment({**shell, **prefixed(variables)})
-        return Launch([*options, "--sandbox", *self.sandbox.options(folder)], self.sandbox.folder, env)
+        return Invocation([*options, "--sandbox", *self.sandbox.options(folder)], self.sandbox.folder, env)
 
     @property
     def sandbox_digest(self) -> str:

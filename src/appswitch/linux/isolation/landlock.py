@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import errno
 import os
-import socket
 import struct
-from collections.abc import Collection
 
 from appswitch.linux import features, libc
 from appswitch.linux.arch import NR
+
+TYPE_CHECKING = False  # `typing`, `socket` and `collections` are slow to import
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Collection
 
 _CREATE_RULESET_VERSION = 1
 _RULE_PATH_BENEATH = 1

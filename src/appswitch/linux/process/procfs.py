@@ -18,6 +18,7 @@ STAT_SIGIGNORE = 33
 STAT_SIGCATCH = 34
 STAT_ARG_START = 48
 STAT_ARG_END = 49
+_PF_EXITING = 0x4
 _NO_LOGIN = 0xFFFFFFFF
 _IGNORED_BY_DEFAULT = sum(1 << each - 1 for each in (signal.SIGCHLD, signal.SIGCONT, signal.SIGURG, signal.SIGWINCH))
 
@@ -36,6 +37,14 @@ def stat_numbers(process: int | str, *numbers: int) -> list[int]:
     with open(f"/proc/{process}/stat", "rb", buffering=0) as file:
         fields = file.read().rpartition(b")")[2].split()  # field 2, the command name, may contain anything
     return [int(fields[number - 3]) for number in numbers]  # `fields` starts at field 3
+
+
+def is_exiting(pid: int) -> bool:
+    """Return whether a process has exited, or its main thread has begun to."""
+    try:
+        return bool(stat_numbers(pid, STAT_FLAGS)[0] & _PF_EXITING)
+    except (FileNotFoundError, ProcessLookupError):
+        return True
 
 
 class Dispositions(NamedTuple):

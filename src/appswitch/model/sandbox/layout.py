@@ -44,7 +44,7 @@ MAX_ENTRIES = 2000
 MAX_ENCODED_SIZE = 512 << 10
 
 
-class Layout:
+class SandboxLayout:
     """Collects the entries. Call `grant` for the user's own choices first, because they take precedence."""
 
     def __init__(self, working_folder: str = "") -> None:
@@ -116,7 +116,7 @@ class Layout:
 
     def mounts(self) -> dict[str, str]:
         """Return the entries that change something, with each folder before its contents. Raises SandboxError."""
-        result = Layout()
+        result = SandboxLayout()
         for path in sorted(self.entries):
             access = self.entries[path]
             inherited = result.access(path)
@@ -137,7 +137,7 @@ class Layout:
 
 def covers(mounts: dict[str, str]) -> dict[str, str]:
     """Return the entries that take away from a mounted folder. The kernel drops one if the host replaces its file."""
-    layout = Layout()
+    layout = SandboxLayout()
     layout.entries = mounts
     return {
         path: access

@@ -21,7 +21,7 @@ from appswitch.features.apps import readiness, servers, status
 from appswitch.features.apps.command import run_arguments
 from appswitch.features.apps.file.document import AUTO, ONCE, format_names
 from appswitch.features.apps.logs import LogLine
-from appswitch.features.apps.plan import MANAGED_OPTION, Launch, Plan, needed
+from appswitch.features.apps.plan import MANAGED_OPTION, Invocation, Plan, needed
 from appswitch.features.apps.process_tree import STEP_INTERVAL, STOP_TIMEOUT
 from appswitch.features.apps.readiness import Observation, ObservedProgram
 from appswitch.features.apps.runner import dependencies, exits, notices, polling, warnings
@@ -377,7 +377,7 @@ class Runner:
         else:
             self._set_state(instance, status.STARTING, "", f"started, pid {instance.child.pid}")
 
-    def _launch_of(self, instance: PartInstance) -> Launch:
+    def _launch_of(self, instance: PartInstance) -> Invocation:
         part = instance.part
         variables = {"PAGER": "cat", "GIT_PAGER": "cat", **part.variables(instance.number)}
         return self.plan.launch([*part.arguments(), MANAGED_OPTION], part.folder, self._environment, variables)

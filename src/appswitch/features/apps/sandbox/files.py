@@ -11,7 +11,7 @@ from pathlib import Path
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file.reading import Opener, display_path
-from appswitch.features.apps.sandbox.settings import Sandbox
+from appswitch.features.apps.sandbox.settings import SandboxSettings
 from appswitch.features.sandbox.launch.survey import Survey
 from appswitch.installation import contents
 from appswitch.linux import libc
@@ -23,7 +23,7 @@ from appswitch.text import command_line
 class VisibleFiles:
     """Knows which of the host's files a sandbox would see. Raises SwitchError if the sandbox could not start."""
 
-    def __init__(self, sandbox: Sandbox, environ: Mapping[str, str], run_dir: str) -> None:
+    def __init__(self, sandbox: SandboxSettings, environ: Mapping[str, str], run_dir: str) -> None:
         self._sandbox = sandbox
         _check_stored_paths(sandbox)
         values = command_line.parse(NEEDED_OPTIONS, sandbox.options(sandbox.folder))
@@ -75,12 +75,12 @@ class VisibleFiles:
         )
 
 
-def may_redirect(sandbox: Sandbox, path: str) -> bool:
+def may_redirect(sandbox: SandboxSettings, path: str) -> bool:
     """Return whether an absolute path passes through a place where the sandbox can create a link."""
     return any(sandbox.may_write(os.path.realpath(each)) for each in (Path(path), *Path(path).parents))
 
 
-def resolve(sandbox: Sandbox, option: str, text: str) -> str:
+def resolve(sandbox: SandboxSettings, option: str, text: str) -> str:
     """Return the real path for a value of --read, --write or --hide. Raises SwitchError."""
     path = os.path.abspath(os.path.expanduser(text))
     if not text or not os.path.exists(path):
@@ -94,7 +94,7 @@ def resolve(sandbox: Sandbox, option: str, text: str) -> str:
     return real_path
 
 
-def _check_stored_paths(sandbox: Sandbox) -> None:
+def _check_stored_paths(sandbox: SandboxSettings) -> None:
     """Raise SwitchError if a path no longer is what the user has named."""
     for option, stored in (("--read", sandbox.read), ("--write", sandbox.write), ("--hide", sandbox.hide)):
         for path in stored:
@@ -105,7 +105,7 @@ def _check_stored_paths(sandbox: Sandbox) -> None:
                 )
 
 
-def _check_own_files(sandbox: Sandbox, environ: Mapping[str, str]) -> None:
+def _check_own_files(sandbox: SandboxSettings, environ: Mapping[str, str]) -> None:
     """Raise SwitchError if the sandbox could change what confines it."""
     state = os.path.realpath(paths.user_state(environ))
     for folder in sandbox.writable:

@@ -15,7 +15,7 @@ from appswitch.model.sandbox.layout import contains
 VARIABLE_PREFIX = "APPSWITCH_SET_"
 
 
-class Sandbox(NamedTuple):
+class SandboxSettings(NamedTuple):
     """The options of `run --sandbox` that all programs of a copy share. All paths are real paths."""
 
     folder: str  # that of the application file

@@ -16,7 +16,7 @@ from appswitch import formats
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.sandbox.permissions import Permission
-from appswitch.features.apps.sandbox.settings import Sandbox
+from appswitch.features.apps.sandbox.settings import SandboxSettings
 from appswitch.linux import storage
 from appswitch.model.options import host_ports
 from appswitch.model.options.host_ports import HostPorts
@@ -25,7 +25,7 @@ from appswitch.model.options.host_ports import HostPorts
 class Confinement(NamedTuple):
     """The options that the user has given to `app up`, and the permissions of the files that the user has accepted."""
 
-    sandbox: Sandbox
+    sandbox: SandboxSettings
     egress_allow: Sequence[str] = ()  # entries, and each @FILE with its absolute path
     host_ports: HostPorts = ()
     accepted: frozenset[Permission] = frozenset()
@@ -41,7 +41,7 @@ class Confinement(NamedTuple):
         return [*options, "--egress-report"] if self.egress_report else options
 
 
-class Store:
+class ConfinementStore:
     def __init__(self, environ: Mapping[str, str]) -> None:
         self._directory = Path(paths.user_state(environ), "sandboxes")
 
@@ -112,7 +112,7 @@ def _decode(document: Mapping[str, Any], folder: str) -> Confinement:
         raise ValueError("it has another version or folder")
     egress_proxy, password_file = _strings([document["egress_proxy"], document["password_file"]])
     return Confinement(
-        Sandbox(folder, *(_strings(document[field]) for field in Sandbox._fields[1:])),
+        SandboxSettings(folder, *(_strings(document[field]) for field in SandboxSettings._fields[1:])),
         _strings(document["egress_allow"]),
         host_ports.parse([document["host_ports"]]),
         frozenset(Permission(*_strings(pair)) for pair in document["accepted"]),

@@ -13,7 +13,7 @@ import os
 
 from appswitch.features.sandbox.launch.enter import Sandbox
 from appswitch.launch import execution
-from appswitch.linux.process import own_capabilities
+from appswitch.linux.process import inherited, own_capabilities
 from appswitch.model.sandbox.request import NEEDED_OPTIONS, SandboxError, SandboxRequest
 from appswitch.text import command_line, diagnostics
 
@@ -30,7 +30,7 @@ def main(arguments: list[str]) -> int:
         for fd in fds:
             os.set_inheritable(fd, False)
         own_capabilities.set_inheritable(0)  # the launcher has passed CAP_SYS_ADMIN on, which the program must not get
-        sandbox = Sandbox(SandboxRequest(values), _inherited_environment(), program, run_dir, fds)
+        sandbox = Sandbox(SandboxRequest(values), inherited.environment(), program, run_dir, fds)
         for warning in sandbox.enter():
             os.write(2, diagnostics.line(diagnostics.warning(warning)))
         execution.exec_program(sandbox.find_program(values.args[0]), values.args, sandbox.environment)
@@ -40,13 +40,6 @@ def main(arguments: list[str]) -> int:
         return _fail(str(error), execution.EXIT_NOT_EXECUTABLE)
     except (SandboxError, command_line.UsageError, OSError) as error:
         return _fail(str(error), execution.EXIT_FAILURE)
-
-
-def _inherited_environment() -> dict[bytes, bytes]:
-    """Return the environment as the launcher has passed it, without the LC_CTYPE that Python may have set."""
-    with open("/proc/self/environ", "rb") as file:
-        variables = (entry.partition(b"=") for entry in file.read().split(b"\0")[:-1])
-        return {name: value for name, _, value in variables}
 
 
 def _fail(message: str, exit_code: int) -> int:

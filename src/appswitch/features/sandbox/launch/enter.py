@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import stat
 
 from appswitch.features.sandbox.launch import paths
 from appswitch.features.sandbox.launch.root import NewRoot
@@ -12,11 +11,13 @@ from appswitch.launch import execution
 from appswitch.linux import libc
 from appswitch.linux.events import inotify
 from appswitch.linux.isolation import landlock
+from appswitch.linux.process import inherited
 from appswitch.model.sandbox import environment as variables
 from appswitch.model.sandbox import layout as layouts
 from appswitch.model.sandbox.layout import READ, WRITE
 from appswitch.model.sandbox.request import SandboxError, SandboxRequest
 
+_MFD_CLOEXEC = 1
 _CLONE_NEWIPC = 0x08000000
 _PR_SET_NO_NEW_PRIVS = 38
 _SIGNALS_WARNING = (
@@ -60,7 +61,7 @@ class Sandbox:
         """
         layout_fd, inotify_fd = self.fds
         try:
-            _close_folders()
+            inherited.close_folders()  # through an open folder, it would reach all of the host's files
             libc.call("unshare", _CLONE_NEWIPC)
             self._change_root()
             os.write(layout_fd, layouts.encode(self._mounts))
@@ -134,21 +135,10 @@ def open_descriptors() -> list[int]:
     native/launcher/sandbox.c does the same in C.
     """
     try:
-        layout_fd = libc.call("memfd_create", b"appswitch-sandbox", os.MFD_CLOEXEC)
+        layout_fd = libc.call("memfd_create", b"appswitch-sandbox", _MFD_CLOEXEC)
         return [layout_fd, inotify.create()]
     except OSError as error:
         raise SandboxError(
             f"the sandbox's files cannot be watched ({os.strerror(error.errno or 0)}): raise "
             "fs.inotify.max_user_instances, or the limit of open files"
         ) from None
-
-
-def _close_folders() -> None:
-    """Keep the program from inheriting an open folder, through which it would reach all of the host's files."""
-    for fd in map(int, os.listdir("/proc/self/fd")):
-        try:
-            is_folder = stat.S_ISDIR(os.fstat(fd).st_mode)
-        except OSError:
-            continue  # this was the listing's own
-        if is_folder:
-            os.close(fd)

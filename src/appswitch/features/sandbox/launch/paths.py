@@ -10,7 +10,7 @@ import errno
 import os
 import stat
 
-from appswitch.model.sandbox.layout import READ, Layout
+from appswitch.model.sandbox.layout import READ, SandboxLayout
 
 #: The kernel's limit for one lookup.
 _MAX_LINKS = 40
@@ -43,7 +43,7 @@ def resolve(path: str) -> tuple[str, dict[str, str]]:
     return real or "/", links
 
 
-def find(layout: Layout, path: str) -> str | None:
+def find(layout: SandboxLayout, path: str) -> str | None:
     """Return the real path of an automatic entry, and record its links. Return None if it is missing or untrusted."""
     try:
         real, links = resolve(path)
@@ -55,7 +55,7 @@ def find(layout: Layout, path: str) -> str | None:
     return real
 
 
-def offer(layout: Layout, path: str, access: str = READ) -> str | None:
+def offer(layout: SandboxLayout, path: str, access: str = READ) -> str | None:
     """Add an automatic entry for a path that `find` accepts. Return its real path if the program will see it."""
     if (real := find(layout, path)) is None:
         return None
@@ -63,7 +63,7 @@ def offer(layout: Layout, path: str, access: str = READ) -> str | None:
     return real if layout.is_visible(real) else None
 
 
-def protect(layout: Layout, path: str) -> None:
+def protect(layout: SandboxLayout, path: str) -> None:
     """Make an existing path read-only, and also each link to it that the program could replace."""
     try:
         real, links = resolve(path)

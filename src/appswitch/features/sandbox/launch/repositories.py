@@ -10,7 +10,7 @@ import os
 
 from appswitch.features.sandbox.launch import paths
 from appswitch.model.sandbox import git_config, git_index
-from appswitch.model.sandbox.layout import HIDDEN, WRITE, Layout
+from appswitch.model.sandbox.layout import HIDDEN, WRITE, SandboxLayout
 
 _INCLUDES = ("include.path", "includeif.path")
 #: The limit of git itself.
@@ -30,7 +30,7 @@ _NO_MAINTENANCE = {
 class Repositories:
     """Adds git's files to a layout. `environment` is the user's, and `home` the user's home folder."""
 
-    def __init__(self, layout: Layout, environment: dict[str, str], home: str) -> None:
+    def __init__(self, layout: SandboxLayout, environment: dict[str, str], home: str) -> None:
         self._layout = layout
         self._home = home
         self._config_home = environment.get("XDG_CONFIG_HOME") or f"{home}/.config"

@@ -12,7 +12,7 @@ from appswitch.features.sandbox.launch.repositories import Repositories
 from appswitch.features.sandbox.launch.tools import Tools
 from appswitch.model.sandbox import environment as variables
 from appswitch.model.sandbox import layout as layouts
-from appswitch.model.sandbox.layout import HIDDEN, READ, WRITE, Layout
+from appswitch.model.sandbox.layout import HIDDEN, READ, WRITE, SandboxLayout
 from appswitch.model.sandbox.request import SandboxError, SandboxRequest
 
 #: The home folder of a user who has none.
@@ -32,7 +32,7 @@ class Survey:
     ) -> None:
         self._environment = environment
         self.working_folder = folder or _working_folder()
-        self.layout = Layout(self.working_folder)
+        self.layout = SandboxLayout(self.working_folder)
         self.home = _home(environment)
         private_folders = self._private_folders()
         layouts.check_working_folder(self.working_folder, _real_homes(self.home), private_folders)

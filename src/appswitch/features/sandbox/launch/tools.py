@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 
 from appswitch.features.sandbox.launch import paths
-from appswitch.model.sandbox.layout import PRIVATE, Layout
+from appswitch.model.sandbox.layout import PRIVATE, SandboxLayout
 
 #: What a tool needs beside its `bin` folder.
 _BESIDE_BIN = ("lib", "lib64", "libexec", "include", "share", "ssl/cacert.pem", "pyvenv.cfg")
@@ -23,7 +23,7 @@ _NODE_MODULES = "/node_modules/"
 class Tools:
     """Adds tools to a layout. `environment` is the user's, and `home` the user's home folder."""
 
-    def __init__(self, layout: Layout, environment: dict[str, str], home: str) -> None:
+    def __init__(self, layout: SandboxLayout, environment: dict[str, str], home: str) -> None:
         self._layout = layout
         self._environment = environment
         self._home = home

@@ -9,7 +9,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
 from appswitch.linux import features
 from appswitch.linux.isolation import landlock
-from appswitch.linux.process import capabilities
+from appswitch.linux.process import capabilities, procfs
 from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
 from appswitch.linux.sockets.view import view
 from appswitch.model.containers.container import Container
@@ -52,6 +52,14 @@ def check_request(registry: Registry, client: ControlClient, request: ControlReq
         raise SwitchError(
             "a program with --egress-allow or --sandbox may only read from the switch: run this command outside of it"
         )
+    # A request can outlast its program, which is then no longer among the `entries`.
+    if client.pid and procfs.is_exiting(client.pid) and _namespace(fd) != _own_namespace():
+        raise SwitchError("the program that has sent this request has exited: wait for the reply")
+
+
+def _own_namespace() -> bytes:
+    with socket.socket(socket.AF_UNIX) as sock:
+        return _namespace(sock.fileno())
 
 
 def _namespace(fd: int) -> bytes:
