@@ -11,18 +11,12 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
+import appswitch
 from appswitch.launch import launcher
 
 _FLAGS = ("-std=gnu11", "-Os", "-static", "-s", "-fstack-protector-strong", "-Wall", "-Wextra", "-Wconversion")
 #: The kernel reads at most this many bytes of a script's shebang line.
 _MAX_LINE = 255
-#: As in the packages. pip's script imports `re`, which would delay the start of a sandbox by a fifth.
-_SCRIPT = b"""import sys
-
-from appswitch.__main__ import main
-
-sys.exit(main())
-"""
 
 
 def build(target: Path, flags: Iterable[str] = _FLAGS) -> None:
@@ -37,19 +31,20 @@ def build(target: Path, flags: Iterable[str] = _FLAGS) -> None:
 def install(script: Path) -> None:
     """Put the launcher in the shebang line. Raises OSError or CalledProcessError on failure, leaving Python there."""
     program = script.with_name(launcher.NAME)
+    body = launcher.script_body(str(Path(appswitch.__file__).parents[1])).encode()
     first = script.read_bytes().partition(b"\n")[0]
     python = first.removeprefix(b"#!")
     if launcher.of_script(script):
         if launcher.is_current(program):
             return
         python = python.partition(b" ")[2]
-        _replace(script, b"#!%b\n%b" % (python, _SCRIPT))
+        _replace(script, b"#!%b\n%b" % (python, body))
     line = b"#!%b %b" % (bytes(program), python)
     if len(line) > _MAX_LINE or len(line.split()) != 2 or python == b"/bin/sh":  # pip uses /bin/sh for such paths
         raise OSError(f"the path of {script.parent} is too long for a script's first line, or contains a space")
     if not launcher.is_current(program):
         build(program)
-    _replace(script, b"%b\n%b" % (line, _SCRIPT))
+    _replace(script, b"%b\n%b" % (line, body))
 
 
 def _replace(script: Path, text: bytes) -> None:

@@ -58,16 +58,13 @@ Samples = dict[str, list[float]]
 
 
 class Client:
-    """Runs programs/sandbox_client.py on the host, in a git repository."""
+    """Runs programs/sandbox_client.py on the host, in a git repository below the home folder."""
 
     def __init__(self, host: Switch) -> None:
         script = shutil.copy(PROGRAMS / "sandbox_client.py", host.base)
-        home = host.base / "home"
-        home.mkdir()
-        modes.ORDINARY.give(home)
         subprocess.run([need("git"), "init", "-q"], cwd=host.work, check=True, **modes.ORDINARY.popen_arguments())
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        self._program = host.start(["python3", script], "client", modes.ORDINARY, {"HOME": str(home)}, **pipes)
+        self._program = host.start(["python3", script], "client", modes.ORDINARY, {"HOME": str(host.base)}, **pipes)
         host.programs.append(self._program)
 
     def time(self, kind: str, argv: list[str]) -> float:

@@ -25,21 +25,44 @@ static bool keep_mount_capability(void)
     return !syscall(SYS_capset, &header, sets) && !prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE, CAP_SYS_ADMIN, 0L, 0L);
 }
 
-/* Pass on what Python needs, and return the arguments for it, in the form of main()'s `argv`. */
+_Noreturn static void cannot_prepare(void)
+{
+    fail(FAILED, "the sandbox cannot be prepared (%s): set APPSWITCH_WITHOUT=launcher", strerror(errno));
+}
+
+/* Let a descriptor survive execve(2), and return its number as text. */
+static const char *passed_on(int fd)
+{
+    char *number;
+    if (fcntl(fd, F_SETFD, 0) || asprintf(&number, "%d", fd) < 0)
+        cannot_prepare();
+    return number;
+}
+
+/* Pass on what Python needs, and return the arguments for it, in the form of main()'s `argv`.
+ *
+ * -S saves the time for Python's site packages. The script then finds AppSwitch by itself.
+ */
 char **prepare_sandbox(const struct launch *launch, char **argv, char *path, char **command)
 {
-    static char layout[16], inotify[16];
-    snprintf(layout, sizeof layout, "%d", launch->fds[LAYOUT]);
-    snprintf(inotify, sizeof inotify, "%d", launch->fds[INOTIFY]);
-    const char *first[] = {argv[0], argv[1], argv[2], "--enter-sandbox", launch->control.run_dir,
-                           layout,  inotify, path};
+    const char *first[] = {
+        argv[0],
+        argv[1],
+        "-S",
+        argv[2],
+        "--enter-sandbox",
+        launch->control.run_dir,
+        passed_on(launch->control.sock),
+        passed_on(launch->fds[LAYOUT]),
+        passed_on(launch->fds[INOTIFY]),
+        path,
+    };
     size_t words = 0;
     while (command[words])
         words++;
     const char **result = calloc(COUNT(first) + launch->sandbox.size + words + 1, sizeof *result);
-    if (!result || fcntl(launch->fds[LAYOUT], F_SETFD, 0) || fcntl(launch->fds[INOTIFY], F_SETFD, 0) ||
-        !keep_mount_capability())
-        fail(FAILED, "the sandbox cannot be prepared (%s): set APPSWITCH_WITHOUT=launcher", strerror(errno));
+    if (!result || !keep_mount_capability())
+        cannot_prepare();
     const char **next = mempcpy(result, first, sizeof first);
     const char *end = launch->sandbox.data + launch->sandbox.size;
     for (const char *option = launch->sandbox.data; option < end; option += strlen(option) + 1)

@@ -18,12 +18,6 @@ from appswitch.launch import launcher
 
 from .modes import MYSELF, ORDINARY, Person
 
-_SCRIPT = """#!{python}
-import sys
-from appswitch.__main__ import main
-sys.exit(main())
-"""
-
 
 def dependencies() -> list[str]:
     """The distributions that AppSwitch needs at run time, directly or not."""
@@ -106,7 +100,7 @@ def _copy_environment(target: Path) -> None:
     script, interpreter = target / "bin" / "appswitch", str(target / "bin" / "python")
     if compiled := launcher.of_script(installed_command()):
         interpreter = f"{shutil.copy(compiled, target / 'bin')} {interpreter}"
-    script.write_text(_SCRIPT.format(python=interpreter))
+    script.write_text(f"#!{interpreter}\n{launcher.script_body(str(site_packages))}")
     script.chmod(0o755)
 
 

@@ -29,11 +29,15 @@ _COMPILED = (
 _LAUNCHER = f"usr/libexec/appswitch/{launcher.NAME}"
 _COMMAND = """#!/{launcher} /usr/bin/python3 -sP
 import sys
+
 {path}
+
 from appswitch.__main__ import main
 
 sys.exit(main())
 """
+_DEB_PATH = """if sys.flags.no_site:  # as when the launcher starts a sandbox
+    sys.path.append("/usr/lib/python3/dist-packages")"""
 _CHANGELOG = """appswitch ({version}) unstable; urgency=medium
 
   * See CHANGELOG.md in this directory.
@@ -44,7 +48,7 @@ _CHANGELOG = """appswitch ({version}) unstable; urgency=medium
 
 def deb(wheel: Path, root: Path, release: str, out: Path) -> None:
     site = root / "usr/lib/python3/dist-packages"
-    _lay_out(wheel, root, site, _COMMAND.format(launcher=_LAUNCHER, path=""))
+    _lay_out(wheel, root, site, _COMMAND.format(launcher=_LAUNCHER, path=_DEB_PATH))
     (root / "usr/share/zsh/site-functions").rename(root / "usr/share/zsh/vendor-completions")
     write(root / "usr/share/lintian/overrides/appswitch", Path("packaging/lintian-overrides").read_text())
     changelog = _CHANGELOG.format(version=f"{__version__}-{release}", date=formatdate(localtime=True))

@@ -19,6 +19,16 @@ NAME = "appswitch-launcher"
 SOURCES = Path(__file__).parents[3] / "native/launcher"
 #: Increment the number when the launcher's requests or their replies change.
 _BUILD_ID_PREFIX = f"{__version__}/2/"
+#: Unlike pip's script, this does not import `re`, which would delay the start of a sandbox by a fifth.
+_SCRIPT_BODY = """import sys
+
+if sys.flags.no_site:  # as when the launcher starts a sandbox
+    sys.path.append({site!r})
+
+from appswitch.__main__ import main
+
+sys.exit(main())
+"""
 
 
 def build_id() -> str:
@@ -37,6 +47,11 @@ def is_current(program: Path) -> bool:
         return build_id().encode() in program.read_bytes()
     except OSError:
         return False
+
+
+def script_body(site: str) -> str:
+    """Return the `appswitch` script after its first line. `site` is the directory that contains the package."""
+    return _SCRIPT_BODY.format(site=site)
 
 
 def of_script(script: Path) -> Path | None:

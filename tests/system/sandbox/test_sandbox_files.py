@@ -1,9 +1,11 @@
 """What a sandbox shows of the host's files and environment. The same actor without --sandbox is the control."""
 
 import os
+import socket
 
 import pytest
 
+from appswitch.control import wire
 from appswitch.model.sandbox import environment
 from support import modes
 from support.launcher import launcher_of
@@ -224,3 +226,28 @@ def test_the_launcher_starts_a_sandbox(laptop, appswitch_command):
     before = laptop.switch.ask("status")["launched"]
     laptop.run("exit 3", "--egress-allow", "site.example", status=3)
     assert laptop.switch.ask("status")["launched"] == before + 1
+
+
+@pytest.mark.parametrize(
+    ("reply", "expected"),
+    [(wire.encode({"ok": False, "error": "the table is full"}), "the table is full"), (b"", "did not answer")],
+)
+def test_the_program_does_not_start_unless_the_switch_has_taken_it_over(laptop, appswitch_command, reply, expected):
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.sendall(reply)
+        ours.shutdown(socket.SHUT_WR)
+        words = [
+            "--enter-sandbox",
+            str(laptop.switch.run_dir),
+            str(theirs.fileno()),
+            "0",
+            "0",
+            "/bin/true",
+            "--",
+            "true",
+        ]
+        command = [str(appswitch_command(modes.ORDINARY)), *words]
+        program = laptop.switch.start(command, "stage", modes.ORDINARY, pass_fds=[theirs.fileno()])
+        assert program.wait() == 125
+    assert expected in program.errors()

@@ -2,7 +2,7 @@
 
 The launcher executes the `appswitch` script with these arguments (native/launcher/sandbox.c):
 
-    --enter-sandbox RUN_DIR LAYOUT_FD INOTIFY_FD PROGRAM [OPTION]... -- CMD [ARG]...
+    --enter-sandbox RUN_DIR CONTROL_FD LAYOUT_FD INOTIFY_FD PROGRAM [OPTION]... -- CMD [ARG]...
 
 So the mounts have only this one implementation, and the start still avoids most of the imports of `appswitch run`.
 """
@@ -10,6 +10,7 @@ So the mounts have only this one implementation, and the start still avoids most
 from __future__ import annotations
 
 import os
+import select
 
 from appswitch.features.sandbox.launch.enter import Sandbox
 from appswitch.launch import execution
@@ -17,13 +18,21 @@ from appswitch.linux.process import inherited, own_capabilities
 from appswitch.model.sandbox.request import NEEDED_OPTIONS, SandboxError, SandboxRequest
 from appswitch.text import command_line, diagnostics
 
+#: Seconds to wait for the switch, as in the launcher.
+_REPLY_TIMEOUT = 20
+#: The reply to `attach` after its length (control/wire.py), which is slow to import.
+_LENGTH_SIZE = 4
+_GRANTED = b'{"ok":true}'
+_MAX_REPLY_SIZE = 1 << 16
+
 
 def main(arguments: list[str]) -> int:
     """Enter the sandbox and execute the program. Return an exit code if that fails."""
-    if len(arguments) < 6 or not (arguments[1] + arguments[2]).isdecimal():
+    if len(arguments) < 7 or not all(map(str.isdecimal, arguments[1:4])):
         return _fail("--enter-sandbox is for the launcher: use `appswitch run --sandbox`", execution.EXIT_FAILURE)
-    run_dir, layout_fd, inotify_fd, program, *rest = arguments
+    run_dir, control_fd, layout_fd, inotify_fd, program, *rest = arguments
     try:
+        _await_attachment(int(control_fd), run_dir)
         values = command_line.parse(NEEDED_OPTIONS, rest)
         assert values is not None
         fds = [int(layout_fd), int(inotify_fd)]
@@ -40,6 +49,31 @@ def main(arguments: list[str]) -> int:
         return _fail(str(error), execution.EXIT_NOT_EXECUTABLE)
     except (SandboxError, command_line.UsageError, OSError) as error:
         return _fail(str(error), execution.EXIT_FAILURE)
+
+
+def _await_attachment(control_fd: int, run_dir: str) -> None:
+    """Read the reply to the launcher's last request, and close the socket. Raises SandboxError for a refusal."""
+    poll = select.poll()
+    poll.register(control_fd, select.POLLIN)
+    if not poll.poll(_REPLY_TIMEOUT * 1000):
+        raise SandboxError(
+            f"the switch in {run_dir} does not answer: see {run_dir}/switch.log, or stop it with "
+            "`appswitch down --force`"
+        )
+    try:
+        reply = os.read(control_fd, _MAX_REPLY_SIZE)[_LENGTH_SIZE:]  # the switch sends it in one piece
+    except ConnectionError:
+        reply = b""
+    os.close(control_fd)
+    if reply == _GRANTED:
+        return
+    import json  # imported late, so that a successful start does not wait for it
+
+    try:
+        reason = json.loads(reply)["error"]
+    except (ValueError, LookupError, TypeError):
+        reason = f"the switch in {run_dir} did not answer: see {run_dir}/switch.log, then try again"
+    raise SandboxError(reason)
 
 
 def _fail(message: str, exit_code: int) -> int:

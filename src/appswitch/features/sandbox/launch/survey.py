@@ -35,7 +35,7 @@ class Survey:
         self.layout = SandboxLayout(self.working_folder)
         self.home = _home(environment)
         private_folders = self._private_folders()
-        layouts.check_working_folder(self.working_folder, _real_homes(self.home), private_folders)
+        layouts.check_working_folder(self.working_folder, _real_homes(self.home, self.working_folder), private_folders)
 
         self._add_requested(request)
         writable_folders = [path for path, access in self.layout.entries.items() if access == WRITE]
@@ -142,13 +142,16 @@ def _home(environment: dict[str, str]) -> str:
     return home.rstrip("/") if is_usable else _SPARE_HOME
 
 
-def _real_homes(home: str) -> list[str]:
-    """Return the user's home folders. $HOME may differ from the account's."""
+def _real_homes(home: str, working_folder: str) -> list[str]:
+    """Return the user's home folders. $HOME may differ from the account's, which can take long to look up."""
+    real_home = os.path.realpath(home)
+    if layouts.contains(real_home, working_folder):
+        return [real_home]
     try:
-        homes = [home, pwd.getpwuid(os.geteuid()).pw_dir]
+        accounts_home = pwd.getpwuid(os.geteuid()).pw_dir
     except KeyError:
-        homes = [home]
-    return [os.path.realpath(path) for path in homes if path.startswith("/")]
+        return [real_home]
+    return [real_home, os.path.realpath(accounts_home)] if accounts_home.startswith("/") else [real_home]
 
 
 def _can_be_private(path: str) -> bool:
