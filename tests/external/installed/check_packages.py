@@ -76,6 +76,15 @@ def check_libraries(system: System) -> None:
     system.until("head -c 13 /run/ui", "The map is at")
 
 
+def check_sandbox(system: System) -> None:
+    """The launcher starts Python without site packages for it, so the script must find AppSwitch by itself."""
+    user = "setpriv --reuid 65534 --regid 65534 --clear-groups env APPSWITCH_RUN_DIR=/srv/own/switch appswitch"
+    system(f"install -d -o 65534 /srv/own /srv/own/project; {user} up")
+    system(f"cd /srv/own/project; {user} run --sandbox -- test ! -e /var/lib/dpkg")
+    assert json.loads(system(f"{user} status -o json"))["launched"] == 1
+    system(f"{user} down; rm -r /srv/own")
+
+
 @pytest.mark.parametrize("release", systems.RELEASES)
 def test_the_lifecycle_of_the_deb_on_a_bare_system(release: str) -> None:
     with systems.running(systems.bare(release)) as system:
@@ -90,6 +99,7 @@ def test_the_lifecycle_of_the_deb_on_a_bare_system(release: str) -> None:
             system(f"{NEXT_DEB} dpkg -i /next.deb")
             assert status(system)["version"] == "99.0"
         check_libraries(system)
+        check_sandbox(system)
         pids = " ".join(str(row["pid"]) for row in json.loads(system("appswitch ps -o json")))
         system("dpkg --remove appswitch")
         assert system(f"tail -1 {SETTINGS}; test -e /var/lib/appswitch/cluster.json") == "workers = 1"
@@ -127,6 +137,7 @@ def test_the_lifecycle_of_the_rpm() -> None:
             assert status(system)["processes"] != before["processes"]
             assert before["core"]["compiled"]
         check_libraries(system)
+        check_sandbox(system)
         system("rpm --erase appswitch")
         assert system(f"tail -1 {SETTINGS}.rpmsave") == "workers = 1"
         assert system("find /usr -name '*appswitch*'; test ! -e /run/appswitch") == ""
