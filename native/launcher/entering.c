@@ -8,10 +8,12 @@
 
 enum { LANDLOCK_VERSION = 1, LANDLOCK_WITH_NETWORK = 4 };
 
+long landlock_version(void) { return syscall(LANDLOCK_CREATE_RULESET, NULL, 0L, LANDLOCK_VERSION); }
+
 /* Deny TCP connects as linux/isolation/landlock.py does. A kernel without Landlock's TCP rules is not an error. */
 static bool apply_landlock(void)
 {
-    long version = syscall(LANDLOCK_CREATE_RULESET, NULL, 0L, LANDLOCK_VERSION);
+    long version = landlock_version();
     if (version < 0)
         return errno == ENOSYS || errno == EOPNOTSUPP;
     return version < LANDLOCK_WITH_NETWORK || !deny_tcp_connect(0);
@@ -43,7 +45,7 @@ static int child_main(void *argument)
 }
 
 /* After unshare(CLONE_NEWPID) the child would be that namespace's init, and its exit would end the namespace. */
-static bool children_share_pid_namespace(void)
+bool children_share_pid_namespace(void)
 {
     struct stat own, theirs;
     return !stat("/proc/self/ns/pid", &own) && !stat("/proc/self/ns/pid_for_children", &theirs) &&

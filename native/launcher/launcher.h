@@ -59,12 +59,20 @@ struct root_files {
     } all[128];
 };
 
+/* The process that builds a sandbox's file system, the socket to it, and the path of the working folder. */
+struct builder {
+    pid_t pid;
+    int channel;
+    char *folder;
+};
+
 struct launch {
     char **arguments; /* those after `run` */
     struct connection control;
     struct recipe recipe;
     struct namespaces namespaces;
     struct root_files root_files;
+    struct builder builder;
     const char *device_kind;
     int ifindex, fds[HANDED_OVER_BY_SANDBOX];
     struct bytes sandbox; /* with --sandbox, the options for its Python part, each followed by a zero byte */
@@ -96,17 +104,22 @@ int watch_links(void);
 bool wait_until_running(int watch, int ifindex);
 
 /* entering.c */
+long landlock_version(void);
+bool children_share_pid_namespace(void);
 bool prepare_namespaces(struct launch *launch);
 bool enter_namespaces(struct launch *launch);
 void confine(struct launch *launch);
 
 /* sandbox.c */
-bool open_sandbox_descriptors(struct launch *launch);
-char **prepare_sandbox(const struct launch *launch, char **argv, char *path, char **command);
+bool start_builder(struct launch *launch, char **argv, const char *path);
+void stop_builder(const struct launch *launch);
+void begin_sandbox(struct launch *launch);
+void finish_sandbox(const struct launch *launch);
 
 /* program.c */
 bool find_program(const char *name, char path[PATH_MAX]);
 _Noreturn void exec_program(char *path, char **command);
+_Noreturn void exec_python(char **argv);
 
 /* files.c */
 bool is_plain(const char *text);

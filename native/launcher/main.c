@@ -34,21 +34,6 @@ static bool is_ordinary_process(void)
            getgid() == getegid() && has_regular_environment();
 }
 
-/* Execute Python with the script. `argv` is as main() gets it, and is changed. */
-_Noreturn static void exec_python(char **argv)
-{
-    char **python = argv + 1, *space = strchr(argv[1], ' ');
-    if (space) {
-        *space = '\0';
-        argv[0] = argv[1];
-        argv[1] = space + 1;
-        python = argv;
-    }
-    execv(python[0], python);
-    fail(errno == ENOENT ? NOT_FOUND : NOT_EXECUTABLE, "cannot execute %s (%s): reinstall AppSwitch", python[0],
-         strerror(errno));
-}
-
 /* Returns only if Python is to start the program. */
 static void run(char **argv)
 {
@@ -67,16 +52,23 @@ static void run(char **argv)
         return;
     if (geteuid() && !read_root_files(&launch.root_files))
         return;
+    bool is_sandbox = launch.sandbox.size;
+    if (is_sandbox && !start_builder(&launch, argv, path))
+        return;
     if (!prepare_namespaces(&launch) || !enter_namespaces(&launch)) {
+        if (is_sandbox)
+            stop_builder(&launch);
         withdraw(&launch);
         return;
     }
     if (launch.recipe.warnings.size)
         dprintf(STDERR_FILENO, "%.*s", (int)launch.recipe.warnings.size, launch.recipe.warnings.data);
+    if (is_sandbox)
+        begin_sandbox(&launch);
     confine(&launch);
     attach(&launch);
-    if (launch.sandbox.size)
-        exec_python(prepare_sandbox(&launch, argv, path, command));
+    if (is_sandbox)
+        finish_sandbox(&launch);
     exec_program(path, command);
 }
 

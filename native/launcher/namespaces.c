@@ -93,6 +93,12 @@ static bool open_sockets(int fds[HANDED_OVER])
     return (fds[ROUTE] = route_socket()) >= 0;
 }
 
+/* Create a sandbox's socket to the switch (control/restricted.py). */
+static bool open_restricted_socket(struct launch *launch)
+{
+    return !launch->sandbox.size || (launch->fds[RESTRICTED] = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0)) >= 0;
+}
+
 /* Mounts `source` read-only over `target`, even if that is a symbolic link. */
 static bool mount_over(const char *target, const char *source)
 {
@@ -154,7 +160,6 @@ bool build_namespaces(struct launch *launch)
 {
     return unshare_with_host_settings() && has_ipv6() && open_device(launch) && set_sysctls() &&
            ask_for_recipe(launch) && configure_network(launch->recipe.netlink) && open_sockets(launch->fds) &&
-           (!launch->sandbox.size || open_sandbox_descriptors(launch)) &&
-           mount_host_files(launch->control.run_dir, launch->recipe.hosts) &&
+           open_restricted_socket(launch) && mount_host_files(launch->control.run_dir, launch->recipe.hosts) &&
            mount_root_files(launch->control.run_dir, &launch->root_files) && mount_interfaces(launch->control.run_dir);
 }

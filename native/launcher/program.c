@@ -1,4 +1,4 @@
-/* Finds the program on PATH and executes it, as launch/confine.py does. */
+/* Finds the program on PATH and executes it, as launch/execution.py does, or executes Python. */
 #include "launcher.h"
 #include <signal.h>
 
@@ -39,4 +39,19 @@ void exec_program(char *path, char **command)
     if (errno != ENOENT)
         fail(NOT_EXECUTABLE, "%s: %s", name, strerror(errno));
     fail(NOT_FOUND, "%s: %s", name, access(path, F_OK) ? "not found" : "its interpreter was not found");
+}
+
+/* Execute Python with the script. `argv` is as main() gets it, and is changed. */
+void exec_python(char **argv)
+{
+    char **python = argv + 1, *space = strchr(argv[1], ' ');
+    if (space) {
+        *space = '\0';
+        argv[0] = argv[1];
+        argv[1] = space + 1;
+        python = argv;
+    }
+    execv(python[0], python);
+    fail(errno == ENOENT ? NOT_FOUND : NOT_EXECUTABLE, "cannot execute %s (%s): reinstall AppSwitch", python[0],
+         strerror(errno));
 }

@@ -85,8 +85,8 @@ static bool receive(int sock, void *into, size_t size, int seconds)
     return true;
 }
 
-/* Completes the request and sends it, with `count` descriptors. */
-static bool send_request(int sock, const int *fds, size_t count)
+/* Completes the request and sends it, with `count` descriptors. Reads the reply. */
+static bool exchange(int sock, const int *fds, size_t count, int seconds)
 {
     add("}");
     uint32_t length = htonl((uint32_t)(buffer.size - sizeof length));
@@ -103,20 +103,13 @@ static bool send_request(int sock, const int *fds, size_t count)
         memcpy(CMSG_DATA(header), fds, count * sizeof *fds);
     }
     errno = EMSGSIZE;
-    return !buffer.is_truncated && sendmsg(sock, &message, MSG_NOSIGNAL) == (ssize_t)buffer.size;
-}
-
-static bool receive_reply(int sock, int seconds)
-{
-    uint32_t length;
-    if (!receive(sock, &length, sizeof length, seconds) || ntohl(length) >= sizeof buffer.data)
+    if (buffer.is_truncated || sendmsg(sock, &message, MSG_NOSIGNAL) != (ssize_t)buffer.size ||
+        !receive(sock, &length, sizeof length, seconds) || ntohl(length) >= sizeof buffer.data)
         return false;
     buffer.size = ntohl(length);
     buffer.data[buffer.size] = '\0';
     return receive(sock, buffer.data, buffer.size, seconds);
 }
-
-static bool exchange(int sock, int seconds) { return send_request(sock, NULL, 0) && receive_reply(sock, seconds); }
 
 static bool read_u32(struct bytes *rest, size_t *number)
 {
@@ -154,8 +147,9 @@ char **ask_for_command(struct launch *launch)
         count++;
     start_request("launch-check");
     add_arguments(launch);
-    if (!exchange(launch->control.sock, CHECK_SECONDS) || !split_reply((struct bytes *[]){&part, &sandbox}, 2) ||
-        !read_u32(&part, &index) || index >= count || sandbox.size > sizeof sandbox_options)
+    if (!exchange(launch->control.sock, NULL, 0, CHECK_SECONDS) ||
+        !split_reply((struct bytes *[]){&part, &sandbox}, 2) || !read_u32(&part, &index) || index >= count ||
+        sandbox.size > sizeof sandbox_options)
         return NULL;
     if (sandbox.size && sandbox.data[sandbox.size - 1]) /* each option must end with a zero byte */
         return NULL;
@@ -168,7 +162,7 @@ bool ask_for_veth(struct launch *launch, int namespace_fd, struct veth_recipe *r
     struct bytes *parts[] = {&recipe->hidden_netlink, &recipe->probe, &recipe->own_netlink};
     start_request("launch-veth");
     add(",\"namespace_fd\":%d", namespace_fd);
-    return exchange(launch->control.sock, CHECK_SECONDS) && split_reply(parts, COUNT(parts));
+    return exchange(launch->control.sock, NULL, 0, CHECK_SECONDS) && split_reply(parts, COUNT(parts));
 }
 
 /* Registers the program. Its hostname and /etc/hosts may differ from those of the switch. */
@@ -186,7 +180,7 @@ bool ask_for_recipe(struct launch *launch)
     add("\"");
     struct recipe *recipe = &launch->recipe;
     struct bytes *parts[] = {&recipe->warnings, &recipe->netlink, &recipe->hosts, &recipe->filter};
-    if (!exchange(launch->control.sock, REPLY_SECONDS) || !split_reply(parts, COUNT(parts)))
+    if (!exchange(launch->control.sock, NULL, 0, REPLY_SECONDS) || !split_reply(parts, COUNT(parts)))
         return false;
     size_t length = recipe->filter.size / sizeof(struct sock_filter);
     return length && length <= BPF_MAXINSNS && !(recipe->filter.size % sizeof(struct sock_filter));
@@ -199,10 +193,7 @@ void withdraw(struct launch *launch)
     receive(launch->control.sock, &(char){0}, 1, CHECK_SECONDS);
 }
 
-/* Returns when a worker has taken the program over. The messages are those of control/client.py.
- *
- * For a sandbox it returns at once. Python reads the reply, which arrives while the interpreter starts.
- */
+/* Returns when a worker has taken the program over. The messages are those of control/client.py. */
 void attach(struct launch *launch)
 {
     const char *run_dir = launch->control.run_dir;
@@ -211,10 +202,7 @@ void attach(struct launch *launch)
     add(",\"fds\":{\"listener\":1,\"device\":1,\"acceptors\":3,\"diags\":3,\"dns\":3,\"route\":1");
     add("%s}", launch->sandbox.size ? ",\"restricted\":1,\"sandbox\":2" : "");
     size_t count = launch->sandbox.size ? HANDED_OVER_BY_SANDBOX : HANDED_OVER;
-    bool is_sent = send_request(launch->control.sock, launch->fds, count);
-    if (is_sent && launch->sandbox.size)
-        return;
-    if (!is_sent || !receive_reply(launch->control.sock, REPLY_SECONDS)) {
+    if (!exchange(launch->control.sock, launch->fds, count, REPLY_SECONDS)) {
         if (errno == ETIMEDOUT)
             fail(FAILED,
                  "the switch in %s does not answer: see %s/switch.log, or stop it with `appswitch down --force`",

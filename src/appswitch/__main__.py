@@ -11,10 +11,12 @@ def main() -> int:
     import sys
 
     gc.disable()  # imports create many objects, but hardly any garbage
-    if sys.argv[1:2] == ["--enter-sandbox"]:
-        from appswitch.features.sandbox.launch import after_launcher
+    if sys.argv[1:2] == ["--build-sandbox"]:
+        import os
 
-        return after_launcher.main(sys.argv[2:])
+        from appswitch.features.sandbox.launch import builder
+
+        os._exit(builder.main(sys.argv[2:]))  # the launcher would wait for the interpreter's shutdown
     is_run_command = sys.argv[1:2] == ["run"]
     if not is_run_command and sys.argv[0].rpartition("/")[2] == "appswitch":
         try:  # if the compiled launcher executed Python, `ps` would show Python's name

@@ -328,7 +328,7 @@ def test_starting_a_program_imports_no_library() -> None:
 
 
 def test_the_launchers_sandbox_imports_almost_nothing() -> None:
-    script = "import appswitch.features.sandbox.launch.after_launcher; print(*sys.modules)"
+    script = "import appswitch.features.sandbox.launch.builder; print(*sys.modules)"
     command = [sys.executable, "-I", "-S", "-c", f"import sys; sys.path.append({_source()!r}); {script}"]
     loaded = set(subprocess.run(command, capture_output=True, text=True, check=True).stdout.split())
     assert "appswitch.features.sandbox.launch.root" in loaded

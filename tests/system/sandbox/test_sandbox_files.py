@@ -1,14 +1,12 @@
 """What a sandbox shows of the host's files and environment. The same actor without --sandbox is the control."""
 
 import os
-import socket
 
 import pytest
 
-from appswitch.control import wire
 from appswitch.model.sandbox import environment
 from support import modes
-from support.launcher import launcher_of
+from support.launcher import launcher_of, without_python
 from support.program import wait_until
 
 
@@ -228,26 +226,14 @@ def test_the_launcher_starts_a_sandbox(laptop, appswitch_command):
     assert laptop.switch.ask("status")["launched"] == before + 1
 
 
-@pytest.mark.parametrize(
-    ("reply", "expected"),
-    [(wire.encode({"ok": False, "error": "the table is full"}), "the table is full"), (b"", "did not answer")],
-)
-def test_the_program_does_not_start_unless_the_switch_has_taken_it_over(laptop, appswitch_command, reply, expected):
-    ours, theirs = socket.socketpair()
-    with ours, theirs:
-        ours.sendall(reply)
-        ours.shutdown(socket.SHUT_WR)
-        words = [
-            "--enter-sandbox",
-            str(laptop.switch.run_dir),
-            str(theirs.fileno()),
-            "0",
-            "0",
-            "/bin/true",
-            "--",
-            "true",
-        ]
-        command = [str(appswitch_command(modes.ORDINARY)), *words]
-        program = laptop.switch.start(command, "stage", modes.ORDINARY, pass_fds=[theirs.fileno()])
-        assert program.wait() == 125
-    assert expected in program.errors()
+def test_the_launcher_runs_nothing_if_its_builder_fails(laptop, appswitch_command):
+    command = without_python(launcher_of(appswitch_command(modes.ORDINARY)), "--sandbox", "touch", "started")
+    program = laptop.switch.start(command, "launcher", modes.ORDINARY, laptop.env, cwd=laptop.project)
+    assert program.wait() == 125
+    assert "appswitch: the sandbox" in program.errors()
+    assert not (laptop.project / "started").exists()
+
+
+def test_the_launcher_can_leave_a_sandbox_to_python_after_starting_its_builder(laptop):
+    """The resolver's address is refused only when the program registers."""
+    assert "resolver" in laptop.refusal("--ip", "100.64.0.53")

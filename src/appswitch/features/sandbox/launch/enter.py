@@ -59,25 +59,34 @@ class Sandbox:
         The process needs CAP_SYS_ADMIN in the program's user namespace, and the switch must have copies of `fds`.
         With `allow_renames`, the ban on TCP connects is applied here, because that layer would forbid the mounts.
         """
-        layout_fd, inotify_fd = self.fds
+        warnings = self.mount()
         try:
+            os.chdir(self._working_folder)
             inherited.close_folders()  # through an open folder, it would reach all of the host's files
             libc.call("unshare", _CLONE_NEWIPC)
-            self._change_root()
-            os.write(layout_fd, layouts.encode(self._mounts))
-            self._watch(inotify_fd)
             libc.call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)  # a file's capabilities would apply to the mounts
             if allow_renames:
                 landlock.deny_tcp_connect(allow_renames=True)
             confines_signals = landlock.restrict(signals=True, allow_renames=allow_renames)
         except OSError as error:
-            raise SandboxError(
-                f"the sandbox cannot be built ({error.strerror or error}): it needs to mount file systems in a user "
-                "namespace, so allow that in the container or security profile around it"
-            ) from None
+            raise _cannot_build(error) from None
         if self._workdir:
             self._change_folder(self._workdir)
-        return self._warnings if confines_signals else [*self._warnings, _SIGNALS_WARNING]
+        return warnings if confines_signals else [*warnings, _SIGNALS_WARNING]
+
+    def mount(self) -> list[str]:
+        """Replace the root of the current mount namespace, and return warnings for the user. Raises SandboxError.
+
+        This is the first step of `enter`. The compiled launcher takes the others itself.
+        """
+        layout_fd, inotify_fd = self.fds
+        try:
+            self._change_root()
+            os.write(layout_fd, layouts.encode(self._mounts))
+        except OSError as error:
+            raise _cannot_build(error) from None
+        self._watch(inotify_fd)
+        return self._warnings
 
     def find_program(self, name: str) -> str:
         """Return the file to execute, after `enter`. Raises NotFound or NotExecutable.
@@ -113,7 +122,6 @@ class Sandbox:
         root.add_links(self._layout.links)
         root.enter()
         os.umask(old_umask)
-        os.chdir(self._working_folder)
 
     def _watch(self, inotify_fd: int) -> None:
         """Let the switch know when a covered file is replaced from outside, which removes the mount on it."""
@@ -142,3 +150,10 @@ def open_descriptors() -> list[int]:
             f"the sandbox's files cannot be watched ({os.strerror(error.errno or 0)}): raise "
             "fs.inotify.max_user_instances, or the limit of open files"
         ) from None
+
+
+def _cannot_build(error: OSError) -> SandboxError:
+    return SandboxError(
+        f"the sandbox cannot be built ({error.strerror or error}): it needs to mount file systems in a user namespace, "
+        "so allow that in the container or security profile around it"
+    )

@@ -48,7 +48,7 @@ class LaunchRequests:
         options = check_request(registration.message()).options
         if request.has_proxy_variables and (options.egress_allow or options.proxies.used):
             raise SwitchError("the launcher neither reads nor removes proxy variables")
-        # For a sandbox, the launcher passes these on to Python (features/sandbox/launch/after_launcher.py).
+        # For a sandbox, the launcher passes these on to Python (features/sandbox/launch/builder.py).
         sandbox_arguments = [*sandbox_request.arguments(values), "--"] if values.flag("--sandbox") else []
         encoded = "".join(f"{argument}\0" for argument in sandbox_arguments).encode(errors="surrogateescape")
         self._reply(client, struct.pack("!I", command_index), encoded)
@@ -103,6 +103,8 @@ class LaunchRequests:
             raise SwitchError("the arguments may mean another switch")
         if spec.hostname is not None or run_arguments.health_command(spec) is not None:
             raise SwitchError("the launcher supports neither --hostname nor health commands")
+        if values.flag("--workdir"):
+            raise SwitchError("the launcher does not support --workdir")
         if spec.allow_renames:
             raise SwitchError("the launcher does not support --allow-renames")
         if spec.given.get(ProgramSpec.generator) in (PTRACE, KERNEL):
