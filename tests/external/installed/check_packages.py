@@ -78,7 +78,8 @@ def check_libraries(system: System) -> None:
 
 def check_sandbox(system: System) -> None:
     """The launcher starts Python without site packages for it, so the script must find AppSwitch by itself."""
-    user = "setpriv --reuid 65534 --regid 65534 --clear-groups env APPSWITCH_RUN_DIR=/srv/own/switch appswitch"
+    user = "setpriv --reuid 65534 --regid 65534 --clear-groups env HOME=/srv/own APPSWITCH_RUN_DIR=/srv/own/switch"
+    user += " appswitch"
     system(f"install -d -o 65534 /srv/own /srv/own/project; {user} up")
     system(f"cd /srv/own/project; {user} run --sandbox -- test ! -e /var/lib/dpkg")
     assert json.loads(system(f"{user} status -o json"))["launched"] == 1
