@@ -96,11 +96,11 @@ def test_the_lifecycle_of_the_deb_on_a_bare_system(release: str) -> None:
         system(f"for name in {' '.join(COMMANDS)}; do appswitch $name -h >/dev/null; done; appswitch doctor")
         system(f"echo 'workers = 1' >>{SETTINGS}; appswitch up --node-interface lo; {WEB}")
         assert status(system)["core"]["compiled"]
+        check_sandbox(system)
         with systems.unnoticed(system):
             system(f"{NEXT_DEB} dpkg -i /next.deb")
             assert status(system)["version"] == "99.0"
         check_libraries(system)
-        check_sandbox(system)
         pids = " ".join(str(row["pid"]) for row in json.loads(system("appswitch ps -o json")))
         system("dpkg --remove appswitch")
         assert system(f"tail -1 {SETTINGS}; test -e /var/lib/appswitch/cluster.json") == "workers = 1"
