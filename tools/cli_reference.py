@@ -1,6 +1,5 @@
 """Generates docs/cli.md from the command definitions. Run it with `make cli-reference`."""
 
-from importlib import import_module
 from pathlib import Path
 
 from appswitch.cli import help
@@ -18,8 +17,9 @@ def text() -> str:
             f"| {title} | {', '.join(f'[{name}](#{name})' for name in names)} |" for title, names in help.GROUPS.items()
         ),
     ]
-    for name in COMMANDS:
-        parts.append(f"## {name}\n```text\n{help.help_text(import_module(f'appswitch.cli.{name}').COMMAND)}\n```")
+    for command in help.topics(COMMANDS):
+        heading = "##" if command.name in COMMANDS else "###"
+        parts.append(f"{heading} {command.name}\n```text\n{help.help_text(command)}\n```")
     return "\n\n".join(parts) + "\n"
 
 

@@ -2,22 +2,23 @@
 
 import re
 from collections.abc import Iterable
-from importlib import import_module
 
 from appswitch import __version__
 from appswitch.cli import help
 from appswitch.cli.main import COMMANDS
-from appswitch.cli.options import Command, option_rows
+from appswitch.cli.options import Command
 
 _SPECIAL = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\(ti", "^": r"\(ha"}
 
 
 def pages() -> dict[str, str]:
     """Return the text of each man page, by file name."""
-    commands = {name: import_module(f"appswitch.cli.{name}").COMMAND for name in COMMANDS}
-    return {"appswitch.1": _overview()} | {
-        f"appswitch-{name}.1": _command_page(command) for name, command in commands.items()
-    }
+    commands = {f"{_page_name(command)}.1": _command_page(command) for command in help.topics(COMMANDS)}
+    return {"appswitch.1": _overview()} | commands
+
+
+def _page_name(command: Command) -> str:
+    return f"appswitch {command.name}".replace(" ", "-")
 
 
 def _overview() -> str:
@@ -35,14 +36,17 @@ def _overview() -> str:
 
 
 def _command_page(command: Command) -> str:
+    subcommands = [(f"{_page_name(each)}(1)", each.brief) for each in command.subcommands.values()]
+    parent = f"appswitch {command.name}".rpartition(" ")[0].replace(" ", "-")
     sections = {
         "SYNOPSIS": _line(f"`appswitch {command.name}` {command.usage}"),
         "DESCRIPTION": _paragraphs(f"{command.summary}\n\n{command.details}"),
-        "OPTIONS": _list(option_rows(command)),
+        **({"COMMANDS": _list(subcommands)} if subcommands else {}),
+        **{title.upper(): _list(rows) for title, rows in help.option_sections(command).items()},
         "EXAMPLES": _verbatim(help.examples(command)),
-        "SEE ALSO": _line("`appswitch`(1)"),
+        "SEE ALSO": _line(f"`{parent}`(1)"),
     }
-    return _page(f"appswitch-{command.name}", COMMANDS[command.name], sections)
+    return _page(_page_name(command), command.brief or COMMANDS[command.name], sections)
 
 
 def _page(name: str, summary: str, sections: dict[str, str]) -> str:

@@ -5,20 +5,20 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from functools import partial
 from pathlib import Path
 
 from appswitch.cli.main import print_result, print_status
-from appswitch.cli.options import Command, UsageError, Values
+from appswitch.cli.options import Values
+from appswitch.cli.subcommands import ParentCommand, Subcommand
 from appswitch.control.errors import SwitchError
 from appswitch.linux.isolation import apparmor
 
 _PROFILE_DIR = Path("/etc/apparmor.d")
 
 
-def main(values: Values) -> int:
-    if values.args not in (["install"], ["remove"], ["show"]):
-        raise UsageError("expected one subcommand: appswitch apparmor install | remove | show")
-    [action], command = values.args, apparmor.command_path()
+def _perform(action: str, values: Values, args: list[str]) -> int:
+    command = apparmor.command_path()
     try:
         text = apparmor.profile(command)
     except ValueError as error:
@@ -67,17 +67,28 @@ def _run_parser(option: str, text: str) -> str:
     return reason if result.returncode else ""
 
 
-COMMAND = Command(
+_INSTALL = Subcommand(
+    "install",
+    "",
+    "write the profile and load it",
+    partial(_perform, "install"),
+    f"Write the profile to {_PROFILE_DIR}, and load it. This needs root. The deb does it for you.",
+)
+_REMOVE = Subcommand(
+    "remove",
+    "",
+    "unload the profile and delete it",
+    partial(_perform, "remove"),
+    f"Unload the profile, and delete it from {_PROFILE_DIR}. This needs root.",
+)
+_SHOW = Subcommand(
+    "show", "", "print the profile", partial(_perform, "show"), "Print the profile that `install` writes."
+)
+COMMAND = ParentCommand(
     "apparmor",
-    "install | remove | show",
     "Install, remove or print the AppArmor profile that lets ordinary users run AppSwitch on Ubuntu 24.04 and later.",
-    (),
-    main,
-    f"""
+    (_INSTALL, _REMOVE, _SHOW),
+    details="""
 Ubuntu lets a program use user namespaces only if its profile allows them. This profile applies to the `appswitch`
-command that you run it with, and to what that command starts. Other Python programs stay restricted.
-
-install writes the profile to {_PROFILE_DIR} and loads it; remove undoes that. Both need root.
-The deb runs them for you.""",
-    takes_args=True,
+command that you run it with, and to what that command starts. Other Python programs stay restricted.""",
 )

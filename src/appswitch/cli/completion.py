@@ -30,9 +30,9 @@ NAMES, TAGS, HOSTS = "names", "tags", "hosts"
 FILES, PROGRAMS = "files", "programs"
 #: Maps each placeholder of the help texts to its kind of candidates.
 _PLACEHOLDER_KINDS = dict.fromkeys(("NAME", "PROGRAM", "SERVICE", "CLIENT"), NAMES)
-_PLACEHOLDER_KINDS |= {"KEY=VALUE": TAGS, "HOST": HOSTS, "FILE": FILES, "DIR": FILES, "CMD": PROGRAMS}
-#: The command and the option whose NAME placeholder is not a program's name.
-_NON_PROGRAM_NAMES = ("key", "--node-name")
+_PLACEHOLDER_KINDS |= {"KEY=VALUE": TAGS, "HOST": HOSTS, "FILE": FILES, "DIR": FILES, "ARG": FILES, "CMD": PROGRAMS}
+#: The commands and options whose NAME placeholder is not a program's name.
+_NON_PROGRAM_NAMES = ("key use", "key remove", "app focus", "--node-name")
 
 
 class Candidates(NamedTuple):
@@ -83,7 +83,8 @@ def complete(args: list[str]) -> list[str]:
 
 def _find_candidates(command: Command, before: Sequence[str], last: str) -> tuple[Candidates, Values]:
     """Return the candidates for the unfinished word `last`, and the parsed form of the arguments `before` it."""
-    options = {name: option for option in all_options(command) for name in (option.name, option.short) if name}
+    accepted = all_options(command.accepted_options)
+    options = {name: option for option in accepted for name in (option.name, option.short) if name}
     values, options_ended = Values({}, []), False
     rest = list(before)
     while rest:
@@ -91,7 +92,7 @@ def _find_candidates(command: Command, before: Sequence[str], last: str) -> tupl
         name, equals, value = word.partition("=")
         if options_ended or not word.startswith("-"):
             values.args.append(word)
-            options_ended |= not command.mixed
+            options_ended |= not command.mixed or command.starts_command(values.args)
         elif word == "--":
             options_ended = True
         elif option := options.get(name):
@@ -103,10 +104,15 @@ def _find_candidates(command: Command, before: Sequence[str], last: str) -> tupl
     name, equals, _ = last.partition("=")
     if equals and name in options and not options_ended:
         return _for_option(options[name])._replace(prefix=f"{name}="), values
+    args = values.args
+    if args and args[0] in command.subcommands:
+        command, args = command.subcommands[args[0]], args[1:]
     if not options_ended and (last.startswith("-") or not command.takes_args):
-        unused = [option for option in options.values() if option.many or not values.flag(option.name)]
+        unused = [option for option in all_options(command.options) if option.many or not values.flag(option.name)]
         return Candidates({option.name: option.help for option in unused}), values
-    return _for_argument(command, values.args), values
+    if command.subcommands:
+        return Candidates({} if args else {name: each.brief for name, each in command.subcommands.items()}), values
+    return _for_argument(command, args), values
 
 
 def _for_option(option: Option) -> Candidates:
@@ -116,23 +122,11 @@ def _for_option(option: Option) -> Candidates:
 
 
 def _for_argument(command: Command, before: list[str]) -> Candidates:
-    """Return the candidates for the positional argument that follows the arguments `before`.
-
-    A form is one way to call the command, as a list of words: the usage `list | use NAME` has two. The help text may
-    spell them out in indented lines. Otherwise a bare subcommand is assumed to take the last form's placeholders.
-    """
-    forms = [re.sub(r"\[(OPTIONS|--)\]", "", form).split() for form in command.usage.split(" | ")]
-    if not before and len(forms) > 1:
-        return Candidates({form[0]: "" for form in forms})
-    indented_lines = [line.strip() for line in command.details.splitlines() if line.startswith(" ")]
-    full_forms = [line.split("  ")[0].split() for line in indented_lines]  # a description follows after two spaces
-    matching = [form for form in full_forms + forms if form[:1] == before[:1] and (len(form) > 1 or form in full_forms)]
-    form = matching[0] if matching and len(forms) > 1 else forms[-1]
-    if len(before) < len(form) and not form[len(before)].endswith("..."):
+    """Return the candidates for the positional argument that follows the arguments `before`."""
+    form = re.sub(r"\[(OPTIONS|--)\]", "", command.usage).replace(" | ", "|").replace(" ...", "...").split()
+    if len(before) < len(form):
         return _for_placeholder(form[len(before)], command.name)
-    if form and form[-1].endswith("..."):
-        return Candidates({}, TAGS if "KEY=VALUE" in command.usage else FILES)
-    return Candidates({})
+    return _for_placeholder(form[-1], command.name) if form and "..." in form[-1] else Candidates({})
 
 
 def _for_placeholder(placeholder: str, owner: str) -> Candidates:

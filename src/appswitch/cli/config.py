@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 
 from appswitch.cli.main import warn
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, UsageError, Values
+from appswitch.cli.options import OUTPUT, RUN_DIR, Values
 from appswitch.cli.output import report
 from appswitch.cli.settings import saved, startup
 from appswitch.cli.settings.file import SYSTEM_PATH
-from appswitch.cli.settings.sources import CONFIG, collect
+from appswitch.cli.settings.sources import CONFIG, OPTION_GROUPS, collect
+from appswitch.cli.subcommands import ParentCommand, Subcommand
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.switch.settings.spec import SETTINGS
@@ -18,9 +19,7 @@ from appswitch.switch.settings.spec import SETTINGS
 _NULL_DEFAULTS = {"egress", "egress-gateway", "gateway-connections", "per-user", "socket-mode", "workers"}
 
 
-def main(values: Values) -> int:
-    if values.args != ["show"]:
-        raise UsageError("missing subcommand: appswitch config show")
+def _show(values: Values, _: list[str]) -> int:
     uid = os.geteuid()
     config = collect(values, os.environ, uid)
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid)
@@ -46,12 +45,26 @@ def main(values: Values) -> int:
     return report(values, document, ("NAME", "VALUE", "FROM"), rows)
 
 
-COMMAND = Command(
+_SHOW = Subcommand(
+    "show",
+    "",
+    "show each setting, its value and its source",
+    _show,
+    "Show each setting of `appswitch up`, its value and its source. It takes the same settings as options.",
+    (*SETTINGS.values(), CONFIG, OUTPUT),
+    examples=("", "--config test.toml -o json"),
+    option_groups=OPTION_GROUPS,
+    details="""
+A setting that `up` would reject is an error here too, with its location. FROM is `saved` for what a cluster member
+restores from its last start: see `appswitch up --help`.
+
+JSON: [{name, value (a text, a list for what may be repeated, or null), from}].""",
+)
+COMMAND = ParentCommand(
     "config",
-    "show [OPTIONS]",
-    "Show each setting of `appswitch up`, its value and its source.",
-    (CONFIG, *SETTINGS.values(), OUTPUT, RUN_DIR),
-    main,
+    "Show the settings of `appswitch up`, which come from flags, the environment and a file.",
+    (_SHOW,),
+    (RUN_DIR,),
     f"""
 Flags override the environment (APPSWITCH_NODE_INTERFACE and so on, lists with commas), which overrides the file,
 which overrides the defaults. The file uses the names of the flags:
@@ -63,10 +76,5 @@ which overrides the defaults. The file uses the names of the flags:
 
 The file is the one in --config or $APPSWITCH_CONFIG. The default is {SYSTEM_PATH} for root, and
 $XDG_CONFIG_HOME/appswitch/appswitch.toml (~/.config/…) for other users. Give it mode 0600 if it holds a token or
-Serf's key.
-A setting that `up` would reject is an error here too, with its location. FROM is `saved` for what a cluster member
-restores from its last start: see `appswitch up --help`.
-
-JSON: [{{name, value (a text, a list for what may be repeated, or null), from}}].""",
-    takes_args=True,
+Serf's key.""",
 )

@@ -10,10 +10,12 @@ import math
 import os
 import shlex
 import shutil
+from functools import partial
 from pathlib import Path
 
 from appswitch.cli.main import warn
-from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.options import RUN_DIR, Option, UsageError, Values, either
+from appswitch.cli.subcommands import ParentCommand, Subcommand
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.containers import install
@@ -32,11 +34,12 @@ _CONTAINERS_FIRST_NOTICE = (
 )
 
 
-def main(values: Values) -> int:
-    if len(values.args) != 2 or values.args[0] not in ("install", "uninstall") or values.args[1] not in ENGINES:
-        raise UsageError(f"expected install or uninstall, and an engine: {', '.join(ENGINES)}")
+def _perform(values: Values, args: list[str], *, adding: bool) -> int:
+    [engine] = args
+    if engine not in ENGINES:
+        raise UsageError(f"unknown engine {engine[:80]!r}: use {either(list(ENGINES))}")
     try:
-        _configure_engine(values, values.args[1], adding=values.args[0] == "install")
+        _configure_engine(values, engine, adding=adding)
     except Refusal as refusal:
         raise SwitchError(str(refusal)) from None
     except BrokenPipeError:
@@ -163,13 +166,19 @@ def _runtime_files(values: Values, folder: Path, runc: str, *, scoped: bool, out
     return install.files(folder, run_dir.control, runc, wait, scoped=scoped, outside_first=outside_first)
 
 
-COMMAND = Command(
-    "container",
-    "install | uninstall ENGINE [OPTIONS]",
-    "Add the runtime `appswitch` to the settings of docker, podman or containerd, or remove it.",
+_COMMON_OPTIONS = (
+    Option("--dry-run", help="show the change, and write nothing"),
+    Option("--config", "FILE", "the engine's settings (default: its usual file in /etc)"),
+    Option("--dir", "DIR", f"the runtime's folder (default: {install.FOLDER})"),
+)
+_INSTALL = Subcommand(
+    "install",
+    "ENGINE",
+    "add the runtime to an engine's settings",
+    partial(_perform, adding=True),
+    "Install the runtime `appswitch`, and add it to the settings of docker, podman or containerd.",
     (
-        Option("--config", "FILE", "the engine's settings (default: its usual file in /etc)"),
-        Option("--dir", "DIR", f"where to install the runtime (default: {install.FOLDER})"),
+        *_COMMON_OPTIONS,
         Option("--names", "KIND", "scoped (by project and namespace) or flat (default: as installed, or else scoped)"),
         Option(
             "--bridge-names",
@@ -181,13 +190,28 @@ COMMAND = Command(
         ),
         Option("--containerd", "FILE", "the containerd that reads and verifies its settings (default: on the path)"),
         Option("--wait", "TIME", f"how long a container waits for a switch that is not up (default: {_DEFAULT_WAIT}s)"),
-        Option("--dry-run", help="show the change, and write nothing"),
         RUN_DIR,
     ),
-    main,
-    """
-Run it as root. It shows what it changes, and keeps all other settings. It does not restart the engine. Afterwards:
+    examples=("docker", "containerd --dry-run"),
+    details="""
+After the engine has read its settings again:
 
     docker run -d --runtime appswitch --name web nginx""",
-    takes_args=True,
+)
+_UNINSTALL = Subcommand(
+    "uninstall",
+    "ENGINE",
+    "remove the runtime from an engine's settings",
+    partial(_perform, adding=False),
+    "Remove the runtime `appswitch` from the settings of docker, podman or containerd.",
+    _COMMON_OPTIONS,
+    examples=("docker",),
+    details="The runtime's folder stays, because running containers still need it.",
+)
+COMMAND = ParentCommand(
+    "container",
+    "Add the runtime `appswitch` to the settings of docker, podman or containerd, or remove it.",
+    (_INSTALL, _UNINSTALL),
+    details="Run it as root. It shows what it changes, and keeps all other settings. It does not restart the engine.",
+    tolerated=_INSTALL.options,
 )

@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping
+from importlib import import_module
 from itertools import groupby
 
-from appswitch.cli.options import Command, option_rows
+from appswitch.cli.options import Command, Option, all_options
 
 WIDTH = 80
 #: An option whose name and placeholder are longer than this gets a line of its own.
@@ -34,7 +35,7 @@ EXAMPLES = {
         "--wait-for web -- curl http://web/",
         "--name api --health http:/ready --expose 8080:80 -- ./api",
     ),
-    "app": ("up -d", "run -- pytest", "logs -f api", "up --only web api", "down"),
+    "app": ("up -d", "run -- pytest", "logs -f api", "down"),
     "ps": ("", "--connections", "--port 80"),
     "tag": ("web tier=front", "web tier- --all-hosts"),
     "drain": ("web", "--host ."),
@@ -82,20 +83,47 @@ def overview(commands: Mapping[str, str]) -> str:
     return "\n".join([*lines, "", "Run `appswitch COMMAND --help` for its options and examples."])
 
 
+def topics(names: Iterable[str]) -> Iterator[Command]:
+    """Yield the named commands, each followed by its subcommands. Each has a help text and a man page."""
+    for name in names:
+        command = import_module(f"{__package__}.{name}").COMMAND
+        yield command
+        yield from command.subcommands.values()
+
+
 def help_text(command: Command) -> str:
-    rows = option_rows(command)
-    width = max(len(term) for term, _ in rows if len(term) <= _MAX_TERM_WIDTH)
     lines = _wrap(f"Usage: appswitch {command.name} {command.usage}", indent=" " * 4)
     lines += ["", *_wrap(command.summary), "", "Examples:", *(f"  {line}" for line in examples(command))]
-    lines += ["", "Options:", *_table(rows, width)]
+    if command.subcommands:
+        briefs = [(name, subcommand.brief) for name, subcommand in command.subcommands.items()]
+        lines += ["", "Commands:", *_table(briefs, max(map(len, command.subcommands)))]
+    sections = option_sections(command)
+    width = max(len(term) for rows in sections.values() for term, _ in rows if len(term) <= _MAX_TERM_WIDTH)
+    for title, rows in sections.items():
+        lines += ["", f"{title}:", *_table(rows, width)]
     for verbatim, parts in blocks(command.details):
         lines.append("")
         lines += (f"  {part}" for part in parts) if verbatim else (line for part in parts for line in _wrap(part))
+    if command.subcommands:
+        lines += ["", f"Run `appswitch {command.name} COMMAND --help` for its options and examples."]
     return "\n".join(lines)
 
 
 def examples(command: Command) -> list[str]:
-    return [f"appswitch {command.name} {args}".rstrip() for args in EXAMPLES[command.name]]
+    return [f"appswitch {command.name} {args}".rstrip() for args in command.examples or EXAMPLES[command.name]]
+
+
+def option_sections(command: Command) -> dict[str, list[tuple[str, str]]]:
+    """Return the syntax and the description of each option, by heading. Options without a group come last."""
+    rows = {option.name: _option_row(option) for option in all_options(command.options)}
+    sections = {title: [rows.pop(name) for name in names.split()] for title, names in command.option_groups.items()}
+    return sections | {"Other options" if sections else "Options": list(rows.values())}
+
+
+def _option_row(option: Option) -> tuple[str, str]:
+    names = f"{option.short}, {option.name}" if option.short else option.name
+    value = f"[={option.metavar}]" if option.optional else f" {option.metavar}"
+    return f"{names}{value}".rstrip(), option.help + (" (repeatable)" if option.many else "")
 
 
 def blocks(text: str) -> Iterator[tuple[bool, list[str]]]:

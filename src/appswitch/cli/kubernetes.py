@@ -7,11 +7,13 @@ import os
 import signal
 import subprocess
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from appswitch.cli.main import print_status
-from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.options import RUN_DIR, Option, UsageError, Values
 from appswitch.cli.settings.sources import collect
+from appswitch.cli.subcommands import ParentCommand, Subcommand
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.kubernetes import install, monitor, uninstall
@@ -27,14 +29,13 @@ _JOIN_SETTINGS = (ClusterSpec.secure, ClusterSpec.port_range, ClusterSpec.tunnel
 
 
 def main(values: Values) -> int:
-    if values.args not in (["agent"], ["install"], ["uninstall"]):
-        raise UsageError("expected agent, install or uninstall")
+    subcommand, args = COMMAND.resolve(values)
     if os.geteuid() != 0:
         raise SwitchError("this needs root, as containers do: run it with sudo, or in the DaemonSet")
-    return _run_agent(values) if values.args == ["agent"] else _change_node(values, values.args[0])
+    return subcommand.run(values, args)
 
 
-def _run_agent(values: Values) -> int:
+def _run_agent(values: Values, _: list[str]) -> int:
     node, secret, address = values.one("--node"), values.one("--cluster-secret"), values.one("--node-address")
     if not node:
         raise UsageError("give this node's name with --node")
@@ -64,7 +65,7 @@ def _run_agent(values: Values) -> int:
     )
 
 
-def _change_node(values: Values, action: str) -> int:
+def _change_node(action: str, values: Values, _: list[str]) -> int:
     """Install or uninstall. In the container, this re-executes the command on the host with --on-host."""
     names = (paths.RUN_DIR_VARIABLE, *(setting.variable for setting in SETTINGS.values()))
     settings = {name: os.environ[name] for name in names if name in os.environ}
@@ -103,27 +104,57 @@ def _set_up_service() -> None:
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
 
 
-COMMAND = Command(
-    "kubernetes",
-    "agent | install | uninstall [OPTIONS]",
-    "Run the node agent, or install AppSwitch on a node, or remove it. The manifests do these.",
+_NODE_OPTIONS = (
+    Option("--containerd", "SOCKET", f"containerd's socket on the node (default: {_CONTAINERD_SOCKET})"),
+    Option("--on-host", help="the release is on the node already, and this runs there"),
+)
+_AGENT = Subcommand(
+    "agent",
+    "",
+    "run the node agent",
+    _run_agent,
+    "Report Services, pod labels and NetworkPolicies to this node's switch.",
     (
-        Option("--node", "NAME", "agent: this node's name in Kubernetes"),
-        Option("--kubeconfig", "FILE", "agent: credentials (default: the pod's service account)"),
-        Option("--cluster-secret", "NS/NAME", "agent: join the nodes' switches through this Secret"),
-        Option("--node-address", "ADDR", "agent: where the other nodes' switches reach this one"),
+        Option("--node", "NAME", "this node's name in Kubernetes"),
+        Option("--kubeconfig", "FILE", "credentials (default: the pod's service account)"),
+        Option("--cluster-secret", "NS/NAME", "join the nodes' switches through this Secret"),
+        Option("--node-address", "ADDR", "where the other nodes' switches reach this one"),
         *_JOIN_SETTINGS,
-        Option("--ignore-other-policies", help="agent: connect pods directly despite Calico's or Cilium's policies"),
-        Option("--ready-file", "FILE", "agent: create it after the first sync"),
-        Option("--status-file", "FILE", "keep the state for probes in it; install then stays, and keeps the switch up"),
-        Option("--containerd", "SOCKET", f"containerd's socket on the node (default: {_CONTAINERD_SOCKET})"),
-        Option("--on-host", help="the release is on the node already, and this runs there"),
-        RUN_DIR,
+        Option("--ignore-other-policies", help="connect pods directly despite Calico's or Cilium's policies"),
+        Option("--ready-file", "FILE", "create this file after the first sync"),
+        Option("--status-file", "FILE", "keep the state for probes in this file"),
     ),
-    main,
-    """
-The agent reports Services, pod labels and NetworkPolicies to the switch. It needs the extra appswitch[kubernetes].
-Without an agent, pods use the pod network and kube-proxy. --secure, --port-range and --tunnel-range apply when
-it creates or joins a cluster. See docs/kubernetes.md.""",
-    takes_args=True,
+    examples=("--node node-1 --kubeconfig admin.conf",),
+    details="""
+It needs the extra appswitch[kubernetes]. Without an agent, pods use the pod network and kube-proxy. --secure,
+--port-range and --tunnel-range apply when it creates or joins a cluster.""",
+)
+_INSTALL = Subcommand(
+    "install",
+    "",
+    "install AppSwitch on this node",
+    partial(_change_node, "install"),
+    "Install AppSwitch on this node, from the DaemonSet's privileged container.",
+    (
+        Option("--status-file", "FILE", "stay, keep the switch up, and keep the state for probes in this file"),
+        *_NODE_OPTIONS,
+    ),
+    examples=("", "--containerd /run/k3s/containerd/containerd.sock"),
+)
+_UNINSTALL = Subcommand(
+    "uninstall",
+    "",
+    "remove AppSwitch from this node",
+    partial(_change_node, "uninstall"),
+    "Remove AppSwitch from this node, from a privileged container.",
+    _NODE_OPTIONS,
+)
+COMMAND = ParentCommand(
+    "kubernetes",
+    "Run the node agent, or install AppSwitch on a node, or remove it.",
+    (_AGENT, _INSTALL, _UNINSTALL),
+    (RUN_DIR,),
+    "The manifests run these commands for you. See docs/kubernetes.md.",
+    tolerated=(*_AGENT.options, *_NODE_OPTIONS),
+    main=main,
 )

@@ -7,7 +7,7 @@ import io
 import os
 import signal
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from appswitch.cli import options, which_switch
 from appswitch.cli.options import VARIABLE_PREFIX, Command, UsageError
@@ -57,17 +57,6 @@ COMMANDS = {
     "completion": "print a completion script for bash, zsh or fish",
     "version": "print the version",
 }
-#: Maps command names from other tools to their equivalents here, for suggestions.
-_SYNONYMS = {
-    "start": "up",
-    "exec": "run",
-    "list": "ps",
-    "ls": "ps",
-    "info": "status",
-    "nodes": "members",
-    "dig": "resolve",
-    "lookup": "resolve",
-}
 #: The commands that work inside a sandbox. The switch decides what it tells them (features/sandbox/supervisor/).
 _IN_SANDBOX = ("allow", "app", "denials", "completion", "version")
 _DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
@@ -91,14 +80,16 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):  # the locale's encoding may lack some printed characters
         sys.stdout.reconfigure(errors="backslashreplace")
     argv = sys.argv[1:]
-    if argv[:1] == ["help"] and len(argv) > 1:
-        argv = [argv[1], "--help"]
+    if wants_help := argv[:1] == ["help"] and len(argv) > 1:
+        del argv[0]
     if not argv or argv[0] in ("--help", "-h", "help"):
         return _help()
     if argv[0] == "--version":
         argv[0] = "version"
     if argv[0] not in COMMANDS:
-        return print_stderr(f"unknown command {argv[0]!r}{_command_hint(argv)}: see `appswitch --help`", 2)
+        from appswitch.cli import hints  # imported late, to keep the start of `run` fast
+
+        return print_stderr(hints.unknown_command_message(argv, COMMANDS), 2)
     failure_code = 125 if argv[0] == "run" else 1  # as with env(1), lower codes of `run` are the program's own
     if sys.platform != "linux" or not arch.SUPPORTED:
         supported = f"Linux on {' or '.join(arch.KNOWN)}"
@@ -107,17 +98,17 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
     command: Command = __import__(f"{__package__}.{argv[0]}", fromlist=["COMMAND"]).COMMAND
     on_loaded()
     try:
-        if (values := options.read(command, argv[1:])) is None:
-            return _help(command)
+        if wants_help or (values := options.read(command, argv[1:])) is None:
+            return _help(command.help_topic(argv[1:]))
         _check_sandbox(command)
         _warn_of_unknown_variables(command)
         if notice := which_switch.choose(command.name, values):
             print_stderr(notice)
         return command.main(values)
     except UsageError as error:
-        if command.name == "up" and str(error) == "unknown option -d":
-            return print_stderr(f"{error}: to start an application, use `appswitch app up -d`", command.usage_exit_code)
-        return print_stderr(f"{error}; see `appswitch {command.name} --help`", command.usage_exit_code)
+        from appswitch.cli import hints  # imported late, to keep the start of `run` fast
+
+        return print_stderr(hints.usage_message(command, argv[1:], error), command.usage_exit_code)
     except SwitchError as error:
         return print_stderr(str(error), failure_code)
     except Exception as error:
@@ -158,16 +149,6 @@ def _fill_standard_descriptors() -> None:
             os.fstat(fd)
         except OSError:
             os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)  # takes the lowest free number
-
-
-def _command_hint(argv: Sequence[str]) -> str:
-    """Return a suggestion for an unknown command, or ""."""
-    command = next((word for word in argv if word in COMMANDS), None)
-    if argv[0].startswith("-") and command:
-        return f" (options come after the command, as in `appswitch {command} {argv[0]} …`)"
-    if argv[0] in _SYNONYMS:
-        return f" (did you mean {_SYNONYMS[argv[0]]}?)"
-    return options.suggestion(argv[0], COMMANDS)
 
 
 def disable_features() -> None:

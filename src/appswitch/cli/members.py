@@ -6,27 +6,19 @@ from appswitch.cli import trust
 from appswitch.cli.ask import ask, ask_own, require_capability
 from appswitch.cli.key_replacement import replace_keys
 from appswitch.cli.main import print_result, print_status, warn
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.options import OUTPUT, RUN_DIR, Option, Values
 from appswitch.cli.output import Row, age_since, printable, report
+from appswitch.cli.subcommands import ParentCommand, Subcommand
 from appswitch.control.requests import ListMembers, ManageTrust
 from appswitch.model import capabilities
 
 _HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS", "POLICY", "GATEWAY")
 
 
-def main(values: Values) -> int:
-    match values.args:
-        case [] | ["list"]:
-            return _list(values)
-        case ["remove", name]:
-            return _remove(values, name)
-    raise UsageError("unknown subcommand: give none, or remove NAME")
-
-
-def _remove(values: Values, name: str) -> int:
+def _remove(values: Values, args: list[str]) -> int:
     if keep_token := values.flag("--keep-token"):
         require_capability(values, "--keep-token", capabilities.FLEETS)
-    request = ManageTrust(action="remove", name=name, force=values.flag("--force"), keep_token=keep_token)
+    request = ManageTrust(action="remove", name=args[0], force=values.flag("--force"), keep_token=keep_token)
     result = ask_own(values, request)
     revoked = " The token that it joined with is revoked." if result["revoked"] else ""
     print_status(printable(f"Removed {result['name']}.{revoked}"))
@@ -36,7 +28,7 @@ def _remove(values: Values, name: str) -> int:
     return trust.report_unconfirmed(result["unconfirmed"], "may still talk to it")
 
 
-def _list(values: Values) -> int:
+def _list(values: Values, _: list[str]) -> int:
     members = ask(values, ListMembers())
     if not members and values.one("--output") != "json":
         return print_result("This switch is not in a cluster.")
@@ -75,22 +67,15 @@ def _policy_cell(row: Row) -> str | None:
     return f"{row['policy'] or '-'} (error: see status)" if row.get("policy_error") else row.get("policy")
 
 
-COMMAND = Command(
-    "members",
-    "[remove NAME] [OPTIONS]",
+_LIST = Subcommand(
+    "list",
+    "",
+    "list the hosts and their states",
+    _list,
     "List the cluster's hosts as this one sees them: alive, suspect (not answering), failed or left.",
-    (
-        Option("--force", help="remove a host even if it is an admin"),
-        Option("--keep-token", help="do not revoke the token that the removed host joined with"),
-        OUTPUT,
-        RUN_DIR,
-    ),
-    main,
-    """
-`remove` expels a host from a secure cluster, and needs an admin host. It revokes the token that the host joined with,
-and replaces the cluster's key. After removing an admin, run `appswitch trust rotate`.
-Exit code 3: done, but the hosts that it names have not confirmed.
-
+    (OUTPUT,),
+    examples=("", "-o json"),
+    details="""
 JSON: [{name, address, port (the gossip port), state, since (ISO 8601: the last change of state), services, programs
 (counts), own (true for this host), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the
 ID in force there, or null), policy_error: {id, text} or null, policy_cut (the result of `policy apply --cut`): {id,
@@ -100,5 +85,29 @@ udp-port | tcp-port | firewall | mtu | route | remote-route | wireguard | remote
 endpoint, port, probe_port, admin} or null}].
 The list is empty outside a cluster. In a secure cluster, address is the one in the tunnel. Members of kind serf belong
 only to the Serf cluster of `up --serf`; their services and programs are null.""",
-    takes_args=True,
+)
+_REMOVE = Subcommand(
+    "remove",
+    "NAME",
+    "expel a host from a secure cluster",
+    _remove,
+    "Expel a host from a secure cluster. Run this on an admin host.",
+    (
+        Option("--force", help="remove the host even if it is an admin"),
+        Option("--keep-token", help="do not revoke the token that the host joined with"),
+    ),
+    examples=("web-3", "web-3 --keep-token"),
+    details="""
+It revokes the token that the host joined with, and replaces the cluster's key. After removing an admin, run
+`appswitch trust rotate`.
+
+Exit code 3: done, but the hosts that it names have not confirmed.""",
+)
+COMMAND = ParentCommand(
+    "members",
+    "List the cluster's hosts, or remove one.",
+    (_LIST, _REMOVE),
+    (RUN_DIR,),
+    default="list",
+    tolerated=(OUTPUT, *_REMOVE.options),
 )

@@ -3,7 +3,7 @@
 The module is small and avoids named tuples, because `appswitch run` waits for its import.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from appswitch.text.command_line import HELP as HELP
 from appswitch.text.command_line import RUN_DIR as RUN_DIR
@@ -22,6 +22,8 @@ class Command:
 
     `takes_args` allows positional arguments. With `mixed`, options may follow them. `starts_command` gets the arguments
     so far, and returns whether the last one starts another program's command line, which ends the options.
+    `option_groups` maps headings of the help to the names of their options, separated by spaces. Only subcommands
+    have `brief` and `examples`; those of other commands are in `main.COMMANDS` and `help.EXAMPLES`.
     """
 
     def __init__(
@@ -36,24 +38,35 @@ class Command:
         usage_exit_code: int = 2,
         mixed: bool = True,
         starts_command: Callable[[list[str]], bool] = lambda args: False,
+        option_groups: Mapping[str, str] | None = None,
+        brief: str = "",
+        examples: tuple[str, ...] = (),
     ) -> None:
         self.name, self.usage, self.summary, self.options, self.main = name, usage, summary, options, main
         self.details, self.takes_args, self.usage_exit_code = details, takes_args, usage_exit_code
         self.mixed, self.starts_command = takes_args and mixed, starts_command
+        self.option_groups, self.brief, self.examples = option_groups or {}, brief, examples
+        self.subcommands: dict[str, Command] = {}
+        #: The options that the parser knows, which include those of all subcommands.
+        self.accepted_options = options
+
+    def help_topic(self, argv: Sequence[str]) -> "Command":
+        """Return the command or subcommand whose help explains these arguments."""
+        return self
 
 
 SWITCH = Option("--switch", "WHICH", "system, which is root's, or own (default: own, if it is up)", ("system", "own"))
 OUTPUT = Option("--output", "FORMAT", "table or json (default: table)", ("table", "json"), short="-o")
 
 
-def all_options(command: Command) -> tuple[Option, ...]:
-    """Return the command's own options and the implicit ones: --help, and --switch wherever --run-dir is accepted."""
-    return (*command.options, *([SWITCH] if RUN_DIR in command.options else []), HELP)
+def all_options(declared: Sequence[Option]) -> tuple[Option, ...]:
+    """Return the declared options and the implicit ones: --help, and --switch wherever --run-dir is accepted."""
+    return (*declared, *([SWITCH] if RUN_DIR in declared else []), HELP)
 
 
 def read(command: Command, argv: Sequence[str]) -> Values | None:
     """Parse a command's arguments. Return None if help was requested. Raises UsageError if they are invalid."""
-    options = all_options(command)
+    options = all_options(command.accepted_options)
     try:
         values = parse(options, argv, mixed=command.mixed, starts_command=command.starts_command)
     except UnknownOption as error:
@@ -73,13 +86,3 @@ def suggestion(word: str, known: Iterable[str], prefix: str = "") -> str:
     by_suffix = {name.removeprefix(prefix).lower(): name for name in known}
     similar = similar_names(word.removeprefix(prefix)[:80].lower(), by_suffix)
     return f" (did you mean {by_suffix[similar[0]]}?)" if similar else ""
-
-
-def option_rows(command: Command) -> list[tuple[str, str]]:
-    """Return the syntax and the description of each option, for help texts."""
-    rows = []
-    for option in all_options(command):
-        names = f"{option.short}, {option.name}" if option.short else option.name
-        value = f"[={option.metavar}]" if option.optional else f" {option.metavar}"
-        rows.append((f"{names}{value}".rstrip(), option.help + (" (repeatable)" if option.many else "")))
-    return rows

@@ -406,4 +406,18 @@ Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be exe
     takes_args=True,
     mixed=False,
     usage_exit_code=execution.EXIT_FAILURE,
+    option_groups={
+        "Identity": "--name --ip --hostname --tag --user",
+        "Reaching other programs": "--wait-for --wait-timeout --link --host-port --transport",
+        "Publishing ports": "--open --forward --expose --at",
+        "Load balancing and health": (
+            "--balance --weight --exclusive-ports --health --health-interval --health-timeout --health-failures "
+            "--health-successes"
+        ),
+        "Outside connections": (
+            "--egress --egress-allow --egress-audit --egress-report --egress-proxy --egress-proxy-password-file"
+        ),
+        "Sandbox": "--sandbox --read --write --hide --pass-env --env-prefix --workdir",
+        "Compatibility and debugging": "--generator --restart-calls --allow-renames --trace",
+    },
 )

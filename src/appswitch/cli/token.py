@@ -10,8 +10,9 @@ from typing import Any
 
 from appswitch.cli.ask import ask, ask_own, require_capability
 from appswitch.cli.main import print_result, print_status, warn
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values
 from appswitch.cli.output import report
+from appswitch.cli.subcommands import ParentCommand, Subcommand
 from appswitch.cluster import token
 from appswitch.control.requests import GetToken, ManageTrust
 from appswitch.model import capabilities
@@ -31,24 +32,25 @@ _HOST_PATTERN = re.compile(r"[a-z0-9._*?-]{1,63}")
 
 
 def main(values: Values) -> int:
+    if values.flag("--ephemeral") and values.args and values.args[-1][:1].isdigit():
+        raise UsageError(f"give the time with its own option: --ephemeral --absence {values.args[-1][:80]}")
+    return COMMAND.dispatch(values)
+
+
+def _create(values: Values, _: list[str]) -> int:
     limits = _parse_limits(values)
-    match values.args:
-        case [] | ["create"]:
-            if "absence" in limits:
-                require_capability(values, "--ephemeral", capabilities.FLEETS)
-            text = ask_own(values, ManageTrust(action="token", **limits)) if limits else ask(values, GetToken())
-            if text.startswith(token.SECURE_PREFIX) and "hosts" not in limits:
-                warn("this token admits a host under any free name, with that name's rights: limit it with --host")
-            return print_result(text)
-        case ["list"] if not limits:
-            return _list(values)
-        case ["revoke", id_or_token] if not limits:
-            id_ = _token_id(id_or_token)
-            ask_own(values, ManageTrust(action="revoke", id=id_))
-            return print_status(f"Token {id_} is revoked. Hosts that have joined with it stay members.")
-        case [word] if values.flag("--ephemeral") and word[:1].isdigit():
-            raise UsageError(f"give the time with its own option: --ephemeral --absence {word[:80]}")
-    raise UsageError("give only options to create a token; or list; or revoke ID")
+    if "absence" in limits:
+        require_capability(values, "--ephemeral", capabilities.FLEETS)
+    text = ask_own(values, ManageTrust(action="token", **limits)) if limits else ask(values, GetToken())
+    if text.startswith(token.SECURE_PREFIX) and "hosts" not in limits:
+        warn("this token admits a host under any free name, with that name's rights: limit it with --host")
+    return print_result(text)
+
+
+def _revoke(values: Values, args: list[str]) -> int:
+    id_ = _token_id(args[0])
+    ask_own(values, ManageTrust(action="revoke", id=id_))
+    return print_status(f"Token {id_} is revoked. Hosts that have joined with it stay members.")
 
 
 def _parse_limits(values: Values) -> dict[str, Any]:
@@ -86,7 +88,7 @@ def _token_id(id_or_token: str) -> str:
         raise UsageError(str(error)) from None
 
 
-def _list(values: Values) -> int:
+def _list(values: Values, _: list[str]) -> int:
     tokens = ask_own(values, ManageTrust(action="tokens"))
     for row in tokens:
         row["expires"] = datetime.datetime.fromtimestamp(row["expires"], datetime.UTC).isoformat(timespec="seconds")
@@ -102,28 +104,55 @@ def _list(values: Values) -> int:
     return report(values, tokens, (*header, "ABSENCE"), with_absence)
 
 
-COMMAND = Command(
-    "token",
-    "[list | revoke ID] [OPTIONS]",
+_CREATE = Subcommand(
+    "create",
+    "",
+    "print a token for a new host",
+    _create,
     "Print a token that a new host needs to join this switch's cluster.",
-    (*_LIMIT_OPTIONS, OUTPUT, RUN_DIR),
-    main,
+    _LIMIT_OPTIONS,
+    examples=("", "--ttl 1h --uses 3 --host 'web-*'", "--ephemeral --absence 15m --ttl 90d"),
+    details="""
+In a secure cluster each call creates a new token, on an admin host. That host must be up when the token is used.
+
+Use --ephemeral for a group that scales automatically. The removal of an absent host keeps the token valid.
+
+Without --secure there is one token, and it has no limits. It contains the cluster's key, so anyone who has it can do
+all that a member can.""",
+)
+_LIST = Subcommand(
+    "list",
+    "",
+    "list the tokens that this host has created",
+    _list,
+    "List the tokens of a secure cluster that this admin host has created.",
+    (OUTPUT,),
+    examples=("", "-o json"),
+    details="""
+JSON: [{id, state: valid | expired | used up | revoked, expires (ISO 8601), uses, max_uses, hosts,
+absence (in seconds, or null)}].""",
+)
+_REVOKE = Subcommand(
+    "revoke",
+    "ID",
+    "make a token invalid",
+    _revoke,
+    "Revoke a token of a secure cluster, by its ID or its text, on the host that has created it.",
+    examples=("3f9a1c07b2d4",),
+    details="Hosts that have joined with it stay members.",
+)
+COMMAND = ParentCommand(
+    "token",
+    "Print a token that a new host needs to join this switch's cluster, or list or revoke tokens.",
+    (_CREATE, _LIST, _REVOKE),
+    (RUN_DIR,),
     """
     A$ appswitch up --node-interface eth0 --secure
     A$ appswitch token --ttl 1h --host 'web-*'
     B$ appswitch up --join TOKEN --node-name web-1
 
-A token is a secret: keep files that contain it at mode 0600. Only root and the switch's user can print one.
-
-In a secure cluster each call creates a new token, on an admin host. That host must be up when the token is used, and
-only there can it be listed and revoked, by its ID or its text.
-
-Use --ephemeral for a group that scales automatically. The removal of an absent host keeps the token valid.
-
-Without --secure there is one token, and it has no limits. It contains the cluster's key, so anyone who has it can do
-all that a member can.
-
-JSON of list: [{id, state: valid | expired | used up | revoked, expires (ISO 8601), uses, max_uses, hosts,
-absence (in seconds, or null)}].""",
-    takes_args=True,
+A token is a secret: keep files that contain it at mode 0600. Only root and the switch's user can print one.""",
+    default="create",
+    tolerated=(OUTPUT,),
+    main=main,
 )

@@ -15,14 +15,15 @@ from contextlib import suppress
 from appswitch.cli.ask import ask, ask_own, require_capability
 from appswitch.cli.key_replacement import SETTLE_TIME, replace_keys
 from appswitch.cli.main import print_result, print_status, warn
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.options import OUTPUT, RUN_DIR, Option, Values
 from appswitch.cli.output import Row, printable, report
+from appswitch.cli.subcommands import ParentCommand, Subcommand
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, GetTrustStatus, ListMembers, ManageTrust
 from appswitch.model import capabilities
 from appswitch.text import saved_text
 
-_FORCE = Option("--force", help="enforce or rotate even if some hosts are not ready, and so may be cut off")
+_FORCE = Option("--force", help="do it even if some hosts are not ready, and so may be cut off")
 #: The numbers of the last two stages.
 _ENCRYPTING, _ENFORCED = 1, 2
 _EXIT_UNCONFIRMED = 3
@@ -40,26 +41,16 @@ _STAGE_MESSAGES = {
 }
 
 
-def main(values: Values) -> int:
-    match values.args:
-        case [] | ["status"]:
-            return _show_trust(values, ask(values, GetTrustStatus()))
-        case ["init"]:
-            ask_own(values, ManageTrust(action="init"))
-            _wait_until(lambda: all(map(_has_enrolled_or_failed, ask(values, GetTrustStatus())["hosts"])))
-            status = ask(values, GetTrustStatus())
-            waiting = any(host["state"] == "waiting" for host in status["hosts"])
-            return _show_trust(values, status) or (_EXIT_UNCONFIRMED if waiting else 0)
-        case ["enforce"]:
-            return _enforce(values)
-        case ["rotate"]:
-            return _rotate(values)
-        case ["export", path]:
-            return _export(values, path)
-        case ["import", path]:
-            ask_own(values, ManageTrust(action="import", pem=_read_authority(path)))
-            return print_status("This host is an admin now.")
-    raise UsageError("unknown subcommand: give none, init, enforce, rotate, export FILE or import FILE")
+def _status(values: Values, _: list[str]) -> int:
+    return _show_trust(values, ask(values, GetTrustStatus()))
+
+
+def _init(values: Values, _: list[str]) -> int:
+    ask_own(values, ManageTrust(action="init"))
+    _wait_until(lambda: all(map(_has_enrolled_or_failed, ask(values, GetTrustStatus())["hosts"])))
+    status = ask(values, GetTrustStatus())
+    waiting = any(host["state"] == "waiting" for host in status["hosts"])
+    return _show_trust(values, status) or (_EXIT_UNCONFIRMED if waiting else 0)
 
 
 def _has_enrolled_or_failed(host: Row) -> bool:
@@ -100,7 +91,7 @@ def _check_readiness(values: Values) -> Row:
     return readiness
 
 
-def _enforce(values: Values) -> int:
+def _enforce(values: Values, _: list[str]) -> int:
     """Move all hosts' traffic into the tunnel, make them reject other traffic, and replace the cluster's keys."""
     force, readiness = values.flag("--force"), _check_readiness(values)
     if readiness["stage"] != "enforced":
@@ -124,7 +115,7 @@ def _enforce(values: Values) -> int:
     return _show_trust(values, ask(values, GetTrustStatus())) or report_unconfirmed(unconfirmed, "is cut off")
 
 
-def _rotate(values: Values) -> int:
+def _rotate(values: Values, _: list[str]) -> int:
     """Replace the authority and then the cluster's keys, or finish doing so."""
     require_capability(values, "trust rotate", capabilities.FLEETS)
     before, deadline = ask(values, GetTrustStatus()), time.monotonic() + _STEP_TIMEOUT
@@ -174,8 +165,9 @@ def _wait_until(is_done: Callable[[], object]) -> bool:
     return True
 
 
-def _export(values: Values, path: str) -> int:
+def _export(values: Values, args: list[str]) -> int:
     """Write the authority's certificate and private key to a new file of mode 0600, or to standard output."""
+    [path] = args
     text = ask_own(values, ManageTrust(action="export"))
     if path == "-":
         return print_result(text.rstrip())
@@ -192,6 +184,11 @@ def _export(values: Values, path: str) -> int:
     return print_status(f"The authority is saved in {path}. Anyone who has that file controls the cluster.")
 
 
+def _import(values: Values, args: list[str]) -> int:
+    ask_own(values, ManageTrust(action="import", pem=_read_authority(args[0])))
+    return print_status("This host is an admin now.")
+
+
 def _read_authority(path: str) -> str:
     try:
         with open(sys.stdin.fileno() if path == "-" else path, "rb", closefd=path != "-") as file:
@@ -205,30 +202,83 @@ def _read_authority(path: str) -> str:
     return text
 
 
-COMMAND = Command(
-    "trust",
-    "[init | enforce | rotate | export FILE | import FILE] [OPTIONS]",
-    "Show the hosts' certificates, make a running cluster secure, or copy or replace its authority.",
-    (_FORCE, OUTPUT, RUN_DIR),
-    main,
-    """
-    init           make this host the admin; all members get certificates
-    enforce        move all traffic into the tunnel, and accept nothing else
-    rotate         replace the authority: old copies of its key lose their power
-    export FILE    save the authority's certificate and key (- for stdout)
-    import FILE    make this host an admin, too (- for stdin)
-
-A new cluster needs only `appswitch up --secure`. To convert a running one, upgrade all hosts, run init, compare the
-fingerprints that `appswitch trust` shows on the hosts, and run enforce. Open connections stay. Each step can be
-repeated if it was interrupted. enforce ends by replacing the cluster's keys with a new one.
-
-rotate keeps all connections. Afterwards this host is the only admin, earlier tokens are invalid, and hosts that were
-away must join again. Repeat it if it was interrupted.
-
-Exit code 3: done, but a host was away, or has not enrolled or confirmed.
-
+_RESULT = "It prints what `appswitch trust status` does."
+_STATUS = Subcommand(
+    "status",
+    "",
+    "show the hosts' certificates and tunnels",
+    _status,
+    "Show whether the cluster is secure, and each host's certificate and tunnel.",
+    (OUTPUT,),
+    examples=("", "-o json"),
+    details="""
 JSON: {stage: off | enrolling | encrypting | enforced, authority (its fingerprint), clear_connections, problems,
 hosts: [{name, state: enrolled | waiting | removed (or it has left) | away (during rotate), admin, tunnel, fingerprint,
 problems}], absent (true if this host was removed for its absence)}.""",
-    takes_args=True,
+)
+_INIT = Subcommand(
+    "init",
+    "",
+    "make this host the admin; all members get certificates",
+    _init,
+    "Make this host the admin of a running cluster, and give each member a certificate.",
+    (OUTPUT,),
+    details=f"""
+Traffic is not encrypted until `appswitch trust enforce`. {_RESULT}
+
+Exit code 3: done, but a host has not enrolled.""",
+)
+_ENFORCE = Subcommand(
+    "enforce",
+    "",
+    "move all traffic into the tunnel, and accept nothing else",
+    _enforce,
+    "Move all traffic between hosts into the tunnel, and accept nothing else.",
+    (_FORCE, OUTPUT),
+    details=f"""
+Open connections stay. It ends by replacing the cluster's keys with a new one. {_RESULT}
+
+Exit code 3: done, but a host has not confirmed.""",
+)
+_ROTATE = Subcommand(
+    "rotate",
+    "",
+    "replace the authority: old copies of its key lose their power",
+    _rotate,
+    "Replace the authority, so that old copies of its key lose their power.",
+    (_FORCE, OUTPUT),
+    details=f"""
+All connections stay. Afterwards this host is the only admin, earlier tokens are invalid, and hosts that were away must
+join again. Repeat it if it was interrupted. {_RESULT}
+
+Exit code 3: done, but a host was away, or has not confirmed.""",
+)
+_EXPORT = Subcommand(
+    "export",
+    "FILE",
+    "save the authority's certificate and key",
+    _export,
+    "Save the authority's certificate and key in a new file, or print them if FILE is `-`.",
+    examples=("authority.pem",),
+    details="Anyone who has that file controls the cluster.",
+)
+_IMPORT = Subcommand(
+    "import",
+    "FILE",
+    "make this host an admin, too",
+    _import,
+    "Make this host an admin too, with a file from `appswitch trust export`. FILE may be `-` for standard input.",
+    examples=("authority.pem",),
+)
+COMMAND = ParentCommand(
+    "trust",
+    "Show the hosts' certificates, make a running cluster secure, or copy or replace its authority.",
+    (_STATUS, _INIT, _ENFORCE, _ROTATE, _EXPORT, _IMPORT),
+    (RUN_DIR,),
+    """
+A new cluster needs only `appswitch up --secure`. To convert a running one, upgrade all hosts, run init, compare the
+fingerprints that `appswitch trust` shows on the hosts, and run enforce. Each step can be repeated if it was
+interrupted.""",
+    default="status",
+    tolerated=(_FORCE, OUTPUT),
 )

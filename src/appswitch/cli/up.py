@@ -12,7 +12,7 @@ from appswitch.cli.logout import logout_warning
 from appswitch.cli.main import disable_features, print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.settings import already_up, saved, startup
-from appswitch.cli.settings.sources import CONFIG, Config, collect
+from appswitch.cli.settings.sources import CONFIG, OPTION_GROUPS, Config, collect
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -188,4 +188,5 @@ old one keeps running, and the exit code is 1. If no switch is up, one is starte
 A running switch can join a cluster and add --metrics. Any other setting that differs from its own is an error (exit
 code 1), even with --upgrade. Run `appswitch down` and then `up` to apply it.
 Settings can also come from the environment or a file: see `appswitch config --help`.""",
+    option_groups={"Starting": "--foreground --upgrade --keep-settings --reset --config", **OPTION_GROUPS},
 )

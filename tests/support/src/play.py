@@ -18,10 +18,15 @@ sys.path.insert(0, sys.argv[1])
 from appswitch.cli import config, main
 
 
+def accepted_options(found: Any) -> Any:
+    """Return the options of a command and its subcommands. In released versions, subcommands have none of their own."""
+    return getattr(found, "accepted_options", found.options)
+
+
 def command(name: str) -> dict[str, Any]:
     found = import_module(f"appswitch.cli.{name}").COMMAND
     options = {}
-    for option in found.options:
+    for option in accepted_options(found):
         options[option.name] = {key: getattr(option, key) for key in ("many", "short", "optional", "choices")}
         options[option.name]["value"] = bool(option.metavar)
     # Released versions call these two attributes `words` and `wrong`.
@@ -58,7 +63,9 @@ def play(argv: list[str], env: dict[str, str]) -> dict[str, Any]:
 
 
 settings = [
-    option.name[2:] for option in config.COMMAND.options if option.name not in ("--config", "--output", "--run-dir")
+    option.name[2:]
+    for option in accepted_options(config.COMMAND)
+    if option.name not in ("--config", "--output", "--run-dir")
 ]
 found = {
     "commands": {name: command(name) for name in main.COMMANDS},

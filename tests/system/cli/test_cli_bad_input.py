@@ -32,7 +32,9 @@ WORDS = st.text(st.characters(exclude_characters="\0"), max_size=30) | st.binary
 )
 #: Texts that are almost right.
 NEARLY = st.from_regex(r"[0-9a-z.:%/\[\]_=,-]{0,20}", fullmatch=True) | WORDS
-OPTIONS = sorted({option.name for command in COMMANDS for option in command.options} | {"--help", "-o", "-h", "--"})
+OPTIONS = sorted(
+    {option.name for command in COMMANDS for option in command.accepted_options} | {"--help", "-o", "-h", "--"}
+)
 
 
 def sentence(text: str) -> None:

@@ -5,13 +5,14 @@ import pty
 import select
 import subprocess
 from collections.abc import Callable, Iterator
-from importlib import import_module
 from pathlib import Path
 
 import pytest
 
+from appswitch.cli import help
 from appswitch.cli.completion import complete
 from appswitch.cli.main import COMMANDS
+from appswitch.cli.options import all_options
 from support import modes
 from support.command import installed_command
 from support.needs import need
@@ -37,9 +38,11 @@ def offered(line: str) -> list[str]:
 
 def test_every_command_and_option_is_offered() -> None:
     assert offered("") == offered("help ") == list(COMMANDS)
-    for name in COMMANDS:
-        options = import_module(f"appswitch.cli.{name}").COMMAND.options
-        assert {option.name for option in options} < set(offered(f"{name} -"))
+    for command in help.topics(COMMANDS):
+        expected = [option.name for option in all_options(command.options)]
+        assert offered(f"{command.name} -") == expected
+        if command.subcommands:
+            assert offered(f"{command.name} ") == list(command.subcommands)
 
 
 @pytest.mark.parametrize(
@@ -62,10 +65,14 @@ def test_every_command_and_option_is_offered() -> None:
         ("container install d", "docker"),
         ("policy apply ", "<files>"),
         ("policy test ", "webshop"),
-        ("policy history ", ""),
+        ("policy history ", "--output --run-dir --switch --help"),
         ("policy sug", "suggest"),
-        ("policy suggest ", ""),
+        ("policy suggest --allow-list ", "webshop"),
         ("policy suggest --si", "--since"),
+        ("app --as a logs --f", "--follow --file"),
+        ("app run ", "<programs>"),
+        ("app export ", "systemd"),
+        ("app nonsense ", ""),
         ("nonsense ", ""),
     ],
 )

@@ -66,16 +66,15 @@ def test_help_options_are_recognized(word: str) -> None:
     assert read(RUN, ["program", word]) is not None, "that is the program's own"
 
 
-@pytest.mark.parametrize("name", cli_main.COMMANDS)
-def test_every_command_explains_all_its_options(name: str) -> None:
-    command = __import__(f"appswitch.cli.{name}", fromlist=["COMMAND"]).COMMAND
+@pytest.mark.parametrize("command", list(help.topics(cli_main.COMMANDS)), ids=lambda command: command.name)
+def test_every_command_explains_all_its_options(command: Command) -> None:
     text = help.help_text(command)
-    assert text.startswith(f"Usage: appswitch {name}")
+    assert text.startswith(f"Usage: appswitch {command.name}")
     assert all(option.name in text and option.help for option in (*command.options, HELP))
     assert max(map(len, text.splitlines())) <= 80
-    assert text.index("Examples:") < text.index("Options:")
+    assert text.index("Examples:") < text.index("-h, --help")
     for example in help.examples(command):
-        assert read(command, shlex.split(example)[2:]) is not None
+        assert read(command, shlex.split(example)[1 + len(command.name.split()) :]) is not None
 
 
 def test_the_overview_has_every_command_in_one_group_and_fits_a_terminal() -> None:

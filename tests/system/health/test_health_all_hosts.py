@@ -71,5 +71,5 @@ def test_a_host_that_misses_a_change_of_keys_is_named(
 
     monkeypatch.setattr(key_changes, "CONFIRM_TIMEOUT", 0)
     monkeypatch.setattr(ask, "connect_switch", lambda *_, **__: nullcontext(SimpleNamespace(request=request)))
-    assert key.main(options.read(key.COMMAND, ["use", key_name(b"n" * 32)])) == 3
+    assert key.COMMAND.main(options.read(key.COMMAND, ["use", key_name(b"n" * 32)])) == 3
     assert "not confirmed the change: silent" in capfd.readouterr().err

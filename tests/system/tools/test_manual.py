@@ -2,12 +2,11 @@
 
 import re
 import subprocess
-from importlib import import_module
 
 from packages import manual
 
+from appswitch.cli import help
 from appswitch.cli.main import COMMANDS
-from appswitch.cli.options import option_rows
 from support.needs import need
 
 
@@ -28,6 +27,9 @@ def test_the_pages_say_what_the_help_says() -> None:
     overview = shown(pages["appswitch.1"])
     for name, what in COMMANDS.items():
         assert plain(f"appswitch-{name}(1) {what}") in overview
-        command, page = import_module(f"appswitch.cli.{name}").COMMAND, shown(pages[f"appswitch-{name}.1"])
-        for text in (command.usage, command.summary, command.details, *map("".join, option_rows(command))):
+    for command in help.topics(COMMANDS):
+        page = shown(pages[f"appswitch-{command.name.replace(' ', '-')}.1"])
+        options = ["".join(row) for rows in help.option_sections(command).values() for row in rows]
+        subcommands = [f"{command.name}-{name}(1) {each.brief}" for name, each in command.subcommands.items()]
+        for text in (command.usage, command.summary, command.details, *options, *subcommands):
             assert plain(text) in page

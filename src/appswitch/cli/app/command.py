@@ -1,4 +1,4 @@
-"""`appswitch app`: declares the command, checks which options suit the subcommand, and dispatches to it.
+"""`appswitch app`: declares the command and its subcommands, and dispatches to them.
 
 A part is one entry of the application file. A copy is one running instance of that file.
 """
@@ -6,110 +6,193 @@ A part is one entry of the application file. A copy is one running instance of t
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from typing import NamedTuple
 
 from appswitch.cli.app import focus, inside, sandbox, start, stop, units, view
 from appswitch.cli.app.output import OutputClosed
 from appswitch.cli.main import print_stderr
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
+from appswitch.cli.options import OUTPUT, RUN_DIR, Option, Values
+from appswitch.cli.subcommands import ParentCommand, Subcommand
 from appswitch.control import restricted
 from appswitch.control.errors import SwitchError
 
+_FILE = Option("--file", "FILE", "the file, or its folder (default: app.toml, Procfile or Procfile.dev)")
+_AS = Option("--as", "NAME", "the copy's name (default: the application's, prefixed by a git worktree's name)")
+_ENV_FILE = Option(
+    "--env-file", "FILE", "read this instead of .env, or none; kept while it runs", short="-e", many=True
+)
+_HOST_PORTS = Option(
+    "--host-ports",
+    "PORTS",
+    "TCP ports of this machine's localhost to reach: 5432,6379, all or none; `up` remembers them",
+    many=True,
+)
+_READY_TIMEOUT = Option("--timeout", "TIME", "how long to wait for the parts to be ready (default: 5m)")
 
-class _Subcommand(NamedTuple):
-    """A subcommand. It accepts `options`, --file, --as and the options that select the switch."""
+_UP = Subcommand(
+    "up",
+    "[PART]...",
+    "start the application, or bring it up to date",
+    start.up,
+    "Start these parts and what they need, or all parts.",
+    (
+        Option("--detach", "", "return when all parts are ready, and leave them running", short="-d"),
+        Option("--only", "", "start only the named parts; the others run on other hosts"),
+        _READY_TIMEOUT,
+        _ENV_FILE,
+        _HOST_PORTS,
+        *sandbox.OPTIONS,
+    ),
+    examples=("", "-d", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
+    option_groups={
+        "Options": "--detach --only --timeout --env-file --host-ports",
+        "Sandbox options": " ".join(option.name for option in sandbox.OPTIONS),
+    },
+    details="""
+Without -d, it shows the output until Ctrl-C. Run again, it restarts the parts that have changed.
 
-    run: Callable[[Values, list[str]], int]
-    options: tuple[str, ...]
-    takes_args: bool = True
-    failure_code: int = 1
+After --sandbox, all parts and every `app run` in that folder are confined as by `appswitch run --sandbox`. Each of
+its options is remembered until you give it again. `up` then refuses edits that would widen the sandbox. Inside,
+`app ps`, `logs` and `restart` work for that copy.
 
+Exit code 1: a part has failed or is not ready in time.""",
+)
+_DOWN = Subcommand(
+    "down",
+    "[PART]...",
+    "stop the application, or some of its parts",
+    stop.down,
+    "Stop these parts, or all parts, in the reverse order of their start.",
+    (Option("--timeout", "TIME", "how long to wait for the parts to exit (default: 10s)"),),
+    examples=("", "worker", "--as review.shop"),
+)
+_RESTART = Subcommand(
+    "restart",
+    "[PART]...",
+    "read the file again, and restart parts",
+    start.restart,
+    "Read the application's file again, and restart these parts, or all parts.",
+    (_READY_TIMEOUT, _ENV_FILE),
+    examples=("", "api"),
+    details="""
+Inside a sandbox, it does not read the file again.
 
-_SANDBOX_OPTIONS = tuple(option.name for option in sandbox.OPTIONS)
-_SUBCOMMANDS = {
-    "up": _Subcommand(start.up, ("--env-file", "--detach", "--host-ports", "--only", "--timeout", *_SANDBOX_OPTIONS)),
-    "down": _Subcommand(stop.down, ("--timeout",)),
-    "restart": _Subcommand(start.restart, ("--env-file", "--timeout")),
-    "logs": _Subcommand(view.show_logs, ("--follow", "--tail")),
-    "ps": _Subcommand(view.ps, ("--all", "--output"), takes_args=False),
-    "focus": _Subcommand(focus.focus, ("--no-forward", "--output")),
-    "run": _Subcommand(start.run, ("--env-file", "--host-ports", "--timeout"), failure_code=125),
-    "exec": _Subcommand(units.exec_part, ("--env-file", "--host-ports", "--instance", "--marker"), failure_code=125),
-    "check": _Subcommand(view.check, ("--env-file", "--output"), takes_args=False),
-    "export": _Subcommand(units.export, ("--env-file", "--only", "--to", "--user")),
-}
-_SYNONYMS = {"start": "up", "stop": "down", "status": "ps", "ls": "ps", "config": "check"}
+Exit code 1: a part has failed or is not ready in time.""",
+)
+_LOGS = Subcommand(
+    "logs",
+    "[PART]...",
+    "print the parts' output",
+    view.show_logs,
+    "Print the output of these parts, or of all parts.",
+    (
+        Option("--follow", "", "keep printing new lines", short="-f"),
+        Option("--tail", "N", "print only the last N lines of each part", short="-n"),
+    ),
+    examples=("", "-f api", "-n 20 web worker"),
+)
+_PS = Subcommand(
+    "ps",
+    "",
+    "list the parts, their states, ports and links",
+    view.ps,
+    "List the parts of this folder's copy, with their states, ports and links.",
+    (Option("--all", "", "list all your copies of all applications", short="-a"), OUTPUT),
+    examples=("", "--all", "-o json"),
+    details="JSON: [{app, folder, part, name, state, detail, pid, ports, links, focused, localhost}].",
+)
+_FOCUS = Subcommand(
+    "focus",
+    "[NAME]",
+    "lead this machine's localhost to one copy",
+    focus.focus,
+    "Lead this machine's localhost to the TCP ports of the named copy, or of this folder's.",
+    (Option("--no-forward", "", "only for the ports of `open` and `expose`; ends an earlier forwarding"), OUTPUT),
+    examples=("", "review.shop"),
+    details="JSON: [{app, port, name, problem}].",
+)
+_RUN = Subcommand(
+    "run",
+    "[--] CMD [ARG]...",
+    "run a command inside the application",
+    start.run,
+    "Run a command inside the application, where it reaches the parts by name and at localhost.",
+    (_READY_TIMEOUT, _ENV_FILE, _HOST_PORTS),
+    examples=("-- pytest", "-- psql -h db"),
+    details="""
+If the application is down, this starts it for as long as the command runs.
+
+The exit code is the command's, or 125 if AppSwitch itself fails.""",
+)
+_EXEC = Subcommand(
+    "exec",
+    "PART [--] [CMD] [ARG]...",
+    "become one part, for a debugger or a unit",
+    units.exec_part,
+    "Wait for what a part needs, and then become that part. CMD replaces its command.",
+    (
+        Option("--instance", "N", "the instance's number (default: 1)"),
+        Option("--marker", "", "used by exported units to announce that the part is ready"),
+        _ENV_FILE,
+        _HOST_PORTS,
+    ),
+    examples=("api", "api -- python3 -m pdb api.py"),
+    details="The exit code is the command's, or 125 if AppSwitch itself fails.",
+)
+_CHECK = Subcommand(
+    "check",
+    "",
+    "check the file, and list its parts",
+    view.check,
+    "Check the application's file, and list its parts. Nothing is started.",
+    (_ENV_FILE, OUTPUT),
+    examples=("", "--file Procfile.dev"),
+    details="JSON: [{app, part, name, kind, instances, needs, links, folder, command}].",
+)
+_EXPORT = Subcommand(
+    "export",
+    "systemd [PART]...",
+    "write a systemd unit for each part",
+    units.export,
+    "Write a systemd unit for each of these parts and what they need, or for all parts.",
+    (
+        Option("--only", "", "export only the named parts; the others run on other hosts"),
+        Option("--to", "DIR", "where to write the units (default: systemd's folder)"),
+        Option("--user", "USER", "write system units that run as this user"),
+        _ENV_FILE,
+    ),
+    examples=("systemd", "systemd --user shop --only web api"),
+)
 
 
 def main(values: Values) -> int:
-    name, *args = values.args or [""]
-    if name not in _SUBCOMMANDS:
-        hint = f" (did you mean {_SYNONYMS[name]}?)" if name in _SYNONYMS else suggestion(name, _SUBCOMMANDS)
-        problem = f"unknown subcommand {name[:80]!r}{hint}" if name else "missing subcommand"
-        raise UsageError(f"{problem}: use {', '.join(_SUBCOMMANDS)}")
-    subcommand = _SUBCOMMANDS[name]
-    all_options = {option for other in _SUBCOMMANDS.values() for option in other.options}
-    for option in sorted(all_options.difference(subcommand.options)):
-        if values.flag(option):
-            accepted_by = ", ".join(other for other in _SUBCOMMANDS if option in _SUBCOMMANDS[other].options)
-            hint = {"--follow": "; --file names the file"}.get(option, "")
-            hint = "; write -- before the command" if name in ("run", "exec") else hint
-            raise UsageError(f"{option} applies only to {accepted_by}{hint}")
-    if args and not subcommand.takes_args:
-        raise UsageError(f"unexpected argument {args[0]!r}")
+    subcommand, args = COMMAND.resolve(values)
     try:
         if restricted.is_inside(os.environ):
-            return inside.run(name, values, args)
+            return inside.run(subcommand.name, values, args)
         return subcommand.run(values, args)
     except SwitchError as error:
-        return print_stderr(str(error), subcommand.failure_code)
+        return print_stderr(str(error), 125 if subcommand in (_RUN, _EXEC) else 1)
     except OutputClosed:
         return 1
 
 
-COMMAND = Command(
+COMMAND = ParentCommand(
     "app",
-    "up | down | restart | logs | ps | focus | run | exec | check | export",
     "Run the application that app.toml or a Procfile describes. Each copy has its own localhost.",
     (
-        Option("--detach", "", "up: return when all parts are ready, and leave them running", short="-d"),
-        Option("--only", "", "up, export: only the named parts; the others run on other hosts"),
-        Option(
-            "--host-ports",
-            "PORTS",
-            "up, run, exec: TCP ports of this machine's localhost to reach: 5432,6379, all or none; up remembers them",
-            many=True,
-        ),
-        *sandbox.OPTIONS,
-        Option("--timeout", "TIME", "timeout for the parts to be ready (default: 5m); down: to exit (default: 10s)"),
-        Option("--follow", "", "logs: keep printing new lines", short="-f"),
-        Option("--tail", "N", "logs: only the last N lines of each part", short="-n"),
-        Option("--all", "", "ps: all your copies of all applications", short="-a"),
-        Option("--no-forward", "", "focus: only for the ports of `open` and `expose`; ends an earlier forwarding"),
-        Option("--instance", "N", "exec: the instance's number (default: 1)"),
-        Option("--marker", "", "exec: used by exported units to announce that the part is ready"),
-        Option("--to", "DIR", "export: where to write the units (default: systemd's folder)"),
-        Option("--user", "USER", "export: write system units that run as this user"),
-        Option("--file", "FILE", "the file, or its folder (default: app.toml, Procfile or Procfile.dev)"),
-        Option("--env-file", "FILE", "read this instead of .env, or none; kept while it runs", short="-e", many=True),
-        Option("--as", "NAME", "the copy's name (default: the application's, prefixed by a git worktree's name)"),
-        OUTPUT,
-        RUN_DIR,
+        _UP,
+        _DOWN,
+        _RESTART,
+        _LOGS,
+        _PS,
+        _FOCUS,
+        _RUN,
+        _EXEC,
+        _CHECK,
+        _EXPORT,
     ),
-    main,
+    (_FILE, _AS, RUN_DIR),
     """
-    up [PART]...         start these parts and what they need, or all
-    down [PART]...       stop them, in reverse order
-    restart [PART]...    read the file again, and restart them
-    logs [PART]...       print their output
-    ps                   list the parts, their states, ports and links
-    focus [NAME]         lead this machine's localhost to this copy's TCP ports
-    run -- CMD...        run a command inside the application
-    exec PART [-- CMD]   become one part, for a debugger or a unit
-    check                check the file, and list its parts
-    export systemd [PART]...   write a unit for each part
-
 A file looks like this (docs/apps.md):
 
     name = "shop"
@@ -118,19 +201,15 @@ A file looks like this (docs/apps.md):
     [web]
     run = "npm run dev"
     needs = ["db"]     # it starts when db listens
-    open = 5173        # http://shop.localhost:5173
-
-Without -d, `up` shows the output until Ctrl-C. Run again, it restarts the parts that have changed.
-If the application is down, `run` starts it for as long as the command runs.
-
-After `up --sandbox`, all parts and every `run` in that folder are confined as by `appswitch run --sandbox`. Each of
-its options is remembered until you give it again. `up` then refuses edits that would widen the sandbox. Inside,
-`ps`, `logs` and `restart` work for that copy, and `restart` does not read the file again.
-
-Exit code 1: a part has failed or is not ready in time. `run` and `exec` exit as their command does, or with 125.
-
-JSON: ps: [{app, folder, part, name, state, detail, pid, ports, links, focused, localhost}]; focus: [{app, port, name,
-problem}]; check: [{app, part, name, kind, instances, needs, links, folder, command}].""",
-    takes_args=True,
+    open = 5173        # http://shop.localhost:5173""",
+    hints={
+        "start": "up",
+        "stop": "down",
+        "status": "ps",
+        "ls": "ps",
+        "config": "check",
+        "--follow": "--file names the file",
+    },
+    main=main,
     starts_command=lambda args: (args[0], len(args)) in (("run", 2), ("exec", 3)),
 )

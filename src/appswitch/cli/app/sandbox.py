@@ -33,19 +33,19 @@ _ACCEPT = "--accept-changes"
 _PROXY = "--egress-proxy"
 _PASSWORD_FILE = "--egress-proxy-password-file"
 _SETTINGS = (
-    Option("--read", "PATH", "up: let the sandbox read this too, or none", many=True),
-    Option("--write", "PATH", "up: let the sandbox write this too, or none", many=True),
-    Option("--hide", "PATH", "up: keep this from the sandbox, or none", many=True),
-    Option("--pass-env", "NAME", "up: pass this variable of your shell into the sandbox, or none", many=True),
-    Option("--egress-allow", "DEST[:PORTS]", "up: let the sandbox reach this, or @FILE, or none", many=True),
-    Option("--egress-report", "no", "up: print each destination that the sandbox is denied", optional=True),
-    Option(_PROXY, "URL", "up: connect the sandbox to the outside through this HTTP proxy, or none"),
-    Option(_PASSWORD_FILE, "FILE", "up: read the password for the user in --egress-proxy from this file"),
-    Option(_ACCEPT, "", "up: accept edits of the application's files that widen the sandbox"),
+    Option("--read", "PATH", "let the sandbox read this too, or none", many=True),
+    Option("--write", "PATH", "let the sandbox write this too, or none", many=True),
+    Option("--hide", "PATH", "keep this from the sandbox, or none", many=True),
+    Option("--pass-env", "NAME", "pass this variable of your shell into the sandbox, or none", many=True),
+    Option("--egress-allow", "DEST[:PORTS]", "let the sandbox reach this, or @FILE, or none", many=True),
+    Option("--egress-report", "no", "print each destination that the sandbox is denied", optional=True),
+    Option(_PROXY, "URL", "connect the sandbox to the outside through this HTTP proxy, or none"),
+    Option(_PASSWORD_FILE, "FILE", "read the password for the user in --egress-proxy from this file"),
+    Option(_ACCEPT, "", "accept edits of the application's files that widen the sandbox"),
 )
 OPTIONS = (
-    Option(_ON, "", "up: confine all parts and `app run` to this folder; remembered with its options"),
-    Option(_OFF, "", "up: end that confinement"),
+    Option(_ON, "", "confine all parts and `app run` to this folder; remembered with its options"),
+    Option(_OFF, "", "end that confinement"),
     *_SETTINGS,
 )
 

@@ -106,8 +106,6 @@ def restart(values: Values, args: list[str]) -> int:
 
 def run(values: Values, command: list[str]) -> int:
     """Run a command inside the application. If the application is down, start it for the command's duration."""
-    if not command:
-        raise UsageError("missing command: appswitch app run -- CMD [ARG]...")
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
     run_dir = app_copy.ensure_switch(values, plan)
     request = StartRequest(

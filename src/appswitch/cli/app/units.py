@@ -130,8 +130,6 @@ def exec_part(values: Values, args: list[str]) -> int:
 
     With --marker, wait for the part itself, then run an idle program whose presence announces that the part is ready.
     """
-    if not args:
-        raise UsageError("missing part: appswitch app exec PART [-- CMD [ARG]...]")
     plan = app_copy.load_running(values)
     keys = plan.select(args[:1])
     if len(keys) != 1:

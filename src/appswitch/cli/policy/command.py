@@ -13,10 +13,11 @@ from base64 import b64encode
 
 from appswitch.cli.ask import ask, connect_switch
 from appswitch.cli.main import print_result, print_status, print_stderr, warn
-from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
+from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values
 from appswitch.cli.output import Row, local_time, report
 from appswitch.cli.policy.report import MAX_PAIRS, Inventory, format_pair
 from appswitch.cli.settings.file import decode
+from appswitch.cli.subcommands import ParentCommand, Subcommand
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, ListMembers, ManagePolicy
@@ -29,7 +30,6 @@ from appswitch.model.policy.versions import MAX_PACKED_SIZE, compress, is_behind
 from appswitch.text.diagnostics import one_line
 from appswitch.text.documents import indented
 
-_USAGE = "suggest | check FILE | apply FILE | show [VERSION] | history | rollback [VERSION] | test CLIENT SERVICE:PORT"
 _NO_POLICY = "There is no policy: the group rule decides."
 _MAX_LINES = 50  # of one list
 _FEW_CHANGES = 10  # a longer list of changes gets an explanation
@@ -40,37 +40,11 @@ _DEFAULT_SINCE, _MAX_SINCE = "1h", 1e9
 _ROLLOUT_TIMEOUT, _POLL_INTERVAL = 20.0, 0.1
 
 
-def main(values: Values) -> int:
-    actions = {  # the handler, and its minimum and maximum number of arguments
-        "suggest": (_suggest, 0, int(values.flag(_ALLOW_LIST))),
-        "check": (_check, 1, 1),
-        "apply": (_apply, 1, 1),
-        "show": (_show, 0, 1),
-        "history": (_history, 0, 0),
-        "rollback": (_rollback, 0, 1),
-        "test": (_test, 2, 2),
-    }
-    action, *args = values.args or [""]
-    if action not in actions:
-        raise UsageError(f"expected a subcommand{suggestion(action, actions)}: {_USAGE}")
-    handler, min_args, max_args = actions[action]
-    if not min_args <= len(args) <= max_args:
-        if action == "suggest":
-            raise UsageError(f"write policy suggest, or policy suggest {_ALLOW_LIST} [PROGRAM]")
-        raise UsageError(f"write policy {next(each for each in _USAGE.split(' | ') if each.startswith(action))}")
-    if values.flag("--cut") and action not in ("apply", "rollback"):
-        raise UsageError("--cut applies only to apply and rollback")
-    if values.flag(_ALLOW_UNKNOWN) and action not in ("check", "apply", "rollback"):
-        raise UsageError(f"{_ALLOW_UNKNOWN} applies only to check and apply")
-    for option in ("--since", _ALLOW_LIST):
-        if values.flag(option) and action != "suggest":
-            raise UsageError(f"{option} applies only to suggest")
-    return handler(values, args)
-
-
 def _suggest(values: Values, args: list[str]) -> int:
     from appswitch.cli.policy.observed import observe  # imported late, because it loads parts of the switch
 
+    if args and not values.flag(_ALLOW_LIST):
+        raise UsageError(f"write policy suggest, or policy suggest {_ALLOW_LIST} [PROGRAM]")
     if not values.flag("--since"):
         values.put("--since", _DEFAULT_SINCE)
     if values.flag(_ALLOW_LIST):
@@ -370,31 +344,104 @@ def _plural(number: int, noun: str) -> str:
     return f"{number} {noun}{'s' * (number != 1)}"
 
 
-COMMAND = Command(
-    "policy",
-    "suggest | check | apply | show | history | rollback | test ... [OPTIONS]",
-    "Manage the access policy: one TOML document for all hosts, with its own tests.",
-    (
-        Option("--since", "TIME", f"suggest: use the flows of the last 10m, 2d, … (default: {_DEFAULT_SINCE})"),
-        Option(_ALLOW_LIST, help="suggest: print one program's list for `run --egress-allow @FILE`"),
-        Option("--cut", help="apply, rollback: also close the open connections that it denies"),
-        Option(_ALLOW_UNKNOWN, help="check, apply: warn of unknown keys instead of refusing them"),
-        OUTPUT,
-        RUN_DIR,
-    ),
-    main,
-    """
-    suggest              print a policy that allows only the flows seen
-    suggest --allow-list [PROGRAM]   print the outside names that it used
-    check FILE           run its tests, and show what it would change
-    apply FILE           the same, then enforce it on all hosts
-    show [VERSION]       print the document
-    history              list the last 10 versions
-    rollback [VERSION]   apply the previous version, or this one, again
-    test CLIENT SERVICE:PORT[/udp]   ask about two running programs
+_CUT = Option("--cut", help="also close the open connections that it denies")
+_UNKNOWN_KEYS = Option(_ALLOW_UNKNOWN, help="warn of unknown keys instead of refusing them")
+_APPLY_DETAILS = """Only root and the switch's user can do this.
 
-FILE may be `-` for standard input. Version 0 is the group rule. `test` takes names, addresses, IDs, outside:ADDRESS
-or outside:DOMAIN. A document looks like this (docs/policy.md):
+Exit code 1: the document is rejected. Exit code 3: it is applied, but a host has not saved it, or --cut could not
+judge a connection.
+
+JSON: that of `appswitch policy check`, and {version, id, cut, missing: [host], unjudged: [{host, text}], synced}."""
+_SUGGEST = Subcommand(
+    "suggest",
+    "[PROGRAM]",
+    "print a policy or an allow list from the flows seen",
+    _suggest,
+    "Print a policy that allows only the flows seen, or the outside names that one program has used.",
+    (
+        Option("--since", "TIME", f"use the flows of the last 10m, 2d, … (default: {_DEFAULT_SINCE})"),
+        Option(_ALLOW_LIST, help="print one program's list for `run --egress-allow @FILE`"),
+    ),
+    examples=("--since 1h > policy.toml", "--allow-list agent > allowed.txt"),
+    details="""
+It reads the flows and open connections of all hosts, and warns if they do not cover the period. Review its output
+before you apply it. With --allow-list, PROGRAM is a name or ID on this host, also of one that has exited. The default
+is the last that ran with --egress-audit.
+
+JSON: {text, warnings: [text]}, and with --allow-list {program, entries: [text], denied: [text]} too.""",
+)
+_CHECK = Subcommand(
+    "check",
+    "FILE",
+    "run a policy's tests, and show what it would change",
+    _check,
+    "Run a policy's tests, and show what it would change. FILE may be `-` for standard input.",
+    (_UNKNOWN_KEYS,),
+    examples=("policy.toml",),
+    details="""
+Exit code 1: the document is rejected.
+
+JSON: {rules, owners, tests, errors and warnings: [{line, column, text}], changes: [{client, server, port, protocol,
+before, after, rule, line}], losses: [{program (null: a gateway), host, reason}], replaces (an id)}.""",
+)
+_APPLY = Subcommand(
+    "apply",
+    "FILE",
+    "check a policy, then enforce it on all hosts",
+    _apply,
+    "Check a policy, then enforce it on all hosts. FILE may be `-` for standard input.",
+    (_CUT, _UNKNOWN_KEYS),
+    examples=("policy.toml", "--cut policy.toml"),
+    details=_APPLY_DETAILS,
+)
+_SHOW = Subcommand(
+    "show",
+    "[VERSION]",
+    "print the policy in force, or an earlier one",
+    _show,
+    "Print the document of the policy in force, or of this version.",
+    examples=("", "3 > old.toml"),
+    details="JSON: one entry of `appswitch policy history` with its text, or null.",
+)
+_HISTORY = Subcommand(
+    "history",
+    "",
+    "list the last 10 versions",
+    _history,
+    "List the last 10 versions of the policy, and who has applied them.",
+    details="JSON: [{version, id, current, overruled, cut, time, user, host, note}].",
+)
+_ROLLBACK = Subcommand(
+    "rollback",
+    "[VERSION]",
+    "apply an earlier version again",
+    _rollback,
+    "Apply the previous version, or this one, again. Version 0 is the group rule.",
+    (_CUT, _UNKNOWN_KEYS),
+    examples=("", "3 --cut"),
+    details=_APPLY_DETAILS,
+)
+_TEST = Subcommand(
+    "test",
+    "CLIENT SERVICE:PORT[/udp]",
+    "show the decision for two running programs",
+    _test,
+    "Show what the policy in force decides for a client and a service.",
+    examples=("web db:5432", "agent outside:example.com:443"),
+    details="""
+It takes names, addresses, IDs, outside:ADDRESS or outside:DOMAIN.
+
+Exit code 1: it finds only denials.
+
+JSON: [{client, server, port, protocol, hosts, decision: allowed | audited | denied, rule, line}].""",
+)
+COMMAND = ParentCommand(
+    "policy",
+    "Manage the access policy: one TOML document for all hosts, with its own tests.",
+    (_SUGGEST, _CHECK, _APPLY, _SHOW, _HISTORY, _ROLLBACK, _TEST),
+    (OUTPUT, RUN_DIR),
+    """
+A document looks like this (docs/policy.md):
 
     default = "group"           # or "allow", "deny"
     [[rule]]                    # the first that matches decides
@@ -406,22 +453,5 @@ or outside:DOMAIN. A document looks like this (docs/policy.md):
     action = "allow"
     [[owner]]                   # who may claim it (docs/policy.md#owners)
     name = "db*"                # or ip, tag, gateway = true
-    by = { host = "db-*", user = "postgres" }
-
-`suggest` reads the flows and open connections of all hosts, and warns if they do not cover the period. Review its
-output before you apply it. With --allow-list, PROGRAM is a name or ID on this host, also of one that has exited. The
-default is the last that ran with --egress-audit.
-
-Only root and the switch's user can apply and roll back.
-Exit code 1: the document is rejected, or `test` finds only denials. Exit code 3: it is applied, but a host has not
-saved it, or --cut could not judge a connection.
-
-JSON: check: {rules, owners, tests, errors and warnings: [{line, column, text}], changes: [{client, server, port,
-protocol, before, after, rule, line}], losses: [{program (null: a gateway), host, reason}], replaces (an id)};
-apply and rollback add {version, id, cut, missing: [host],
-unjudged: [{host, text}], synced}; history: [{version, id, current, overruled, cut, time, user, host, note}];
-show: one of these with text, or null; suggest: {text, warnings: [text]}, and with --allow-list {program,
-entries: [text], denied: [text]} too;
-test: [{client, server, port, protocol, hosts, decision: allowed | audited | denied, rule, line}].""",
-    takes_args=True,
+    by = { host = "db-*", user = "postgres" }""",
 )

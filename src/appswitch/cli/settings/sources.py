@@ -14,6 +14,18 @@ from appswitch.router.membership import ENVIRONMENT, FLAG
 from appswitch.switch.settings.spec import SETTINGS, ClusterSpec, Setting, SwitchSpec
 
 CONFIG = Option("--config", "FILE", "settings in TOML (default: see `appswitch config --help`)")
+#: The headings under which the help lists the settings.
+OPTION_GROUPS = {
+    "Cluster": (
+        "--node-interface --join --secure --node-name --advertise --port-range --gossip-port --timings "
+        "--failover-grace --tunnel-range --tunnel-mtu --tunnel-ports"
+    ),
+    "Users": "--socket-group --socket-mode --per-user --share",
+    "Addresses and egress": "--range --resolver --dns-forward --egress --egress-proxy --egress-proxy-password-file",
+    "Gateways": "--egress-gateway --gateway --gateway-allow --gateway-connections --proxy-protocol",
+    "Serf": "--serf --serf-port --serf-join",
+    "Monitoring and tuning": "--metrics --log-level --workers --transport",
+}
 
 
 class InvalidSetting(UsageError, SwitchError):
