@@ -16,7 +16,7 @@ from appswitch.model.options.health import COMMAND
 from appswitch.model.options.proxy import ProxyServer
 from appswitch.model.routing import balance
 from appswitch.model.routing.cluster_ip import Translate
-from appswitch.model.routing.results import Decision, DirectFirst, Reach
+from appswitch.model.routing.results import Audited, Decision, DirectFirst, Reach
 from appswitch.model.routing.route import Caller, Lookup, route_address
 from appswitch.model.service import TCP, Service
 from appswitch.model.telemetry.flow import Flow
@@ -57,6 +57,10 @@ class Decisions:
         # Both are keyed by program, destination and port.
         self._known: Final[dict[tuple[int, bytes, int], CacheEntry]] = {}
         self._plans: Final[dict[tuple[int, bytes, int], EgressPlan]] = {}
+        #: Whether the worker's `loopback_router` must see a connect to a port of loopback that has this route. That may
+        #: change with the table's opened ports, whose version at the last decision is `_openings`.
+        self.needs_router: Callable[[TrappedProgram, int, Reach], bool] = lambda *_: False
+        self._openings = 0
 
     def decide(self, program: TrappedProgram, destination: bytes, port: int) -> Decision | Translate:
         """Return the decision for a connect, from the cache if possible.
@@ -67,6 +71,9 @@ class Decisions:
         """
         version = self._table.version()
         key = (program.number, destination, port)
+        if is_loopback(destination) and (openings := self._table.openings_version()) != self._openings:
+            self._openings = openings
+            self._forget_loopback()
         if (cached := self._known.get(key)) is not None:
             valid_at_version, decision, dependencies = cached
             addresses, virtual, names = dependencies
@@ -78,10 +85,19 @@ class Decisions:
                     self._known[key] = version, decision, dependencies
                     return decision
         decision, dependencies = self._routes.connect(program.caller, destination, port)
+        if type(decision) is Reach and is_loopback(destination) and self.needs_router(program, port, decision):
+            # The C extension leaves this kind to Python.
+            decision = Audited(
+                decision.instances, decision.destination, decision.source, decision.client, decision.verdicts
+            )
         if len(self._known) >= _MAX_DECISIONS:
             self.forget()
         self._known[key] = version, decision, dependencies
         return decision
+
+    def _forget_loopback(self) -> None:
+        for key in [key for key in self._known if is_loopback(key[1])]:
+            del self._known[key]
 
     def decide_for_proxy(self, program: TrappedProgram, proxy: ProxyServer, address: bytes) -> Decision | Translate:
         """Decide as if the program had no allow list, and connected to its proxy's address itself."""

@@ -2,14 +2,15 @@
 
 The worker calls its extensions in the order of that list, when programs and their listeners come and go. Calls such as
 connect() and accept() never pass through them. An extension changes those for one program by giving it other
-`handlers`, or another network (`network.ProgramNetwork`).
+`handlers`, or another network (`network.ProgramNetwork`). One may also take connects to loopback, as the worker's
+`loopback_router`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from appswitch.channel.codec import Message
 from appswitch.channel.messages import AttachProgram
@@ -83,14 +84,14 @@ class WorkerExtension:
 
     # saving and recovering --------------------------------------------------------------------------
 
-    def save(self) -> Iterable[tuple[int, int]]:
+    def save(self) -> Iterable[tuple[int, int, list[Any]]]:
         """Return the clients that it has accepted, but not routed yet. Called when the worker exits in order.
 
-        Each is a program's number and a descriptor. That program's next worker passes the client to `resume`.
+        Each is a program's number, a descriptor, and details as JSON values, which its next worker passes to `resume`.
         """
         return ()
 
-    def resume(self, fd: int) -> bool:
+    def resume(self, fd: int, details: list[Any]) -> bool:
         """Take ownership of a client that the previous worker has saved. Return False if it is not the feature's."""
         return False
 

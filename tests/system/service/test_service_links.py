@@ -1,38 +1,152 @@
-"""`run --link`: an alias means another name, for one program."""
+"""A link leads a program to the same server as a browser, and plain `localhost` stays the program's own."""
 
+import signal
 from collections.abc import Callable
+from pathlib import Path
 
+import pytest
+
+from support import modes
+from support.client_hello import client_hello
 from support.switch import Switch
-from system.service.acting import Actor
+from system.service.acting import Actor, source
+from system.service.exposing import port
+from system.service.killing import kill, status
+
+__all__ = ["port"]
 
 Start = Callable[..., Actor]
 
+POLICY = """
+[[rule]]
+from = { name = "denied" }
+to = { name = "back" }
+action = "deny"
 
-def test_an_alias_is_one_programs_own(shared: Switch, actor: Start) -> None:
-    filler = [f"--link=part{index}=part{index}.fix.shop" for index in range(997)]
-    links = ["--link", "pay=pay.fix.shop", "--link", "till=pay", "--link", "db=db.fix.shop", *filler]
-    stranger, other = actor("pay"), actor()
-    client = actor("client", options=[*links, "--wait-for", "db:80"])
-    stranger("greet(listen(80), 'stranger')")
-    for name in ("pay", "pay.", "pay.appswitch"):
-        assert client(f"outcome_of(lambda: gethostbyname({name!r}))") != stranger("gethostbyname('pay')")
-    assert "unknown name 'pay.fix.shop'" in shared.control("resolve", "pay", "--as", "client", status=1).stderr
-
-    own = actor("pay.fix.shop")
-    own("greet(listen(80), 'own')")
-    assert client("[hear(name, 80) for name in ('pay', 'PAY.appswitch', 'till')]") == ["own", "own", "stranger"]
-    assert other("hear('pay', 80)") == "stranger"
-    assert shared.cli("resolve", "pay:80", "--as", "client", "-o", "json")["name"] == "pay.fix.shop"
-
-    client.begin("hear('db', 80)")
-    actor("db.fix.shop")("greet(listen(80), 'awaited')")
-    assert client.end() == "awaited"
+[[rule]]
+from = { outside = true }
+action = "deny"
+"""
 
 
-def test_an_alias_for_a_hostname_follows_its_program(shared: Switch, actor: Start) -> None:
-    client = actor("fix.store", options=["--link=box=fix.store"])
-    client("greet(listen(80), 'other part')")
-    assert client("hear('box', 80)") == "other part"
-    actor("fix.store", options=["--hostname=box.fix.store"])("greet(listen(80), 'box')")
-    assert client("[hear('box', 80) for _ in range(4)]") == ["box"] * 4
-    assert shared.cli("resolve", "box:80", "--as", "fix.store", "-o", "json")["name"] == "box.fix.store"
+def client(start: Start, name: str | None = None, *options: str, **keywords: object) -> Actor:
+    started = start(name, options=options, **keywords)
+    started(source("links"))
+    return started
+
+
+def site(
+    start: Start, name: str, port: int, *options: str, inner: int = 0, address: str = "127.0.0.1", **keywords: object
+) -> Actor:
+    server = client(start, name, f"--open={port}:{inner or port}", *options, **keywords)
+    server(f"serve(listen({inner or port}, {address!r}), {name!r})")
+    return server
+
+
+def curl(caller: Actor, url: str) -> str:
+    """Return who answers, or else curl's exit code. Its command line does not have the URL."""
+    run = f"subprocess.run(['curl', '-sK-'], input='url={url}', capture_output=True, text=True)"
+    return str(caller(f"(lambda done: done.returncode or done.stdout.split()[0])({run})"))
+
+
+def counter(switch: Switch, name: str) -> int:
+    return int(switch.ask("status")["counters"].get(name, 0))
+
+
+@pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
+def test_a_link_leads_to_its_program_and_any_other_host_to_the_own(actor: Start, port: int, generator: str) -> None:
+    front = site(actor, "front", port, f"--generator={generator}")
+    assert front(f"visit('back.localhost', {port})") == "front"  # this route is now cached
+    back = site(actor, "back", port, address="::1")
+    for host in ("back.localhost", "acme.back.localhost"):
+        assert front(f"visit({host!r}, {port}, '127.0.0.1')") == front(f"visit({host!r}, {port})") == "back"
+    assert curl(front, f"http://back.localhost:{port}") == "back"
+    assert curl(back, f"http://front.localhost:{port}") == "front"
+    for host in ("localhost", "127.0.0.1", "front.localhost", "other.localhost"):
+        assert front(f"visit({host!r}, {port})") == "front"
+
+    # Only its own program's clients look local to a server.
+    assert front(f"request(call('127.0.0.1', {port}), 'localhost')") == "front 127.0.0.1"
+    address = back("gethostbyname('back')")
+    assert back(f"request(call('::1', {port}), 'front.localhost')") == f"front {address}"
+
+    # A browser's spare connection names its host after the own server was asked for a greeting.
+    back(f"spare = call('::1', {port}); time.sleep(0.8)")
+    assert back("request(spare, 'front.localhost')") == f"front {address}"
+
+
+def test_a_port_without_an_own_server_is_refused_unless_a_link_is_meant(actor: Start, port: int) -> None:
+    mapped = site(actor, "mapped", port, inner=3000)
+    plain = client(actor)
+    for caller in (plain, mapped):
+        assert caller.errno(f"call('127.0.0.1', {port})") == "ECONNREFUSED"
+        assert caller(f"subprocess.call(['curl', '-s', 'localhost:{port}'])") == 7  # refused
+        assert caller.errno(f"visit('other.localhost', {port})") == "ECONNREFUSED"
+        assert curl(caller, f"http://mapped.localhost:{port}") == "mapped"
+        assert caller(f"visit('mapped.localhost', {port})") == "mapped"
+        assert caller.errno(f"visit('localhost', {port})") == "ECONNRESET"
+
+    closing = client(actor, "closing")
+    closing(f"l = listen({port}); call('127.0.0.1', {port}).close()")
+    assert closing.errno(f"l.close(); call('127.0.0.1', {port})") == "ECONNREFUSED"
+
+
+def test_other_protocols_reach_the_own_server_once_each(shared: Switch, actor: Start, port: int) -> None:
+    back = client(actor, "back", f"--open={port}")
+    back(f"l = listen({port})")
+    own = client(actor, "own")
+    own(f"l = listen({port})")
+    for first in (b"PING\r\n", b"\0\1", b"unfinished", client_hello("localhost")):
+        own(f"c = call('127.0.0.1', {port}); c.sendall({first!r})")
+        assert own(f"take(l)[0].recv(4096) == {first!r}")
+
+    spliced = counter(shared, "spliced")
+    for number in range(3):
+        own(f"c = call('127.0.0.1', {port}); s, peer = take(l); s.sendall(b'hello {number}')")
+        assert own("[c.recv(64).decode(), c.send(b'hi'), s.recv(64).decode()]") == [f"hello {number}", 2, "hi"]
+        assert own("peer == c.getsockname()")
+    assert counter(shared, "spliced") == spliced + 1  # later connects are not held
+
+
+@pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-root"], ids=str)
+def test_the_caller_is_judged_as_itself(switch: Switch, own_actor: Start, port: int, tmp_path: Path) -> None:
+    switch.up()
+    workers = [role for role in status(switch)[0] if role.startswith("worker")]
+    root = switch.mode.switch_owner
+    site(own_actor, "back", port, user=root)
+    site(own_actor, "private", port, user=root, tags=["app.private=true"])
+    (tmp_path / "policy.toml").write_text(POLICY)
+    switch.cli("policy", "apply", str(tmp_path / "policy.toml"))
+    visit = f"visit('back.localhost', {port})"
+
+    front = site(own_actor, "front", port)
+    assert front(visit) == "back"  # although outside clients are denied
+    assert front(f"visit('private.localhost', {port})") == "404"
+    assert client(own_actor, user=root)(f"visit('private.localhost', {port})") == "private"
+    assert site(own_actor, "denied", port)(visit) == "403"
+    assert [(row["client"], row["service"]) for row in switch.ask("denials")] == [("denied", "back")]
+
+    readable = ["--sandbox", f"--read={Path(front.program.argv[-1]).parent}"]
+    for listed, answer in (("example.org", "403"), ("back", "back")):
+        sandboxed = client(own_actor, None, *readable, f"--egress-allow={listed}", env={"HOME": "/home/nobody"})
+        assert sandboxed(visit) == answer
+
+    # A held connection survives the worker, and is still judged by its program.
+    denied = client(own_actor, "denied")
+    assert denied(visit) == "403"
+    for caller in (front, denied):
+        caller(f"held = call('127.0.0.1', {port}); held.sendall(b'GET / HTTP/1.1\\r\\n')")
+    kill(switch, *workers, signal=signal.SIGTERM)
+    finish = "held.sendall(b'Host: back.localhost\\r\\n\\r\\n') or read_all(held)"
+    assert "\r\n\r\nback " in front(finish)
+    assert " 403 " in denied(finish)
+
+    # An established connection does not depend on the switch.
+    sink = client(own_actor, "sink", f"--open={port}")
+    sink(f"l = listen({port})")
+    front(f"c = call('127.0.0.1', {port}); c.sendall(b'GET / HTTP/1.1\\r\\nHost: sink.localhost\\r\\n\\r\\n')")
+    sink("s, _ = take(l); s.recv(4096)")
+    kill(switch, *workers)
+    front("c.sendall(b'more')")
+    assert sink("s.recv(64).decode()") == "more"
+    assert (counter(switch, "spliced"), counter(switch, "faults")) == (0, 0)

@@ -17,7 +17,7 @@ from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
-from appswitch.features.apps.worker.localhost_routing import MAX_WAITING, TIMEOUT
+from appswitch.features.apps.worker.waiting_clients import MAX_WAITING, TIMEOUT
 from appswitch.model.apps.opening_http import MAX_HEAD
 from support import modes
 from support.client_hello import client_hello

@@ -20,6 +20,7 @@ STAT_ARG_START = 48
 STAT_ARG_END = 49
 _PF_EXITING = 0x4
 _NO_LOGIN = 0xFFFFFFFF
+_MAX_MAP_SIZE = 256 << 10
 _IGNORED_BY_DEFAULT = sum(1 << each - 1 for each in (signal.SIGCHLD, signal.SIGCONT, signal.SIGURG, signal.SIGWINCH))
 
 
@@ -105,6 +106,13 @@ def command(pid: int) -> list[str]:
     with suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:
         return file.read(4096).rstrip(b"\0").decode(errors="backslashreplace").split("\0")
     return []
+
+
+def mapped_files(pid: int) -> str:
+    """Return the start of a process's memory map, which names its executable and libraries, or "" if it has exited."""
+    with suppress(OSError), open(f"/proc/{pid}/maps", "rb") as file:
+        return file.read(_MAX_MAP_SIZE).decode(errors="replace")
+    return ""
 
 
 def process_name(pid: int) -> str:

@@ -151,5 +151,13 @@ def denied(name: str) -> HttpError:
     return HttpError(403, f"The policy denies this connection to {name}: see `appswitch denials`.")
 
 
+def denied_to_program(name: str, rule: str) -> HttpError:
+    return HttpError(403, f"This program may not connect to {name} ({rule}): see `appswitch denials`.")
+
+
+def not_running(name: str) -> HttpError:
+    return HttpError(503, f"The part of {name} at this port is not running: retry, or see `appswitch app ps`.")
+
+
 def _escape(text: str) -> str:
     return text.translate(_ENTITIES)

@@ -19,6 +19,7 @@ from appswitch.model import domains
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.policy import by_name
+from appswitch.model.routing import links
 from appswitch.relay.dns.filtering import has_allow_list
 from appswitch.relay.program import RelayProgram
 from appswitch.table.outside import grants
@@ -79,6 +80,11 @@ class DnsGrants:
             deliver(answer)
         else:
             deliver(dns.error(query, dns.SERVFAIL))
+
+    def grant_link(self, grantee: int, name: str) -> None:
+        """Record that a program has looked up a name below `localhost`, to which it may connect next."""
+        if domains.is_name(name):
+            self._try(lambda: self._open().add(grantee, name, [links.GRANT_ADDRESS]))
 
     def forget(self, grantee: int) -> None:
         if (writer := self._writer) is not None:

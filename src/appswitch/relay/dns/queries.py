@@ -13,6 +13,7 @@ from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, end_se
 from appswitch.dns.forward import Stats
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timers
+from appswitch.model.apps import link_names
 from appswitch.model.instance_address import listed_name
 from appswitch.model.stand_ins import REVERSE_ZONE
 from appswitch.relay.dns.filtering import DnsFilter
@@ -137,6 +138,8 @@ class DnsQueries:
 
         def reply() -> bytes:
             self._stats.add("dns_answered")
+            if query.asker is not None and not dns.rcode(answer) and query.name.endswith(link_names.SUFFIX):
+                self._grants.grant_link(query.asker.grantee, query.name)
             query.deliver(answer)
             self.recording.record_table_answer(query.asker, query.message, answer)
             if query.asker is not None and not query.over_tcp:

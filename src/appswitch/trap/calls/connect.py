@@ -105,6 +105,9 @@ def _route(attempt: Attempt, destination: bytes, port: int) -> None:
         _connect_to_resolver(attempt, destination, port)
         return
     decision = attempt.worker.decide(attempt.program, destination, port)
+    router = attempt.worker.loopback_router
+    if router is not None and is_loopback(destination) and router(attempt, destination, port, decision):
+        return
     if not isinstance(decision, cluster_ip.Translate):
         _execute(attempt, destination, port, decision)
         return

@@ -429,6 +429,12 @@ class Listeners:
         else:
             self.drop(listener)
 
+    def remove_if_closed(self, row: Service) -> bool:
+        """Remove the row of any worker's listener that has closed, without connecting to it. Return whether it has."""
+        if is_closed := not _is_bound(row.listener):
+            self.refused(row)
+        return is_closed
+
     def drop_closed(self, program: TrappedProgram, port: int) -> bool:
         """Drop the program's closed listeners on a port now. Returns whether any held the port, or still does."""
         still_reserved = self.reserved_ports.is_held(program, port)

@@ -37,6 +37,8 @@ _QUEUE_SPACE = "room"
 _NOTE = "note"
 #: A client that an extension has accepted, as at a port of `--open`, waits for a route, and has no listener yet.
 _ROUTE = "route"
+#: The same for a client about which the extension has saved details.
+_ROUTE_WITH_DETAILS = "route-details"
 #: A local connection waits for space at any worker's listener. Its details are the listener's row and the `Note`. If
 #: the client is still connecting, its socket's cookie and the arguments of its `SocketFinder` follow.
 _LOCAL = "local"
@@ -58,8 +60,9 @@ def save(
     for program_number, fd, details in _local(worker):
         by_program[program_number].append((fd, json.dumps([0, _LOCAL, *details]).encode()))
     for extension in extensions:
-        for program_number, fd in extension.save():
-            by_program[program_number].append((fd, json.dumps([0, _ROUTE]).encode()))
+        for program_number, fd, details in extension.save():
+            kind = _ROUTE_WITH_DETAILS if details else _ROUTE
+            by_program[program_number].append((fd, json.dumps([0, kind, *details]).encode()))
     for number, items in by_program.items():
         writer, reader = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         with writer, reader:
@@ -81,7 +84,7 @@ def _undelivered(
     held = [(fd, row, note) for fd, (row, note) in worker.backlog_waiters.held.items()]
     for fd, row, note in [*held, *published.held()]:
         if note.kind != UNIX:
-            yield listeners.get(row.cookie), fd, [_QUEUE_SPACE, *_encode_note(note)]
+            yield listeners.get(row.cookie), fd, [_QUEUE_SPACE, *encode_note(note)]
     for fd, path in worker.receiver.late_carriers.items():
         yield listeners.at_path(path), fd, [_NOTE]
 
@@ -91,18 +94,18 @@ def _local(worker: Worker) -> Iterator[tuple[int, int, list[Any]]]:
     connects = (each for each in worker.connecting.values() if isinstance(each, full_queue.QueuedConnect))
     connecting = {connect.theirs.fileno(): connect for connect in connects}
     for fd, (row, note) in worker.backlog_waiters.held.items():
-        details = [encode_service(row).hex(), _encode_note(note)]
+        details = [encode_service(row).hex(), encode_note(note)]
         if (connect := connecting.get(fd)) is not None:
             yield connect.end.program, fd, [*details, connect.end.cookie, connect.finder.arguments()]
         elif worker.programs and (note.kind == UNIX or worker.listeners.get(row.cookie) is None):
             yield min(worker.programs), fd, details  # any of this worker's programs leads to its successor
 
 
-def _encode_note(note: Note) -> list[Any]:
+def encode_note(note: Note) -> list[Any]:
     return [value.hex() if isinstance(value, bytes) else value for value in note]
 
 
-def _decode_note(fields: list[Any]) -> Note:
+def decode_note(fields: list[Any]) -> Note:
     return Note._make(bytes.fromhex(value) if isinstance(value, str) else value for value in fields)
 
 
@@ -121,8 +124,8 @@ def resume(worker: Worker, arrivals: Arrivals, extensions: Sequence[WorkerExtens
     """Continue delivering one connection. The program's listeners must have been recovered first."""
     cookie, *details = json.loads(data)
     listener = worker.listeners.get(cookie)
-    if details[0] == _ROUTE:
-        if not any(extension.resume(fd) for extension in extensions):
+    if details[0] in (_ROUTE, _ROUTE_WITH_DETAILS):
+        if not any(extension.resume(fd, details[1:]) for extension in extensions):
             reset(socket_of(fd))
     elif details[0] == _LOCAL:
         _resume_local(worker, fd, *details[1:])
@@ -131,7 +134,7 @@ def resume(worker: Worker, arrivals: Arrivals, extensions: Sequence[WorkerExtens
     elif details[0] == _NOTE:
         accept.await_late_note(worker, fd)
     elif details[0] == _QUEUE_SPACE:
-        arrivals.deliver(worker, listener, socket_of(fd), _decode_note(details[1:]))
+        arrivals.deliver(worker, listener, socket_of(fd), decode_note(details[1:]))
     else:
         try:
             address = view(fd).getpeername()[:2]
@@ -145,7 +148,7 @@ def _resume_local(
     worker: Worker, fd: int, encoded_row: str, fields: list[Any], cookie: int = 0, finder: Sequence[Any] = ()
 ) -> None:
     row = read_service(bytes.fromhex(encoded_row))
-    note = _decode_note(fields)
+    note = decode_note(fields)
     if (end := worker.ends.get(cookie)) is not None:
         theirs = socket.socket(fileno=fd)
         full_queue.QueuedConnect(worker, row, note, end, theirs, SocketFinder(*finder), lambda row, code: None)

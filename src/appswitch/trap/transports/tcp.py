@@ -9,6 +9,7 @@ connection's virtual addresses, and `deliver` passes the server's socket to the 
 from __future__ import annotations
 
 import errno
+import socket
 from collections.abc import Callable
 
 from appswitch.peer.handoff import Note
@@ -26,21 +27,36 @@ def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note, 
 
     With `interrupt`, the answer is EINTR, and the next connect() gets the result.
     """
-    program, call = attempt.program, attempt.call
     if attempt.is_to_itself and (connection := own_port.connect(attempt, note)) is not None:
         note = Note(TCP, *name_of(attempt.sock), note.server, note.server_port)
     else:
         connection = acceptors.connect(attempt, note)
     code, theirs = connection
+    _register_and_deliver(attempt, theirs, deliver, note, in_progress=interrupt)
+    attempt.worker.counters.add("tcp")
+    attempt.record_connected("tcp")
+    attempt.program.fail(attempt.call, errno.EINTR if interrupt else code)
+
+
+def connect_undecided(attempt: Attempt, hold: Callable[[int, Note], None], note: Note) -> None:
+    """Connect the caller before its server is chosen. `hold` gets an end that any server can take."""
+    if not attempt.is_native:
+        connect_by_pair(attempt, hold, note)
+        return
+    code, theirs = acceptors.connect(attempt, note)
+    _register_and_deliver(attempt, theirs, hold, note, in_progress=False)
+    attempt.program.fail(attempt.call, code)
+
+
+def _register_and_deliver(
+    attempt: Attempt, theirs: socket.socket, deliver: Callable[[int, Note], None], note: Note, *, in_progress: bool
+) -> None:
     with theirs:
         if attempt.binding:  # from now on the end reserves the port
             attempt.binding |= allow_rebinding(attempt.sock)
-            program.connection_ports.add(attempt.bound_port)
-        attempt.register_end(attempt.cookie, TCP, note, {}, in_progress=interrupt)
+            attempt.program.connection_ports.add(attempt.bound_port)
+        attempt.register_end(attempt.cookie, TCP, note, {}, in_progress=in_progress)
         deliver(theirs.fileno(), note._replace(kind=TCP))
-    attempt.worker.counters.add("tcp")
-    attempt.record_connected("tcp")
-    program.fail(call, errno.EINTR if interrupt else code)
 
 
 def connect_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:

@@ -4,5 +4,8 @@ Start reading at `localhost_routing`, which is the worker extension. It peeks at
 socket over. `opened_targets` finds the program by its link (`model/apps/link_names.py`), or by the focus. `focus_mark`
 marks the connections that the focus has routed, so that the supervisor can make browsers reconnect when it moves.
 
-`forwarded_listeners` is a second extension. With `run --forward`, it holds listen() until the machine's port is open.
+`program_links` is a second extension, for the links that programs use. `link_connects` selects their connects, and
+`link_delivery` hands them over. `waiting_clients` has what both extensions need to peek at a client and to refuse it.
+
+`forwarded_listeners` is a third extension. With `run --forward`, it holds listen() until the machine's port is open.
 """

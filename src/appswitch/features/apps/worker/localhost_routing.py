@@ -21,43 +21,39 @@ import select
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from socket import MSG_DONTWAIT, MSG_NOSIGNAL, MSG_PEEK, SHUT_WR, SO_LINGER, SOL_SOCKET
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from appswitch.channel import messages
 from appswitch.features.apps.worker import focus_mark
 from appswitch.features.apps.worker.opened_targets import OpenedService, OpenedTargets
+from appswitch.features.apps.worker.waiting_clients import (
+    HANGUP,
+    MAX_LEARNED,
+    MAX_WAITING,
+    MORE_DATA,
+    PAUSE,
+    SILENCE,
+    TIMEOUT,
+    RefusedClients,
+    unread,
+)
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
 from appswitch.model.apps import opening, opening_http, opening_tls
-from appswitch.model.apps.opening_http import MAX_HEAD, BadRequest, HttpError, NoHost, host_of
+from appswitch.model.apps.opening_http import BadRequest, HttpError, NoHost, host_of
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.service import Service
 from appswitch.peer.handoff import Note
-from appswitch.peer.tcp import END_AT_CLOSE, loopback_pair, reset_on_close, socket_of
+from appswitch.peer.tcp import loopback_pair, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.inbound.ingress_delivery import deliver
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
-
-#: Seconds that a client may spend in each stage: sending its header, waiting for queue space, and reading an error.
-TIMEOUT = 10.0
-#: The maximum number of clients in each stage, for each worker.
-MAX_WAITING = 256
-#: Seconds until a silent client gets a stand-in.
-_SILENCE = 0.1
-#: Seconds until a few words without an end count as another protocol.
-_PAUSE = 0.5
-#: The maximum number of listeners whose protocol is remembered.
-_MAX_LEARNED = 4096
-#: Edge-triggered, because bytes that were only peeked at keep a socket readable.
-_MORE_DATA = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
-_HANGUP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 
 
 @dataclass(slots=True, eq=False)
@@ -102,10 +98,10 @@ class OpenedPorts(WorkerExtension):
         self._ports: dict[PublishedSocket, tuple[Acceptor, set[int]]] = {}
         self._reading: _Stage = {}
         self._queued: _Stage = {}
-        self._refused: _Stage = {}
+        self._refused = RefusedClients(worker.events)
         self._targets = OpenedTargets(worker.table)
         #: Whether a listener's server speaks first, by cookie. It probably does not if it has been sent HTTP or TLS.
-        self._speaks_first = BoundedDict[int, bool](_MAX_LEARNED, evict_all=True)
+        self._speaks_first = BoundedDict[int, bool](MAX_LEARNED, evict_all=True)
 
     def open_ports(self, program: TrappedProgram, ports: dict[PublishedSocket, int]) -> None:
         for endpoint in [endpoint for endpoint in ports if endpoint.by_host]:
@@ -154,15 +150,17 @@ class OpenedPorts(WorkerExtension):
         client = _Client(sock, pack(address), port, view(fd).getsockname()[1])
         if not self._peek(client, events=0):
             self._enter(self._reading, client, self._close)
-            client.handle = self._events.watch(sock.fileno(), lambda events: self._peek(client, events), _MORE_DATA)
-            client.pause_timer = self._events.call_later(_SILENCE, lambda: self._on_pause(client))
+            client.handle = self._events.watch(sock.fileno(), lambda events: self._peek(client, events), MORE_DATA)
+            client.pause_timer = self._events.call_later(SILENCE, lambda: self._on_pause(client))
 
-    def save(self) -> Iterator[tuple[int, int]]:
+    def save(self) -> Iterator[tuple[int, int, list[Any]]]:
         for client in (*self._queued, *self._reading):
             if (program := self._program_at(client.host_port)) is not None:
-                yield program, client.sock.fileno()
+                yield program, client.sock.fileno(), []
 
-    def resume(self, fd: int) -> bool:
+    def resume(self, fd: int, details: list[Any]) -> bool:
+        if details:
+            return False
         self._admit(fd)
         return True
 
@@ -176,7 +174,7 @@ class OpenedPorts(WorkerExtension):
         client.timer = self._events.call_later(TIMEOUT, lambda: on_timeout(client))
 
     def _leave(self, client: _Client) -> None:
-        for stage in (self._reading, self._queued, self._refused):
+        for stage in (self._reading, self._queued):
             stage.pop(client, None)
         self._events.cancel(client.timer)
         self._events.cancel(client.pause_timer)
@@ -191,10 +189,10 @@ class OpenedPorts(WorkerExtension):
 
     def _peek(self, client: _Client, events: int) -> bool:
         """Route or refuse a client by the data so far. Returns False if more is needed."""
-        if (data := _unread(client.sock)) is None:
+        if (data := unread(client.sock)) is None:
             return False
         if not data:
-            if events & _HANGUP == select.EPOLLRDHUP and not client.is_web and self._focused(client):
+            if events & HANGUP == select.EPOLLRDHUP and not client.is_web and self._focused(client):
                 self._on_other_protocol(client)  # it may have closed only its own direction, and wait for a greeting
             else:
                 self._close(client)
@@ -214,14 +212,14 @@ class OpenedPorts(WorkerExtension):
             client.host = host
             self._leave(client)
             self._route(client)
-        elif events & _HANGUP and not client.is_web and self._focused(client):
+        elif events & HANGUP and not client.is_web and self._focused(client):
             self._on_other_protocol(client)
-        elif events & _HANGUP:
+        elif events & HANGUP:
             self._refuse(client, HttpError(400, "The request ended before its Host header: send a complete one."))
         elif events:
             self._events.cancel(client.pause_timer)
-            client.pause_timer = self._events.call_later(_PAUSE, lambda: self._on_pause(client))
-        return host is not None or bool(events & _HANGUP)
+            client.pause_timer = self._events.call_later(PAUSE, lambda: self._on_pause(client))
+        return host is not None or bool(events & HANGUP)
 
     # other protocols --------------------------------------------------------------------------------
 
@@ -238,7 +236,7 @@ class OpenedPorts(WorkerExtension):
 
     def _on_pause(self, client: _Client, *, is_long: bool = False) -> None:
         """Handle a client that has sent nothing for a while, or only something that might still become a request."""
-        has_data = bool(_unread(client.sock))
+        has_data = bool(unread(client.sock))
         if self._peek(client, events=0) or client.is_web or (service := self._focused(client)) is None:
             return
         rows = self._targets.listeners(service)
@@ -246,11 +244,11 @@ class OpenedPorts(WorkerExtension):
         if has_data or learned == {True}:
             self._on_other_protocol(client)
         elif not rows or (False in learned and not is_long):  # the server may be restarting, or the client a browser
-            client.pause_timer = self._events.call_later(_PAUSE, lambda: self._on_pause(client, is_long=True))
+            client.pause_timer = self._events.call_later(PAUSE, lambda: self._on_pause(client, is_long=True))
         elif client.stand_in is None:
             self._connect_stand_in(client, self._worker.flows.admit_outsider(client.address, rows))
             if False in learned:  # try briefly anyway, because a browser may have strayed to a database
-                client.pause_timer = self._events.call_later(_PAUSE, lambda: self._withdraw_stand_in(client))
+                client.pause_timer = self._events.call_later(PAUSE, lambda: self._withdraw_stand_in(client))
 
     def _connect_stand_in(self, client: _Client, rows: list[Service]) -> None:
         try:
@@ -280,7 +278,7 @@ class OpenedPorts(WorkerExtension):
     def _on_greeting(self, client: _Client) -> None:
         """Handle data or the end of the connection at a client's stand-in."""
         assert client.stand_in is not None
-        data = _unread(client.stand_in.sock)
+        data = unread(client.stand_in.sock)
         listeners = client.stand_in.listeners
         if data is None or self._peek(client, events=0):
             return
@@ -379,35 +377,8 @@ class OpenedPorts(WorkerExtension):
             self._close(client)
 
     def _refuse(self, client: _Client, error: HttpError) -> None:
-        """Respond, then read until the client closes. Closing with unread data would reset it, and lose the error."""
         self._leave(client)
         self._worker.counters.add("exposed_refused")
-        sock = client.sock
         is_alert = client.is_tls and client.host
         response = opening_tls.alert(error.status) if is_alert else error.encode(with_body=client.wants_body)
-        with suppress(OSError):  # the client is gone, which `_discard` notices
-            sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
-            sock.send(response, MSG_DONTWAIT | MSG_NOSIGNAL)
-            sock.shutdown(SHUT_WR)
-        self._enter(self._refused, client, self._close)
-        client.handle = self._events.watch(sock.fileno(), lambda _: self._discard(client))
-
-    def _discard(self, client: _Client) -> None:
-        try:
-            if client.sock.recv(1 << 16, MSG_DONTWAIT):
-                return
-        except BlockingIOError:
-            return
-        except OSError:
-            pass
-        self._close(client)
-
-
-def _unread(sock: _socket.socket) -> bytes | None:
-    """Peek at a socket. Return None if there is no data yet, and no bytes if the peer has closed or reset it."""
-    try:
-        return sock.recv(MAX_HEAD, MSG_PEEK | MSG_DONTWAIT)
-    except BlockingIOError:
-        return None
-    except OSError:
-        return b""
+        self._refused.add(client.sock, response)

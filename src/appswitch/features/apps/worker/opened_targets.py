@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from appswitch.model.address import pack
@@ -10,6 +10,7 @@ from appswitch.model.apps import app_tags, focus, link_names
 from appswitch.model.apps.focus import CopyKey, FocusState, RankedCopy
 from appswitch.model.apps.forwarding import UserPort
 from appswitch.model.apps.opening import Opening, Url
+from appswitch.model.identity import Identity
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
 from appswitch.table.store import Table
@@ -29,6 +30,13 @@ class OpenedService(NamedTuple):
     name: str
     targets: list[_Target]
 
+    def admitting(self, uid: int, *, only_own_copies: bool = False) -> OpenedService:
+        """Return those of the programs that admit a client of this user."""
+        targets = _admitting(self.targets, lambda: uid)
+        if only_own_copies:
+            targets = [target for target in targets if target.copy and target.copy[0] == uid]
+        return OpenedService(self.name, targets)
+
 
 class OpenedTargets:
     """A view of the service table, which is cached until the focus or a program with such a port changes."""
@@ -39,6 +47,8 @@ class OpenedTargets:
         #: The programs of all workers by host port and name: those that opened it, and those that it is forwarded to.
         self._opened: dict[int, dict[str, list[_Target]]] = {}
         self._forwarded: dict[int, dict[str, list[_Target]]] = {}
+        #: Like `_opened`, with the names of the running copies whose part at that port is down.
+        self._links: dict[int, dict[str, list[_Target]]] = {}
         #: The programs of `--forward`, by user and port.
         self._programs: dict[UserPort, OpenedService] = {}
         self._winners: dict[tuple[int, int], RankedCopy] = {}
@@ -73,6 +83,9 @@ class OpenedTargets:
                 targets = index.setdefault(opening.host_port, {}).setdefault(name, [])
                 only_user = record["uid"] if is_private or index is self._forwarded else None
                 targets.append(_Target(number, pack(record["vip"]), key, opening, only_user))
+        self._links = {port: dict(services) for port, services in self._opened.items()}
+        for port, name in _ports_of_stopped_parts(state, self._opened):
+            self._links.setdefault(port, {}).setdefault(name, [])
 
     def named(self, host: str, host_port: int, user: Callable[[], int | None]) -> OpenedService | None:
         """Return what a link's host leads to. A forwarded or private port serves only the `user` who owns it."""
@@ -85,10 +98,25 @@ class OpenedTargets:
 
     def named_copy(self, host: str, host_port: int, uid: int | None) -> OpenedService | None:
         """Return what a link's host leads to, if that is one of this user's own copies."""
-        if (service := self.named(host, host_port, lambda: uid)) is None:
+        if uid is None or (service := self.named(host, host_port, lambda: uid)) is None:
             return None
-        own = [target for target in service.targets if target.copy and target.copy[0] == uid]
-        return OpenedService(service.name, own) if own else None
+        own = service.admitting(uid, only_own_copies=True)
+        return own if own.targets else None
+
+    def is_shared(self, host_port: int, caller: Identity) -> bool:
+        """Return whether a link at this port leads elsewhere than the same port of the caller's own localhost."""
+        self._refresh()
+        services = self._links.get(host_port, {}).items()
+        return any(not _is_own_port(name, targets, caller) for name, targets in services)
+
+    def linked(self, host: str, host_port: int, caller: Identity) -> OpenedService | None:
+        """Return what a host leads to for a program, or None if that is its own localhost."""
+        self._refresh()
+        links = self._links.get(host_port, {})
+        name = link_names.name_for(host, links, self._labels, self._reserved)
+        if name is None or name not in links or _is_own_port(name, links[name], caller):
+            return None
+        return OpenedService(name, links[name])
 
     def focused(self, host_port: int, uid: int | None) -> OpenedService | None:
         """Return what plain `localhost` leads to for a user, who only ever reaches their own copies and programs."""
@@ -130,6 +158,26 @@ class OpenedTargets:
 def _program_service(number: int, record: dict[str, Any], port: int) -> OpenedService:
     target = _Target(number, pack(record["vip"]), None, Opening(port, port), record["uid"])
     return OpenedService(record["name"] or f"program {number}", [target])
+
+
+def _ports_of_stopped_parts(
+    state: FocusState, opened: dict[int, dict[str, list[_Target]]]
+) -> Iterator[tuple[int, str]]:
+    """Yield each port that a running copy has opened but now lacks, with each of the copy's names."""
+    for copy in state.copies:
+        ports = {place.host_port for place in copy.places if place.by_host}
+        if copy.forwards:  # its places also have every port that was forwarded, such as a database's
+            ports &= opened.keys()
+        for port in ports:
+            if opened.get(port, {}).keys().isdisjoint(copy.names):
+                yield from ((port, name) for name in copy.names)
+
+
+def _is_own_port(name: str, targets: list[_Target], caller: Identity) -> bool:
+    """Return whether a name's link means the same to the caller as plain `localhost` does at the link's port."""
+    if not targets:
+        return name == caller.name
+    return all(target.vip == caller.vip and target.opening.port == target.opening.host_port for target in targets)
 
 
 def _admitting(targets: Iterable[_Target], user: Callable[[], int | None]) -> list[_Target]:

@@ -1,0 +1,114 @@
+"""Delivers a program's connection to localhost once its host is known: to a link's server, or to the program's own.
+
+A `row` describes a listener, and a `Note` has the addresses that its program will see.
+"""
+
+from __future__ import annotations
+
+import _socket
+from collections.abc import Callable, Sequence
+
+from appswitch.features.apps.worker.opened_targets import OpenedService, OpenedTargets
+from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_v4
+from appswitch.model.apps import opening, opening_http
+from appswitch.model.apps.opening_http import HttpError
+from appswitch.model.routing import links
+from appswitch.model.routing.results import Deny, Reach, Refuse
+from appswitch.model.service import Service
+from appswitch.model.telemetry import flow
+from appswitch.peer.handoff import Note
+from appswitch.trap.inbound.ingress_delivery import deliver_to
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.transports import full_queue
+from appswitch.trap.transports.attempt import flow_of
+from appswitch.trap.transports.local_failover import offer
+from appswitch.trap.worker import Worker
+
+
+class LinkDelivery:
+    """The methods give the server a copy of `sock`, its end of the connection. `note` is as the client dialed it."""
+
+    def __init__(self, worker: Worker, targets: OpenedTargets) -> None:
+        self._worker = worker
+        self._targets = targets
+
+    def own_route(self, program: TrappedProgram, note: Note) -> Reach | None:
+        """Return the route to the program's own localhost, in the family that the client dialed or else the other."""
+        for address in (note.server, LOOPBACK6 if is_v4(note.server) else LOOPBACK4):
+            if isinstance(decision := self._worker.decide(program, address, note.server_port), Reach):
+                return decision
+        return None
+
+    def to_own(self, program: TrappedProgram, sock: _socket.socket, note: Note) -> Service | None:
+        """Deliver to the program's own localhost. Return the listener, or None if there is none on this host."""
+        worker = self._worker
+        tried: set[int] = set()
+        while reach := self.own_route(program, note):
+            ordered = worker.balancer.order(reach, program) if len(reach.instances) > 1 else reach.instances
+            if not (rows := [row for row in ordered if not row.remote and row.cookie not in tried]):
+                break
+            if reach.destination != note.server:
+                note = note._replace(client=reach.source, server=reach.destination)
+            if row := self._offer(program, reach, rows, sock, dict.fromkeys(rows, note).__getitem__):
+                return row
+            tried.update(row.cookie for row in rows)
+        decision = worker.decide(program, note.server, note.server_port)
+        self._record(program, note, decision if isinstance(decision, Deny | Refuse) else Refuse(flow.NO_LISTENER))
+        return None
+
+    def to_link(
+        self, program: TrappedProgram, sock: _socket.socket, note: Note, service: OpenedService
+    ) -> HttpError | None:
+        """Deliver to a link's server, if the program may reach it by name. Otherwise return the error to send."""
+        worker = self._worker
+        rows = self._targets.listeners(service)
+        while best := {row.cookie: row for row in opening.best_listeners(rows, note.server)}:
+            decision = links.route(program.caller, list(best.values()), worker.table.policy.access())
+            if isinstance(decision, Deny):
+                first = next(iter(best.values()))
+                self._record(program, note._replace(server=first.vip, server_port=first.port), decision)
+                return opening_http.denied_to_program(service.name, decision.rule)
+            if not isinstance(decision, Reach):
+                break
+            allowed = [best[row.cookie] for row in decision.instances]
+            ordered = worker.balancer.order_for(allowed, program.identity.vip, program.number)
+            if self._offer(program, decision, ordered, sock, lambda row: _note_for(program, note, row)):
+                return None
+            rows = [row for row in rows if row.cookie not in best]
+        self._record(program, note, Refuse(flow.NO_LISTENER, service=service.name))
+        if not service.targets:
+            return opening_http.not_running(service.name)
+        return opening_http.not_listening(service.name, (target.opening.port for target in service.targets))
+
+    def _offer(
+        self,
+        program: TrappedProgram,
+        reach: Reach,
+        ordered: Sequence[Service],
+        sock: _socket.socket,
+        note_for: Callable[[Service], Note],
+    ) -> Service | None:
+        """Return the instance that has taken the connection, or will when its queue has space. None means closed."""
+        worker = self._worker
+        worker.balancer.count(ordered)
+        taken, full, _ = offer(worker, ordered, lambda row: deliver_to(worker, row, sock, note_for(row)))
+        if taken is not None:
+            row = taken[0]
+        elif full:
+            row = full[0]
+            full_queue.put(worker, row, sock.fileno(), note_for(row))
+        else:
+            return None
+        worker.counters.add("tcp")
+        worker.flows.audit_decision(reach, program.number, (reach.destination, row.port))
+        worker.flows.add(flow.reached(program.number, reach, row, "tcp"))
+        return row
+
+    def _record(self, program: TrappedProgram, note: Note, decision: Deny | Refuse) -> None:
+        to = note.server, note.server_port
+        self._worker.flows.rejected(program.identity, decision, to, flow_of(self._worker, program, *to))
+
+
+def _note_for(program: TrappedProgram, dialed: Note, row: Service) -> Note:
+    client, server = links.visible_addresses(program.identity, row, dialed.server)
+    return dialed._replace(client=client, server=server, server_port=row.port)

@@ -1,0 +1,260 @@
+"""Lets programs use links, such as `http://shop.localhost:8000`, although these resolve to their own localhost.
+
+For the connects that `link_connects.py` selects, the worker makes a TCP connection in the caller's namespace, and holds
+the server's end until the request names a host. It only peeks. `link_delivery.py` then hands that end to a server, and
+the worker has no further part in the connection. Anything but a link goes to the program's own localhost.
+
+A silent client may wait for a greeting, or be a browser's spare connection that will name a link later. So its own
+server first gets a *stand-in* connection, as in `localhost_routing.py`. If that server speaks, the two are spliced, and
+further connects to its listener are no longer held.
+"""
+
+from __future__ import annotations
+
+import _socket
+import os
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from socket import SO_LINGER, SOL_SOCKET
+from typing import Any, NamedTuple
+
+from appswitch.channel import messages
+from appswitch.features.apps.worker.link_connects import LinkConnects
+from appswitch.features.apps.worker.link_delivery import LinkDelivery
+from appswitch.features.apps.worker.opened_targets import OpenedTargets
+from appswitch.features.apps.worker.waiting_clients import (
+    HANGUP,
+    MAX_WAITING,
+    MORE_DATA,
+    PAUSE,
+    SILENCE,
+    TIMEOUT,
+    RefusedClients,
+    unread,
+)
+from appswitch.model.address import LOOPBACK4, LOOPBACK6
+from appswitch.model.apps import opening_http, opening_tls
+from appswitch.model.apps.opening_http import BadRequest, HttpError
+from appswitch.model.routing.cluster_ip import Translate
+from appswitch.model.routing.results import Decision, Reach
+from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import END_AT_CLOSE, loopback_pair, reset_on_close, socket_of
+from appswitch.table.connections.ends import REMOTE, TCP
+from appswitch.trap.extension import ProgramFeature, WorkerExtension
+from appswitch.trap.listeners.listener_options import read_window
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.recovery.handover import decode_note, encode_note
+from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.transports import tcp
+from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.worker import Worker
+
+
+class _StandIn(NamedTuple):
+    """Our end of a stand-in connection, the handle of its watch, and the cookie of the listener that has it."""
+
+    sock: _socket.socket
+    handle: int
+    listener: int
+
+
+@dataclass(slots=True, eq=False)
+class _Client:
+    program: TrappedProgram
+    sock: _socket.socket  # the server's end
+    note: Note
+    is_web: bool = False  # it speaks HTTP or TLS
+    handle: int = 0  # of its watch in the event loop
+    timer: int = 0
+    stand_in: _StandIn | None = None
+
+
+class ProgramLinks(WorkerExtension):
+    """The connections of this worker's programs that have not named their host yet."""
+
+    provides = ProgramFeature.OPENED_PORTS
+
+    def __init__(self, worker: Worker, _supervisor: SupervisorLink) -> None:
+        self._worker = worker
+        self._events = worker.events
+        self._targets = OpenedTargets(worker.table)
+        self._connects = LinkConnects(worker.table, self._targets)
+        self._delivery = LinkDelivery(worker, self._targets)
+        self._refused = RefusedClients(worker.events)
+        #: Oldest first.
+        self._held: dict[_Client, None] = {}
+        worker.decisions.needs_router = self._connects.is_read
+        worker.loopback_router = self.connect
+
+    def connect(self, attempt: Attempt, destination: bytes, port: int, own: Decision | Translate) -> bool:
+        """Answer a connect to loopback and return True, if it may be for a link. `own` is its route otherwise."""
+        program = attempt.program
+        if destination not in (LOOPBACK4, LOOPBACK6):
+            return False
+        is_read = isinstance(own, Reach) and self._connects.is_read(program, port, own)
+        if is_read and self._has_closed(own):
+            own = self._worker.decide(program, destination, port)
+            is_read = isinstance(own, Reach) and self._connects.is_read(program, port, own)
+        if not (is_read or self._connects.may_be_for_link(program, attempt.call.tid, port, own)):
+            return False
+        if isinstance(own, Reach):  # the connection is most likely for that server
+            attempt.dual, attempt.window = own.instances[0].dual, read_window(own.instances[0].cookie)
+        source = attempt.bound_source(destination) if attempt.binding else b""
+        note = attempt.note(TCP, source or destination, destination, port)
+        tcp.connect_undecided(attempt, lambda fd, note: self._hold(program, os.dup(fd), note), note)
+        return True
+
+    def _has_closed(self, own: Decision | Translate) -> bool:
+        """Remove the closed listeners of a route, and return whether it had any. A connect to those must be refused."""
+        rows = own.instances if isinstance(own, Reach) else ()
+        closed = [row for row in rows if not row.remote and self._worker.listeners.remove_if_closed(row)]
+        return bool(closed)
+
+    def save(self) -> Iterator[tuple[int, int, list[Any]]]:
+        for client in self._held:
+            number = client.program.number
+            yield number, client.sock.fileno(), [number, encode_note(client.note)]
+
+    def resume(self, fd: int, details: list[Any]) -> bool:
+        if not details or (program := self._worker.programs.get(details[0])) is None:
+            return False
+        self._hold(program, fd, decode_note(details[1]))
+        return True
+
+    def detach(self, program: TrappedProgram) -> None:
+        for client in [client for client in self._held if client.program is program]:
+            self._peek(client, HANGUP)
+
+    # the request ------------------------------------------------------------------------------------
+
+    def _hold(self, program: TrappedProgram, fd: int, note: Note) -> None:
+        """Take ownership of the server's end. If too many are held, the oldest counts as plain `localhost`."""
+        if len(self._held) >= MAX_WAITING:
+            self._to_own(next(iter(self._held)))
+        client = _Client(program, socket_of(fd), note)
+        if note.kind == TCP:
+            reset_on_close(client.sock)  # accept() undoes this
+        self._held[client] = None
+        client.handle = self._events.watch(fd, partial(self._peek, client), MORE_DATA)
+        client.timer = self._events.call_later(SILENCE, partial(self._on_silence, client))
+
+    def _peek(self, client: _Client, events: int) -> bool:
+        """Deliver or refuse a client by the data so far. Return False if more is needed."""
+        data = unread(client.sock)
+        host = None
+        if data:
+            is_tls = opening_tls.begins_hello(data)
+            client.is_web = is_tls or opening_http.begins_request(data)
+            try:
+                host = opening_tls.host_of(data) if is_tls else opening_http.host_of(data)
+            except BadRequest:
+                host = ""
+            if host and self._to_link(client, host, data):
+                return True
+        if host is not None or data == b"" or events & HANGUP:
+            self._to_own(client)
+            return True
+        if data:
+            self._wait(client, TIMEOUT if client.is_web else SILENCE, self._to_own)
+        return False
+
+    def _wait(self, client: _Client, seconds: float, then: Callable[[_Client], None]) -> None:
+        self._events.cancel(client.timer)
+        client.timer = self._events.call_later(seconds, partial(then, client))
+
+    def _release(self, client: _Client) -> None:
+        """Stop holding a client, and leave its socket open."""
+        del self._held[client]
+        self._events.cancel(client.timer)
+        self._events.unwatch(client.sock, client.handle)
+        if client.stand_in is not None:
+            self._events.unwatch(client.stand_in.sock, client.stand_in.handle)
+            client.stand_in.sock.close()
+
+    # delivery ---------------------------------------------------------------------------------------
+
+    def _to_link(self, client: _Client, host: str, data: bytes) -> bool:
+        """Deliver or refuse a client and return True, unless its host means the program's own localhost."""
+        program, port = client.program, client.note.server_port
+        if (service := self._targets.linked(host, port, program.identity)) is None:
+            return False
+        self._release(client)
+        is_tls = opening_tls.begins_hello(data)
+        admitted = service.admitting(program.identity.uid, only_own_copies=is_tls)
+        error: HttpError | None
+        if service.targets and not admitted.targets:
+            error = opening_http.unknown_host(host, ())
+        else:
+            error = self._delivery.to_link(program, client.sock, client.note, admitted)
+        if error is None:
+            client.sock.close()
+        elif is_tls:
+            self._refused.add(client.sock, opening_tls.alert(error.status))
+        else:
+            self._refused.add(client.sock, error.encode(with_body=not data.startswith(b"HEAD ")))
+        return True
+
+    def _to_own(self, client: _Client) -> None:
+        """Give a client to its own localhost. If that has a stand-in, only a web server may see a second connection."""
+        worker = self._worker
+        with closing(client.sock):
+            if client.stand_in is not None and not client.is_web and worker.splices is not None:
+                client.sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
+                worker.splices.send(messages.Splice(client.stand_in.sock.fileno(), client.sock.fileno()))
+                worker.counters.add("spliced")
+                self._release(client)
+                return
+            self._release(client)
+            row = self._delivery.to_own(client.program, client.sock, client.note)
+            if row is not None and client.is_web:
+                self._connects.speaks_first.setdefault(row.cookie, False)
+
+    # silent clients ---------------------------------------------------------------------------------
+
+    def _on_silence(self, client: _Client, *, is_long: bool = False) -> None:
+        """Find out whether a silent client's own server speaks first. A web server is tried later than any other."""
+        if self._peek(client, events=0) or unread(client.sock):
+            return
+        if (own := self._delivery.own_route(client.program, client.note)) is None:
+            self._wait(client, TIMEOUT, self._to_own)
+            return
+        learned = {self._connects.speaks_first.get(row.cookie) for row in own.instances if not row.remote}
+        if learned == {True}:
+            self._to_own(client)
+        elif False in learned and not is_long:
+            self._wait(client, PAUSE, partial(self._on_silence, is_long=True))
+        else:
+            self._connect_stand_in(client)
+
+    def _connect_stand_in(self, client: _Client) -> None:
+        try:
+            ours, theirs = loopback_pair()
+        except OSError:
+            self._to_own(client)
+            return
+        with theirs:
+            theirs.setblocking(True)
+            row = self._delivery.to_own(client.program, theirs, client.note._replace(kind=REMOTE))
+        if row is None:
+            ours.close()
+            self._wait(client, TIMEOUT, self._to_own)
+            return
+        handle = self._events.watch(ours.fileno(), lambda _: self._on_greeting(client))
+        client.stand_in = _StandIn(ours, handle, row.cookie)
+
+    def _on_greeting(self, client: _Client) -> None:
+        """Handle data or the end of the connection at a client's stand-in."""
+        assert client.stand_in is not None
+        data = unread(client.stand_in.sock)
+        if data is None or self._peek(client, events=0):
+            return
+        if data and not data.startswith(b"HTTP/") and not client.is_web:
+            self._connects.speaks_first[client.stand_in.listener] = True
+            self._worker.decisions.forget()
+            self._to_own(client)
+        else:  # the server has given up on an idle connection
+            self._release(client)
+            client.sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
+            client.sock.close()

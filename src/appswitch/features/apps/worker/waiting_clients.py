@@ -1,0 +1,73 @@
+"""Peeks at the clients that the worker holds until they name a host, and sends errors to those that it refuses."""
+
+from __future__ import annotations
+
+import _socket
+import select
+from contextlib import suppress
+from functools import partial
+from socket import MSG_DONTWAIT, MSG_NOSIGNAL, MSG_PEEK, SHUT_WR, SO_LINGER, SOL_SOCKET
+
+from appswitch.model.apps.opening_http import MAX_HEAD
+from appswitch.peer.tcp import END_AT_CLOSE
+from appswitch.trap.events import Events
+
+#: Seconds that a client may spend in each stage: sending its header, waiting for queue space, and reading an error.
+TIMEOUT = 10.0
+#: The maximum number of clients in each stage, for each worker.
+MAX_WAITING = 256
+#: Seconds until a silent client gets a stand-in.
+SILENCE = 0.1
+#: Seconds until a few words without an end count as another protocol.
+PAUSE = 0.5
+#: The maximum number of listeners whose protocol is remembered.
+MAX_LEARNED = 4096
+#: Edge-triggered, because bytes that were only peeked at keep a socket readable.
+MORE_DATA = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
+HANGUP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
+
+
+def unread(sock: _socket.socket) -> bytes | None:
+    """Peek at a socket. Return None if there is no data yet, and no bytes if the peer has closed or reset it."""
+    try:
+        return sock.recv(MAX_HEAD, MSG_PEEK | MSG_DONTWAIT)
+    except BlockingIOError:
+        return None
+    except OSError:
+        return b""
+
+
+class RefusedClients:
+    """Responds, then reads until the client closes. Closing with unread data would reset it, and lose the response."""
+
+    def __init__(self, events: Events) -> None:
+        self._events = events
+        #: The handle of each socket's watch and its timer, oldest first.
+        self._waiting: dict[_socket.socket, tuple[int, int]] = {}
+
+    def add(self, sock: _socket.socket, response: bytes) -> None:
+        """Take ownership of a client's socket, and send it the response."""
+        with suppress(OSError):  # the client is gone, which `_discard` notices
+            sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
+            sock.send(response, MSG_DONTWAIT | MSG_NOSIGNAL)
+            sock.shutdown(SHUT_WR)
+        if len(self._waiting) >= MAX_WAITING:
+            self._close(next(iter(self._waiting)))
+        handle = self._events.watch(sock.fileno(), lambda _: self._discard(sock))
+        self._waiting[sock] = handle, self._events.call_later(TIMEOUT, partial(self._close, sock))
+
+    def _discard(self, sock: _socket.socket) -> None:
+        try:
+            if sock.recv(1 << 16, MSG_DONTWAIT):
+                return
+        except BlockingIOError:
+            return
+        except OSError:
+            pass
+        self._close(sock)
+
+    def _close(self, sock: _socket.socket) -> None:
+        handle, timer = self._waiting.pop(sock)
+        self._events.cancel(timer)
+        self._events.unwatch(sock, handle)
+        sock.close()
