@@ -14,7 +14,7 @@ import pytest
 
 from appswitch.linux import libc
 from appswitch.linux.isolation import namespace
-from appswitch.linux.network import netlink
+from appswitch.linux.network import addresses, netlink, netlink_frames
 from system.linux import children
 from system.linux.children import AS_ROOT, NOBODY
 
@@ -259,3 +259,24 @@ def test_without_the_capability_it_is_refused() -> None:
             return errno_of(lambda: route.ask(netlink.link_message(index_of("lo"), up=True)))
 
     assert in_child(work, user=False) == errno.EPERM
+
+
+def test_a_dump_is_repeated_if_the_addresses_change_meanwhile(monkeypatch) -> None:
+    wanted = [f"10.0.{number // 250}.{number % 250 + 1}" for number in range(1500)]
+    parse = netlink_frames.with_flags
+
+    def work() -> list[str]:
+        with netlink.RouteSocket() as route:
+            for address in wanted:
+                route.ask(netlink.address_message(1, address))
+
+            def delete_the_first(data: bytes):
+                """The kernel resumes a dump by position, so it skips an address after this."""
+                monkeypatch.undo()
+                route.ask(netlink.delete_address_message(1, wanted[0], 32))
+                return parse(data)
+
+            monkeypatch.setattr(netlink_frames, "with_flags", delete_the_first)
+            return [each.address for each in addresses.assigned()]
+
+    assert in_child(work) == wanted[1:]

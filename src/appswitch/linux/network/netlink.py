@@ -6,6 +6,7 @@ datagram, and waits for the kernel to acknowledge each.
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import struct
@@ -79,6 +80,7 @@ RTMSG = struct.Struct("=BBBBBBBBI")
 _SOL_NETLINK = 270
 _NETLINK_CAP_ACK = 10
 _RTMGRP_LINK = 1
+_MAX_DUMP_ATTEMPTS = 50
 _TIMEOUT = 20.0  # seconds; the kernel normally answers within milliseconds
 
 Message = tuple[int, int, bytes]
@@ -238,18 +240,34 @@ def no_multicast_message(index: int) -> Message:
 
 
 def query(kind: int, flags: int, request: bytes, protocol: int = socket.NETLINK_ROUTE) -> Iterator[bytes]:
-    """Send one REQUEST or DUMP on a new socket, and yield the body of each answer. Raises OSError."""
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as route:
-        route.send(frames.pack(kind, flags, request, 1))
-        while True:
-            for answer, _, body in frames.messages(route.recv(1 << 17)):
-                if answer == frames.DONE:
-                    return
-                if answer == frames.ERROR:
-                    raise OSError(number := frames.error_number(body), os.strerror(number))
-                yield body
-            if flags != frames.DUMP:
-                return
+    """Send one REQUEST or DUMP on a new socket, and yield the body of each answer. Raises OSError.
+
+    A dump is repeated if the objects changed while the kernel listed them, because it may then lack any of them.
+    """
+    for _ in range(_MAX_DUMP_ATTEMPTS):
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as sock:
+            sock.send(frames.pack(kind, flags, request, 1))
+            bodies = _receive_answers(sock, is_dump=flags == frames.DUMP)
+        if bodies is not None:
+            yield from bodies
+            return
+    raise OSError(errno.EAGAIN, "the network's configuration keeps changing")
+
+
+def _receive_answers(sock: socket.socket, *, is_dump: bool) -> list[bytes] | None:
+    """Return the bodies of the answers, or None if a dump was interrupted. Raises OSError."""
+    bodies: list[bytes] = []
+    while True:
+        for kind, flags, _, body in frames.with_flags(sock.recv(1 << 17)):
+            if flags & frames.DUMP_INTERRUPTED:
+                return None
+            if kind in (frames.ERROR, frames.DONE) and (number := frames.error_number(body)) > 0:
+                raise OSError(number, os.strerror(number))
+            if kind in (frames.ERROR, frames.DONE):
+                return bodies
+            bodies.append(body)
+        if not is_dump:
+            return bodies
 
 
 class Batch:
@@ -297,9 +315,9 @@ class RouteSocket:
         pending = set(range(len(messages)))
         first_errno = 0
         while pending:
-            for number, errno in self._receive():
+            for number, error in self._receive():
                 pending.discard(number)
-                first_errno = first_errno or errno
+                first_errno = first_errno or error
         if first_errno:
             raise OSError(first_errno, os.strerror(first_errno))
 

@@ -12,6 +12,9 @@ REQUEST, ACK, DUMP, CREATE = 0x001, 0x005, 0x301, 0x605
 #: Like CREATE, but replaces an existing object.
 REPLACE = 0x505
 
+#: NLM_F_DUMP_INTR: the objects changed during a dump, so some may be missing from it.
+DUMP_INTERRUPTED = 0x10
+
 _HEADER = struct.Struct("=IHHII")  # nlmsghdr: length, type, flags, sequence, port
 _ATTRIBUTE = struct.Struct("=HH")  # nlattr: length, type
 _ERRNO = struct.Struct("=i")
@@ -23,19 +26,24 @@ def pack(kind: int, flags: int, body: bytes, sequence: int) -> bytes:
 
 def messages(data: bytes) -> Iterator[tuple[int, int, bytes]]:
     """Yield the type, sequence number and body of each message in a datagram, up to the first malformed one."""
+    return ((kind, sequence, body) for kind, _, sequence, body in with_flags(data))
+
+
+def with_flags(data: bytes) -> Iterator[tuple[int, int, int, bytes]]:
+    """Like `messages`, but yield each message's flags after its type."""
     start = 0
     while start + _HEADER.size <= len(data):
-        length, kind, _, sequence, _ = _HEADER.unpack_from(data, start)
+        length, kind, flags, sequence, _ = _HEADER.unpack_from(data, start)
         body = data[start + _HEADER.size : start + length]
         if length < _HEADER.size or (kind == ERROR and len(body) < _ERRNO.size):
             return
-        yield kind, sequence, body
+        yield kind, flags, sequence, body
         start += (length + 3) & ~3
 
 
 def error_number(body: bytes) -> int:
-    """Return the errno in the body of an ERROR message, which is 0 for an acknowledgement."""
-    return -int(_ERRNO.unpack_from(body)[0])
+    """Return the errno in the body of an ERROR or DONE message, which is 0 for success."""
+    return -int(_ERRNO.unpack_from(body)[0]) if len(body) >= _ERRNO.size else 0
 
 
 def attribute(kind: int, value: bytes) -> bytes:
