@@ -5,22 +5,27 @@ The program's own host has already applied policy. The gateway applies it again,
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from appswitch.gateway.context import Context
-from appswitch.linux.network.routes import is_routed
+from appswitch.model.address import is_v4
 from appswitch.model.identity import vip_behind
 from appswitch.model.policy.by_name import verdict_for_any_name
 from appswitch.model.policy.party import Party
-from appswitch.model.routing.egress import OUTSIDE, Virtual, is_local
+from appswitch.model.routing.egress import OUTSIDE, is_local
 from appswitch.model.secure.reservation import refusal_reason
+from appswitch.table.routes import virtual_addresses
+
+_VIRTUAL_IP = "a virtual IP is not outside"
+_REMEDY = "; if a real server has this address, add it to the gateway's `up --outside-address`"
 
 
 class EgressPolicy:
     """The caller updates `own_addresses`, and `published`: the (address, port, protocol) of each ingress port."""
 
-    def __init__(self, context: Context, virtual_range: str) -> None:
-        self._context, self._virtual_range = context, Virtual(virtual_range, is_routed)
+    def __init__(self, context: Context, virtual_range: str, outside: Sequence[str] = ()) -> None:
+        self._context = context
+        self._virtual_range = virtual_addresses(context.table, virtual_range, outside)
         self.own_addresses: Collection[bytes] = ()
         self.published: Collection[tuple[bytes, int, int]] = ()
 
@@ -33,8 +38,10 @@ class EgressPolicy:
             destination in self.own_addresses and (destination, port, proto) not in self.published
         ):
             rule = "a gateway does not connect to its own host"  # the host's firewall trusts local traffic
-        elif destination in self._virtual_range or table.names_of(vip_behind(destination)) is not None:
-            rule = "a virtual IP is not outside"
+        elif table.names_of(vip_behind(destination)) is not None:
+            rule = _VIRTUAL_IP
+        elif destination in self._virtual_range:
+            rule = _VIRTUAL_IP + (_REMEDY if is_v4(destination) else "")
         elif (reservation := table.reservations.at(vip_behind(destination))) is not None:
             rule = refusal_reason(reservation.host)
         elif (verdict := verdict_for_any_name(table.policy.access(), client, destination, port, proto)).allowed:

@@ -11,6 +11,7 @@ import os
 import select
 import signal
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import NoReturn
 
@@ -45,12 +46,14 @@ _RETRY_INTERVAL, _MAX_REPORTED_PROBLEMS = 1.0, 256
 
 
 class GatewayProcess:
-    def __init__(self, control: socket.socket, context: Context, virtual_range: str, upstreams: list[str]) -> None:
+    def __init__(
+        self, control: socket.socket, context: Context, virtual_range: str, outside: Sequence[str], upstreams: list[str]
+    ) -> None:
         self._control, self._context, self._loop = control, context, context.loop
         self._stored = StoredSockets(control)
         self._kept = kept = kept_sockets.KeptSockets(self._loop, control)
         self._relays = PeerRelays(self._loop, context.table, context.counters, kept, self._on_datagram, self._reconcile)
-        self._egress_policy = EgressPolicy(context, virtual_range)
+        self._egress_policy = EgressPolicy(context, virtual_range, outside)
         self._ingress, self._datagrams_in = Ingress(context), IngressDatagrams(context, self._relays)
         self._egress = Egress(context, self._stored, self._egress_policy, self._reconcile)
         self._datagrams_out = EgressDatagrams(context, self._relays, kept, self._egress_policy, upstreams or None)

@@ -21,6 +21,8 @@ from appswitch.model.identity import Claim, Identity, Refusal, Tags, link_local,
 DEFAULT_RANGE = "100.64.0.0/10"
 #: The number of addresses at the start of every range that the switch keeps for itself, such as the resolver (+53).
 RESERVED = 256
+#: The link-local /24 networks in which clouds serve metadata, roles, DNS and time.
+_CLOUD_NETWORKS = (bytes((169, 254, 169)), bytes((169, 254, 170)))
 
 
 def check_range(text: str) -> ipaddress.IPv4Network:
@@ -62,16 +64,18 @@ def assign(
     seed: bytes,
     shared: Iterable[str] = (),
     is_instance_address: Callable[[bytes], bool] = lambda address: False,
+    is_real: Callable[[bytes], bool] = lambda address: False,
 ) -> Identity:
     """Return the identity for a new program. `live` has the current claims by virtual IP.
 
     A name has one address, and an address belongs to one user. Root may join any address, and anybody may join a name
     that matches a pattern in `shared`. If two names hash to one address, the later one takes its next hash. Raises
-    Refusal if the request conflicts with a running program.
+    Refusal if the request conflicts with a running program. A client without a name or an address gets a link-local
+    one, but none for which `is_real` says that a server has it.
     """
     if ip is None and name is None:
         vip = link_local(seed)
-        while vip in live:
+        while vip in live or vip[len(MAPPED) : -1] in _CLOUD_NETWORKS or is_real(vip):
             seed += b"+"
             vip = link_local(seed)
         return Identity(None, vip, tags, uid, named=False)

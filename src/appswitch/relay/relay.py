@@ -65,6 +65,7 @@ class Relay:
         stats: Stats,
         host_file: str = resolv_conf.HOST_PATH,
         filters_all: bool = False,
+        outside_addresses: tuple[str, ...] = (),
         extension: type[RelayExtension] = RelayExtension,
     ) -> None:
         """Raises OSError if a socket cannot be created, and ValueError if an upstream is not an address.
@@ -84,7 +85,15 @@ class Relay:
 
         self._kept = KeptSockets(loop, control)
         self._udp = UdpStack(
-            loop, table, stats, self._kept, virtual_range, run_dir, self._programs.owner_for, extension
+            loop,
+            table,
+            stats,
+            self._kept,
+            virtual_range,
+            outside_addresses,
+            run_dir,
+            self._programs.owner_for,
+            extension,
         )
         self._datagrams = self._udp.datagrams
         self._extension = self._udp.extension
@@ -94,7 +103,16 @@ class Relay:
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
         dns_filter = DnsFilter(table, self._udp.outcomes, resolver_file.search_domains, is_strict=filters_all)
         self._queries = DnsQueries(
-            loop, directory, table, self._resolvers, stats, answer, dns_filter, resolver_file, self._extension.dns_steps
+            loop,
+            directory,
+            table,
+            self._resolvers,
+            stats,
+            answer,
+            dns_filter,
+            resolver_file,
+            self._extension.dns_steps,
+            virtual_range,
         )
         self._dns = DnsServer(loop, table, stats, self._programs, self._queries, run_dir)
 

@@ -10,6 +10,7 @@ import itertools
 import os
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, NamedTuple
 
 from appswitch.linux.isolation import namespace
@@ -20,6 +21,7 @@ from appswitch.model.apps.opening import Opening
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Claim, Identity, Refusal
 from appswitch.model.options import publication
+from appswitch.model.options.allow_list import link_local_entries
 from appswitch.model.options.exposure import Exposure, PublishedSocket
 from appswitch.model.options.publication import GatewayPort, Publication
 from appswitch.model.sandbox import layout
@@ -248,10 +250,12 @@ class Registry:
         per_user: int = PER_USER,
         egress: str = trap_options.ALLOW,
         transport: str = trap_options.AUTO,
+        outside_addresses: tuple[str, ...] = (),
     ) -> None:
         #: The defaults of `--egress` and `--transport`, for programs that do not set them.
         self.egress, self._transport = egress, transport
         self.network = network
+        self.outside_addresses = outside_addresses
         self._per_user = per_user
         self._unlimited = {0, os.geteuid()}
         self._shared = tuple(shared)
@@ -298,7 +302,9 @@ class Registry:
             seed=f"{uid}:{pid}:{number}".encode(),
             shared=self._shared,
             is_instance_address=is_instance_address,
+            is_real=partial(self._is_named_as_real, request.options.egress_allow),
         )
+        self.check_allow_list(request.options.egress_allow)
         _check_application(identity, (entry.identity for entry in self._holding()))
         if request.hostname is not None:
             _check_hostname(request.hostname, identity.vip, live, hosts)
@@ -317,6 +323,22 @@ class Registry:
             entry.options = replace(entry.options, publish=self._claim_ports(entry, hosts))
         self.entries[number] = entry
         return entry
+
+    def _is_named_as_real(self, new_list: str, address: bytes) -> bool:
+        """Return whether the settings, a program's allow list or a new one have exactly this address."""
+        lists = {new_list, *(entry.options.egress_allow for entry in self.entries.values())}
+        return unpack(address) in self.outside_addresses or any(address in link_local_entries(each) for each in lists)
+
+    def check_allow_list(self, text: str) -> None:
+        """Raise Refusal if a list names a link-local address that a running client was given earlier."""
+        if not (listed := link_local_entries(text)):
+            return
+        for entry in self.entries.values():
+            if not entry.identity.named and entry.identity.vip in listed:
+                raise Refusal(
+                    f"the allow list names {unpack(entry.identity.vip)}, which the running client {entry.number} has: "
+                    "restart that program, or give the address to `up --outside-address` so that no client gets it"
+                )
 
     def _claim_ports(self, entry: ProgramEntry, hosts: Table | None) -> tuple[GatewayPort, ...]:
         """Return the program's gateway ports, each with a stamp that orders rival claims to it. Raises Refusal."""

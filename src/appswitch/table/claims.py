@@ -52,6 +52,8 @@ class Claims:
         self.databases = (self._claims, self._own, self._owners, self._names, self._meta)
         #: Called with a virtual IP, its admitted claims and the transaction whenever those claims may have changed.
         self.on_settled: Callable[[bytes, Sequence[Claim], Any], None] = lambda vip, admitted, txn: None
+        #: Called with a virtual IP that no host claims any more, and the transaction.
+        self.on_released: Callable[[bytes, Any], None] = lambda vip, txn: None
 
     # readers -----------------------------------------------------------------------------------------
 
@@ -172,6 +174,7 @@ class Claims:
             txn.put(vip, pack([barred_ids, sorted(earliest_by_name)]), db=self._owners)
         elif old_names is not None:
             txn.delete(vip, db=self._owners)
+            self.on_released(vip, txn)
 
     def _set_address(self, name: str, vip: bytes, claim: Claim | None, txn: Any) -> None:
         """Add a virtual IP to a name, or remove it if `claim` is None. A name resolves to the one claimed earliest."""

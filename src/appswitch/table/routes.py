@@ -48,14 +48,24 @@ class Dependencies(NamedTuple):
     names: NameDependency | None = None
 
 
-class Routes:
-    """The routing decisions of one process. `gateways` returns the egress gateways, including drained ones."""
+def virtual_addresses(table: Table, virtual_range: str, outside: Sequence[str]) -> Virtual:
+    """Return the addresses that only AppSwitch assigns, as this host's routes and the table change."""
+    return Virtual(virtual_range, is_routed, outside, lambda address: address in table.former_addresses)
 
-    def __init__(self, table: Table, virtual_range: str, gateways: Callable[[], Sequence[Service]]) -> None:
+
+class Routes:
+    """The routing decisions of one process. `gateways` returns the egress gateways, including drained ones.
+
+    `outside` has the values of `up --outside-address`.
+    """
+
+    def __init__(
+        self, table: Table, virtual_range: str, gateways: Callable[[], Sequence[Service]], outside: Sequence[str] = ()
+    ) -> None:
         self._table = table
         self._gateways = gateways
         #: The addresses that only AppSwitch assigns. This set changes with the host's routes.
-        self.virtual = Virtual(virtual_range, is_routed)
+        self.virtual = virtual_addresses(table, virtual_range, outside)
         self.names = OutsideNames(table)
 
     def connect(
@@ -156,10 +166,10 @@ class Routes:
         own = self._table.engine_namespaces.of(caller.container)
         target = self._table.engine_namespaces.at(address, own)
         gateways = self._gateways() if caller.egress == "gateway" else ()
-        is_virtual = address in self.virtual
-        return Lookup(
-            address, port, protocol, caller_namespace=own, target=target, virtual=is_virtual, gateways=gateways
-        )
+        to = Lookup(address, port, protocol, caller_namespace=own, target=target, gateways=gateways)
+        if address in self.virtual:
+            return to._replace(virtual=True, was_virtual_ip=address in self._table.former_addresses)
+        return to
 
     def decide(self, caller: Caller, destination: Lookup, access: Access | None = None) -> Decision:
         """Decide for the address itself, without translating it."""
@@ -169,7 +179,7 @@ class Routes:
         self, decide: Callable[[Caller, Lookup, Access], Result], caller: Caller, to: Lookup, access: Access
     ) -> tuple[Result, NameDependency | None]:
         """Decide, with the destination's DNS names if a list or a rule may depend on them. Those that it has stay."""
-        if to.is_vip or not (caller.needs_names or has_domains(access)):
+        if to.is_vip or not (caller.needs_names or to.virtual or has_domains(access)):
             return decide(caller, to, access), None
         found = self.names.find(grantee(caller.program, caller.container), to.address)
         result = decide(caller, to._replace(names=to.names + found.names), access)
@@ -178,6 +188,8 @@ class Routes:
             is_proxied = caller.proxies.used is not None
             is_final = not (decision.unenforced or has_domains(access) or is_proxied)
             used = (*decision.names, decision.host) if isinstance(decision, ByProxy) else decision.names
+            if to.virtual:  # a name may have opened the address
+                used = (*used, *found.names[:1])
             dependency = found.dependency(used, is_final=is_final)
             self.names.use(dependency)
             # The proxy is asked for the name that was looked up last, and no stamp records that order.

@@ -20,6 +20,7 @@ from typing import Any, Final
 import lmdb
 
 from appswitch.linux.storage import reserve
+from appswitch.model.address import is_link_local
 from appswitch.model.apps import app_tags
 from appswitch.model.cluster.host_addresses import RealAddresses
 from appswitch.model.identity import Claim, Identity
@@ -42,6 +43,7 @@ from appswitch.table.containers.cluster_ips import ClusterIps
 from appswitch.table.containers.engine_namespaces import EngineNamespaceTable
 from appswitch.table.instance_states import Marks
 from appswitch.table.outside.grants import Grants
+from appswitch.table.outside.recent_addresses import RecentAddresses
 from appswitch.table.own_ports import OwnPorts
 from appswitch.table.policy import PolicyTable
 from appswitch.table.storage import TableStorage, put_or_delete, translate_error, with_prefix
@@ -131,7 +133,12 @@ class Table:
         self.instance_addresses = RecordIndex(
             storage, self.records, INSTANCE, b"i", InstanceAddresses.from_record, lambda each: each.addresses
         )
-        self.instances.on_removed = self.reservations.keep_addresses
+        #: The addresses that programs have had. They stay closed, because a service may be restarting.
+        self.former_addresses = RecentAddresses(storage, b"former addresses")
+        #: The addresses in the virtual range that outside DNS has returned, for the kernel generator.
+        self.resolved_addresses = RecentAddresses(storage, b"resolved addresses")
+        self._claims.on_released = self._on_address_released
+        self.instances.on_removed = self._on_instance_removed
         self.host_addresses = RecordIndex(
             storage, self.records, HOST_ADDRESSES, b"h", RealAddresses.from_record, lambda each: each.addresses
         )
@@ -146,6 +153,15 @@ class Table:
             self.grants.close()
         self._storage.close()
         self._notify_router.close()
+
+    def _on_address_released(self, address: bytes, txn: Any) -> None:
+        if not is_link_local(address):  # a client without a name gets another address at each start
+            self.former_addresses.add(address, txn)
+
+    def _on_instance_removed(self, instance: InstanceAddresses, txn: Any) -> None:
+        self.reservations.keep_addresses(instance, txn)
+        for address in instance.addresses:
+            self._on_address_released(address, txn)
 
     def _wake_watchers(self) -> None:
         if self._generations.is_dirty:

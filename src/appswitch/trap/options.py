@@ -135,6 +135,7 @@ class WorkerSettings:
     on_demand: bool = False
     #: The DNS servers that replace the host's (`up --resolver`).
     upstreams: tuple[str, ...] = ()
+    outside_addresses: tuple[str, ...] = ()
 
     @property
     def table(self) -> str:

@@ -174,7 +174,7 @@ class Worker:
         self.remote_connects: Final = RemoteConnects(self.events, self.handshakes)
         #: The channel that passes pairs of sockets to the gateway process, which copies data between them.
         self.splices: SupervisorLink | None = None
-        routes = Routes(self.table, settings.virtual_range, self.egress_gateways.all)
+        routes = Routes(self.table, settings.virtual_range, self.egress_gateways.all, settings.outside_addresses)
         self.decisions: Final = Decisions(self.table, routes)
         self.decide = self.decisions.decide  # returns where a program's connect() goes
         #: An extension's function that may answer a connect to loopback. It gets the attempt, address, port and route.

@@ -108,7 +108,8 @@ def check(host, client, name, target, protocol):
             errors = {"ECONNRESET"}  # the fallback has connected before the worker decides
         assert got in errors, context
         assert flow["verdict"] == VERDICTS[error], context
-        assert flow["rule"] in REASONS.get(predicted["rule"], predicted["rule"]), context
+        reason, separator, remedy = predicted["rule"].partition("; ")
+        assert flow["rule"] in REASONS.get(reason, reason) + separator + remedy, context
         return error
     assert flow["verdict"] == ("audit" if predicted["audit"] else "allowed"), context
     if predicted["decision"] == "allowed":

@@ -79,7 +79,8 @@ def test_a_clients_connects_are_traced(switch: Switch, own_actor: Start) -> None
         f'connect({fds[4]}, {vip["other"]}:80 "other") = -1 EACCES (Permission denied) '
         "<denied: client group 1 and service group 2 share no value>",
         f'connect({fds[5]}, {vip["web"]}:81 "web") = -1 ECONNREFUSED (Connection refused) <nothing listens there>',
-        f"connect({fds[6]}, 100.127.255.1:80) = -1 EHOSTUNREACH (No route to host) <no program has this virtual IP>",
+        f"connect({fds[6]}, 100.127.255.1:80) = -1 EHOSTUNREACH (No route to host) <no program has this virtual IP; "
+        "if a real server has it, add 100.127.255.1 to the allow list or to `up --outside-address`>",
         f"connect({fds[7]}, [::1]:8080) = -1 ECONNREFUSED (Connection refused) <nothing listens there>",
     ]
 

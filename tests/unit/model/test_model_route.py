@@ -13,7 +13,7 @@ from appswitch.model.identity import Identity
 from appswitch.model.policy.document.reader import read
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing.cluster_ip import found_service
-from appswitch.model.routing.egress import Virtual
+from appswitch.model.routing.egress import Virtual, refusal_reason
 from appswitch.model.routing.granting import restriction
 from appswitch.model.routing.results import ByEngine, ByGateway, Deny, Direct, Reach, Refuse
 from appswitch.model.routing.route import EGRESS_DENIED, NO_GATEWAY, Caller, Lookup, route
@@ -72,8 +72,9 @@ def test_an_outside_address_is_reached_directly(address):
 
 @pytest.mark.parametrize("address", ["100.64.0.1", "100.127.255.255", "169.254.3.4"])
 def test_an_unowned_virtual_ip_never_leaves_the_host(address):
+    refusal = Refuse(refusal_reason(pack(address)), errno.EHOSTUNREACH)
     for egress in ("allow", "gateway"):
-        assert decide(address, egress, "default = 'deny'", gateways=[UP]) == Refuse(NO_OWNER, errno.EHOSTUNREACH)
+        assert decide(address, egress, "default = 'deny'", gateways=[UP]) == refusal
     assert decide(address, "deny") == EGRESS_DENIED
 
 

@@ -86,8 +86,8 @@ def test_a_grant_outdates_only_the_decisions_that_it_can_change(table):
     assert not routes.names.use(on_a.names)
 
 
-NEVER = "127.0.0.2 0.0.0.0 0.1.2.3 169.254.7.7 fe80::7 224.0.0.251 247.0.0.1 100.64.7.7 64:ff9b::7f00:1 2002:7f00:1::"
-PRIVATE = "10.0.0.1 172.31.0.1 192.168.0.1 fd00::1 64:ff9b::a00:1 2002:a00:1::"
+NEVER = "127.0.0.2 0.0.0.0 0.1.2.3 169.254.7.7 fe80::7 224.0.0.251 247.0.0.1 64:ff9b::7f00:1 2002:7f00:1::"
+PRIVATE = "10.0.0.1 100.64.7.7 172.31.0.1 192.168.0.1 fd00::1 64:ff9b::a00:1 2002:a00:1::"
 
 
 def test_which_addresses_a_name_grants(table):
@@ -117,7 +117,7 @@ def test_an_answer_grants_only_the_addresses_of_its_question():
 
 def test_an_answer_follows_its_grant_and_fails_without_it(table, monkeypatch):
     table.put_program(1, {"options": {"egress_allow": "a.test"}})
-    grants, message, seen = DnsGrants(table), answer("a.test", "a.test 1 A 192.0.2.1"), []
+    grants, message, seen = DnsGrants(Mock(), table, DEFAULT_RANGE), answer("a.test", "a.test 1 A 192.0.2.1"), []
     grants.grant_and_deliver(1, 1, "a.test", message, lambda _: seen.append(names(table, 1, A)), message)
 
     def full(*_):
@@ -150,7 +150,7 @@ def test_a_namespace_keeps_its_grants_across_a_restart_when_its_first_program_ha
     for program in (1, 2):
         writer.add(program, "a.test", [A])
     table.put_program(3, {"grantee": 1})
-    DnsGrants(table)
+    DnsGrants(Mock(), table, DEFAULT_RANGE)
     assert (names(table, 1, A), names(table, 2, A)) == (["a.test"], [])
 
 

@@ -133,7 +133,8 @@ class KernelPrograms(SupervisorExtension):
 
         os.umask(0o077)
         counters = Counters(f"{self._run_dir.stats}/compiler")
-        Compiler(channel, Table(self._run_dir.table), counters, str(self._registry.network)).run()
+        registry = self._registry
+        Compiler(channel, Table(self._run_dir.table), counters, str(registry.network), registry.outside_addresses).run()
 
     def on_child_start(self, node: LocalNode) -> None:
         self._children.send(self._compiler, messages.StartCompiler(self._hooks(), node))

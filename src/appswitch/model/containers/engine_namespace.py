@@ -204,4 +204,4 @@ def is_left_to_engine(
     if egress == "deny":  # the default on internal networks
         return container.plain and any(attached.internal for attached in on_link)
     # Kubernetes clusters have services at link-local addresses, and some take pod addresses from our default range.
-    return bool(on_link) or (virtual and (is_link_local(address) or container.in_pod))
+    return bool(on_link) or is_link_local(address) or (virtual and container.in_pod)

@@ -25,6 +25,7 @@ _SCHEME_PORTS = {"http": 80, "https": 443, "ws": 80, "wss": 443, "ssh": 22, "git
 _URL = re.compile(
     r"(?:([a-z][a-z0-9+.-]*)://)?(?:[^/@]*@)?(\[[^\]]*\]|[^/:?#@]+)(?::(\d+)(?![^/?#]))?([:/?#].*)?", re.I
 )
+_LINK_LOCAL_ENTRY = re.compile(r"(?:^| )(169\.254\.\d+\.\d+)(?=[ :]|$)")
 _FORMS = "write a name, *.name, an address or a range, with optional ports, as in example.com:22,443"
 
 #: Sorted (first, last) pairs. Empty means all ports.
@@ -95,6 +96,12 @@ class AllowList:
         number, networks = int.from_bytes(address), self._networks[is_v4(address)]
         return any(_includes(ranges.get(number >> host_bits), port) for host_bits, ranges in networks.items())
 
+    def prefix_length(self, address: bytes, port: int | None = None) -> int | None:
+        """Return the prefix length of the narrowest entry that includes this address and `port`, or None."""
+        number, networks = int.from_bytes(address), self._networks[is_v4(address)]
+        matching = [bits for bits, ranges in networks.items() if _includes(ranges.get(number >> bits), port)]
+        return (32 if is_v4(address) else 128) - min(matching) if matching else None
+
 
 def _includes(ports: PortSpans | None, port: int | None) -> bool:
     return ports is not None and (port is None or not ports or any(first <= port <= last for first, last in ports))
@@ -131,6 +138,13 @@ def split_entries(text: str) -> list[str]:
 def entries_of(text: str) -> list[str]:
     """Return the entries of a result of `normalize`."""
     return [] if text == NONE else text.split()
+
+
+def link_local_entries(text: str) -> list[bytes]:
+    """Return the single IPv4 link-local addresses in a result of `normalize`."""
+    if "169.254." not in text:  # the usual case must be quick, because a list may be long
+        return []
+    return [pack(address) for address in _LINK_LOCAL_ENTRY.findall(text)]
 
 
 def merge(entries: Iterable[AllowEntry]) -> list[AllowEntry]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from appswitch.model import domains, stand_ins
-from appswitch.model.address import unpack
+from appswitch.model.address import is_link_local, unpack
 from appswitch.model.options import no_proxy
 from appswitch.model.options.allow_list import NameMatch
 from appswitch.model.options.proxy import Proxies
@@ -45,7 +45,8 @@ def choose_path(
             Deny(denial_rule(f"{names[0]}:{port}"), OUTSIDE, outside=True, name=names[0]) if names else STRAY_STAND_IN
         )
     is_exempt = not is_stand_in and (
-        no_proxy.has_address(proxies.no_proxy, address, port)
+        is_link_local(address)  # the proxy would connect to its own host's, and return that host's credentials
+        or no_proxy.has_address(proxies.no_proxy, address, port)
         or any(no_proxy.has_name(proxies.no_proxy, each, port) for each in ([name] if name else names))
     )
     if protocol != TCP:

@@ -23,7 +23,7 @@ from appswitch.model.policy.by_name import has_domains
 from appswitch.model.policy.groups import Verdict, groups
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import Access, decide
-from appswitch.model.routing import balance, engine_paths, granting, proxying
+from appswitch.model.routing import balance, egress, engine_paths, granting, proxying
 from appswitch.model.routing.cluster_ip import ClusterIp, Translate, is_left_to_proxy
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.engine_paths import Servers
@@ -48,6 +48,7 @@ from appswitch.model.telemetry.flow import NO_OWNER
 EGRESS_DENIED = Deny("this program was started with --egress deny", OUTSIDE, outside=True)
 NO_GATEWAY = Deny(NO_EGRESS_GATEWAY, OUTSIDE, outside=True)
 _GATEWAY_BYPASSES_RULES = Deny("a gateway would bypass the rules of this container's network", OUTSIDE, outside=True)
+_LINK_LOCAL_BY_GATEWAY = Deny("no gateway leads to a link-local address: use --egress allow", OUTSIDE, outside=True)
 _NO_OWNER = Refuse(NO_OWNER, errno.EHOSTUNREACH)
 
 
@@ -89,6 +90,8 @@ class Lookup(NamedTuple):
     target: EngineNamespace | None = None
     #: True if the address is in a range that only AppSwitch assigns (`egress.Virtual`).
     virtual: bool = False
+    #: True if it is `virtual`, and a program has had it. That program may be restarting.
+    was_virtual_ip: bool = False
     #: The egress gateways, including drained ones.
     gateways: Sequence[Service] = ()
     #: The host of a secure cluster for which the address stays reserved, if any.
@@ -200,6 +203,14 @@ def takes_range_as_outside(container: Container | None, address: bytes) -> bool:
     return container is not None and container.plain and is_v4(address) and not is_link_local(address)
 
 
+def _is_real(caller: Caller, to: Lookup) -> bool:
+    """Return whether a virtual address that no name holds leads to a real server for this caller."""
+    listed = None if caller.restriction is None else caller.restriction.allowed
+    return takes_range_as_outside(caller.container, to.address) or egress.is_opened(
+        to.address, to.port, listed, to.names, was_virtual_ip=to.was_virtual_ip, is_sandboxed=caller.is_sandboxed
+    )
+
+
 def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     """Decide for an outside address. The kernel generator compiles the same checks, in the same order, for BPF."""
     by_engine = engine_namespace.is_left_to_engine(
@@ -207,8 +218,8 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     )
     if caller.egress == "deny" and not by_engine:
         return EGRESS_DENIED
-    if to.virtual and not (by_engine or takes_range_as_outside(caller.container, to.address)):
-        return _NO_OWNER
+    if to.virtual and not (by_engine or _is_real(caller, to)):
+        return Refuse(egress.refusal_reason(to.address), errno.EHOSTUNREACH)
     if is_stand_in(to.address) and not by_engine:
         to = to._replace(names=proxying.names_behind(caller.proxies, to.address, to.names))
         if not to.names:
@@ -236,6 +247,8 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
         return path
     if caller.egress != "gateway":
         return direct
+    if is_link_local(to.address):
+        return _LINK_LOCAL_BY_GATEWAY
     if to.caller_namespace is not None and to.caller_namespace.detour in detours.STRICT:
         return _GATEWAY_BYPASSES_RULES
     if usable := balance.usable(to.gateways):

@@ -9,24 +9,33 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 from appswitch.dns import addresses
 from appswitch.dns import message as dns
 from appswitch.dns.forward import OnAnswer
 from appswitch.limits.log_limiter import LogLimiter
+from appswitch.linux.events.timers import Timers
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model import domains
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.policy import by_name
+<<<<<<< HEAD
 from appswitch.model.routing import links
+=======
+from appswitch.model.routing.egress import span_of
+>>>>>>> 8c6188a3 (Reach named real servers in the virtual range and at link-local addresses)
 from appswitch.relay.dns.filtering import has_allow_list
 from appswitch.relay.program import RelayProgram
+from appswitch.table import compiled
 from appswitch.table.outside import grants
 from appswitch.table.outside.grant_writer import GrantWriter
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.relay")
+
+_COMPILER_POLL_INTERVAL = 0.005
 
 
 def is_trusted(table: Table, asker: RelayProgram, server: bytes | None) -> bool:
@@ -54,8 +63,10 @@ def needs_grant(table: Table, asker: RelayProgram, name: str) -> bool:
 
 
 class DnsGrants:
-    def __init__(self, table: Table) -> None:
+    def __init__(self, timers: Timers, table: Table, virtual_range: str) -> None:
+        self._timers = timers
         self._table = table
+        self._virtual_range = span_of(virtual_range)
         self._log_limiter = LogLimiter()
         self._writer: GrantWriter | None = None
         if grants.exist(table.directory):
@@ -77,14 +88,34 @@ class DnsGrants:
         if is_stored or not (
             has_allow_list(self._table, program) or by_name.is_named(self._table.policy.access(), name)
         ):
-            deliver(answer)
+            self._open_for_kernel(found, partial(deliver, answer))
         else:
             deliver(dns.error(query, dns.SERVFAIL))
 
+<<<<<<< HEAD
     def grant_link(self, grantee: int, name: str) -> None:
         """Record that a program has looked up a name below `localhost`, to which it may connect next."""
         if domains.is_name(name):
             self._try(lambda: self._open().add(grantee, name, [links.GRANT_ADDRESS]))
+=======
+    def _open_for_kernel(self, found: list[bytes], then: Callable[[], None]) -> None:
+        """Call `then` once the kernel generator leaves those of the addresses in the virtual range to a worker."""
+        table = self._table
+        first, last = self._virtual_range
+        in_range = [address for address in found if first <= address <= last]
+        if not in_range or compiled.read(table.directory) is None:
+            then()
+            return
+        if new := [address for address in in_range if address not in table.resolved_addresses]:
+            self._try(lambda: table.resolved_addresses.add_all(new))
+        self._when_compiled(max(map(table.generation, in_range)), then)
+
+    def _when_compiled(self, version: int, then: Callable[[], None]) -> None:
+        if compiled.is_behind(self._table.directory, version):  # at most until the compiler's lease expires
+            self._timers.call_later(_COMPILER_POLL_INTERVAL, partial(self._when_compiled, version, then))
+        else:
+            then()
+>>>>>>> 8c6188a3 (Reach named real servers in the virtual range and at link-local addresses)
 
     def forget(self, grantee: int) -> None:
         if (writer := self._writer) is not None:

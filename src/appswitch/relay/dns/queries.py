@@ -16,6 +16,7 @@ from appswitch.linux.events.timers import Timers
 from appswitch.model.apps import link_names
 from appswitch.model.instance_address import listed_name
 from appswitch.model.stand_ins import REVERSE_ZONE
+from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.forwarding import Forwarding
 from appswitch.relay.dns.grants import DnsGrants
@@ -49,13 +50,14 @@ class DnsQueries:
         dns_filter: DnsFilter,
         resolver_file: ResolverFile,
         extension_steps: Callable[[DnsParts], Sequence[Step]] = lambda _: (),
+        virtual_range: str = DEFAULT_RANGE,
     ) -> None:
         self._timers = timers
         self._table = table
         self._stats = stats
         self._filter = dns_filter
         self._resolver_file = resolver_file
-        self._grants = DnsGrants(table)
+        self._grants = DnsGrants(timers, table, virtual_range)
         self._log_limiter = LogLimiter()
         self._views = NameViews(directory, table, decide)
         self.recording = DnsRecording(timers, table)

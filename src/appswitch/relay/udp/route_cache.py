@@ -83,7 +83,8 @@ class RouteCache:
     def decide(self, caller: Caller, route: CachedRoute) -> Decision:
         """Decide on a route, and keep the decision in it unless that depends on the DNS names of the address."""
         decision = self._routes.decide(caller, route.lookup)
-        if route.lookup.is_vip or not (caller.needs_names or has_domains(self._table.policy.access())):
+        to = route.lookup
+        if to.is_vip or not (caller.needs_names or to.virtual or has_domains(self._table.policy.access())):
             route.decision = decision
         return decision
 

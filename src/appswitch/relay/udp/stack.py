@@ -69,6 +69,7 @@ class UdpStack:
         stats: Stats,
         kept: KeptSockets,
         virtual_range: str,
+        outside_addresses: tuple[str, ...],
         run_dir: str,
         owner_for: Callable[[int], RelayProgram | None],
         extension: type[RelayExtension],
@@ -89,7 +90,7 @@ class UdpStack:
             self._watch(kind, self._on_gateways_change)
         self._create_flow_table(run_dir)
         self._create_transports(kept)
-        self._routes = Routes(table, virtual_range, self.gateways.all)
+        self._routes = Routes(table, virtual_range, self.gateways.all, outside_addresses)
         self._route_cache = RouteCache(table, self._routes)
         self._bound_ports = BoundPorts(
             loop,

@@ -155,7 +155,7 @@ def _caller(client: Identity, entry: ProgramEntry | None) -> Caller:
 
 
 def _routes(view: View, table: Table) -> Routes:
-    return Routes(table, str(view.network), EgressGateways(table).all)
+    return Routes(table, str(view.network), EgressGateways(table).all, view.outside_addresses)
 
 
 def unknown_name_error(name: str, names: Iterable[str]) -> SwitchError:
@@ -272,7 +272,8 @@ def _resolve_port(
 def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEntry | None) -> _Outcome:
     """Return the keys of a port's row that state the decision."""
     if isinstance(decision, Refuse):
-        rule = _REASONS.get(decision.reason, decision.reason)
+        reason, separator, remedy = decision.reason.partition("; ")
+        rule = _REASONS.get(reason, reason) + separator + remedy
         return {"decision": "refused", "rule": rule, "error": errno.errorcode[decision.error]}
     if isinstance(decision, Deny):
         rule = decision.rule

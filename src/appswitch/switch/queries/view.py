@@ -43,6 +43,7 @@ class View:
     #: The last programs that were killed because their tracer, the process that ptraces them, died.
     killed_with_tracer: tuple[str, ...] = ()
     dns_forward: str = "all"  # the setting of that name
+    outside_addresses: tuple[str, ...] = ()  # the values of `up --outside-address`
     #: Lists the sockets that the workers have not recorded.
     sockets: SocketInventory = field(default_factory=SocketInventory)
 

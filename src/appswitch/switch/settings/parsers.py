@@ -15,6 +15,7 @@ from appswitch.cluster import ring, serf, token, underlay
 from appswitch.control.errors import SwitchError
 from appswitch.dns.resolv_conf import parse_server
 from appswitch.model.options import proxy
+from appswitch.model.routing.egress import check_outside_address
 from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
 from appswitch.text import duration, listen_address
@@ -184,6 +185,7 @@ VIRTUAL_RANGE = Parser(
     lambda text: str(check_range(text or DEFAULT_RANGE)),
     ipaddress.IPv4Network,
 )
+OUTSIDE_ADDRESS = Parser("an IPv4 address or range", check_outside_address, str)
 TUNNEL_RANGE = Parser(
     "an IPv4 range such as 10.200.0.0/16",
     lambda text: str(tunnel.check_range(text)),

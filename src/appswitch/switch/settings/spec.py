@@ -123,6 +123,12 @@ class SwitchSpec(Spec):
         DEFAULT_RANGE,
         usage_error=True,
     )
+    outside_addresses = ListSetting(
+        "--outside-address ADDR|CIDR",
+        "real servers in that range, or one at a link-local address, such as a cloud's metadata service",
+        parsers.OUTSIDE_ADDRESS,
+        usage_error=True,
+    )
     per_user = Setting(
         "--per-user N",
         "programs that a user may run at a time, with 4 x N listeners in all",

@@ -81,7 +81,14 @@ class Supervisor:
     ) -> None:
         self._settings = settings
         self._features = features
-        registry = Registry(settings.network, settings.shared, settings.per_user, settings.egress, settings.transport)
+        registry = Registry(
+            settings.network,
+            settings.shared,
+            settings.per_user,
+            settings.egress,
+            settings.transport,
+            settings.outside_addresses,
+        )
         loop = SupervisorLoop()
         forks = Forks(loop, self._detach_after_fork)
         self._keeper = KeeperLink(loop, fd_store, link, run_keeper, forks)
@@ -383,6 +390,7 @@ class Supervisor:
             problems=(*self._keeper.problems(), *self._cluster.problems(), *pinning.problems()),
             stopped=tuple(self._draining.stopped),
             launched=self._programs.launched,
+            outside_addresses=self._settings.outside_addresses,
             killed_with_tracer=tuple(self._programs.tracers.killed),
             dns_forward=self._settings.dns_forward,
             sockets=self._features.sockets,

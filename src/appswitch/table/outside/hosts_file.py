@@ -33,6 +33,12 @@ class HostsFile:
 
     def names(self, address: bytes) -> list[str]:
         """Return the normalized names of an address."""
+        return self._current().get(address, [])
+
+    def addresses(self) -> list[bytes]:
+        return list(self._current())
+
+    def _current(self) -> dict[bytes, list[str]]:
         if (version := self.version()) != self._version:
             self._names = {}
             with suppress(FileNotFoundError, PermissionError), open(self._path, errors="replace") as file:
@@ -40,7 +46,7 @@ class HostsFile:
                     if not line.startswith(_SKIPPED):
                         self._add(line.partition("#")[0].lower().split())
             self._version = version
-        return self._names.get(address, [])
+        return self._names
 
     def _add(self, fields: list[str]) -> None:
         if names := [name for field in fields[1:] if domains.is_name(name := field.removesuffix("."))]:

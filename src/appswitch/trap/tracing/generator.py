@@ -19,6 +19,7 @@ from appswitch.model.address import is_loopback, show
 from appswitch.model.identity import vip_behind
 from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.routing.route import EGRESS_DENIED
+from appswitch.model.telemetry.flow import NO_OWNER
 from appswitch.table.connections.ends import EGRESS, KINDS, REMOTE, End
 from appswitch.trap.inspection.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
@@ -177,6 +178,8 @@ class TracingGenerator:
         if isinstance(decision, Refuse):
             if code == errno.EACCES:
                 return "denied: a host port is an outside destination"
+            if decision.reason.startswith(NO_OWNER):  # a remedy may follow
+                return _REFUSALS[decision.error] + decision.reason.removeprefix(NO_OWNER)
             return _REFUSALS.get(decision.error, decision.reason)
         return "egress"
 

@@ -7,7 +7,6 @@ A *backend* is a listener that the hooks can connect to directly, because it has
 
 from __future__ import annotations
 
-import ipaddress
 import logging
 import os
 from collections.abc import Callable, Collection, Mapping
@@ -32,6 +31,7 @@ from appswitch.model.routing.route import Caller
 from appswitch.model.service import KERNEL_LISTENER, TCP, Service
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.table.instances import at as instances_at
+from appswitch.table.outside.hosts_file import HostsFile
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
@@ -58,11 +58,17 @@ class HookedProgram:
 class RouteMaps:
     """The route maps of all such programs. `heartbeat` is called regularly during long work."""
 
-    def __init__(self, table: Table, hooks: Hooks, virtual_range: str, heartbeat: Callable[[], None]) -> None:
+    def __init__(
+        self, table: Table, hooks: Hooks, virtual_range: str, outside: tuple[str, ...], heartbeat: Callable[[], None]
+    ) -> None:
         self._table, self._hooks, self._heartbeat = table, hooks, heartbeat
-        self._decisions = Routes(table, virtual_range, EgressGateways(table).all)
+        self._decisions = Routes(table, virtual_range, EgressGateways(table).all, outside)
         self._virtual = egress.virtual_spans(virtual_range)
-        self._host_networks: list[routes.Span] = []
+        self._host_networks: list[egress.Span] = []
+        self._hosts_file = HostsFile()
+        self._outside = [egress.span_of(text) for text in outside]
+        #: The virtual addresses that may be real servers', as the settings, DNS or the hosts file have named them.
+        self._named: list[egress.Span] = []
         self.by_number: dict[int, HookedProgram] = {}
         self._installed = {U32.unpack(key)[0] for key in hooks.programs.keys()}  # noqa: SIM118
         #: A number for each virtual IP that changes whenever its rows (its listeners) in the table do.
@@ -73,16 +79,22 @@ class RouteMaps:
         self._backends: Mapping[Instance, Backend] = {}
 
     def read_host_routes(self) -> bool:
-        """Reload the host's own networks within the virtual range. Return whether they have changed."""
+        """Reload the host's networks and named addresses within the virtual range. Return whether they have changed."""
         before, (first, last) = self._host_networks, self._virtual[0]
-        spans = (_span(route.network) for route in routed())
+        spans = (egress.span_of(route.network) for route in routed())
         self._host_networks = sorted(span for span in spans if span[0] <= last and first <= span[1])
-        return self._host_networks != before
+        return self._host_networks != before or self._read_named() != self._named
+
+    def _read_named(self) -> list[egress.Span]:
+        first, last = self._virtual[0]
+        addresses = {*self._table.resolved_addresses.all(), *self._hosts_file.addresses()}
+        return self._outside + [(address, address) for address in sorted(addresses) if first <= address <= last]
 
     def update(self, backends: Mapping[Instance, Backend], moved: Collection[Instance]) -> None:
         """Update all route maps. `moved` lists the instances whose entry in `backends` changed since the last call."""
         self._backends = backends
         self._sync_programs()
+        self._named = self._read_named()
         # The clients' own IPs are always included, because a program that lost its IP still reaches itself.
         client_vips = [client.identity.vip for client in self.by_number.values()]
         before, self._generations = self._generations, self._table.address_generations(client_vips)
@@ -91,7 +103,7 @@ class RouteMaps:
         changed |= self._update_instance_addresses(changed)
         access, instances = self._table.policy.access(), cache(self._instances)
         for client in self.by_number.values():
-            inputs = access, client.identity, client.egress, self._host_networks
+            inputs = access, client.identity, client.egress, self._host_networks, self._named
             try:
                 if client.map is not None and inputs == client.inputs:
                     self._write(client, client.map, _HOST_PORTS, self._host_routes(client, instances))
@@ -210,7 +222,7 @@ class RouteMaps:
         client.map, client.written = new_map, {}
         access = self._table.policy.access()
         others = routes.for_other_addresses(
-            client.identity, access, self._virtual, self._host_networks, egress=client.egress
+            client.identity, access, self._virtual, self._host_networks, egress=client.egress, named=self._named
         )
         self._write(client, new_map, b"", others)  # these routes belong to no virtual IP
         for vip in set(self._generations).union(*self._instance_addresses.values()):
@@ -227,7 +239,3 @@ class RouteMaps:
         if client is not None and client.map is not None:
             os.close(client.map.fd)
             client.map, client.written = None, {}
-
-
-def _span(network: ipaddress.IPv4Network) -> routes.Span:
-    return pack(str(network.network_address)), pack(str(network.broadcast_address))

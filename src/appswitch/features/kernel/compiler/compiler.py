@@ -47,7 +47,9 @@ _PROBE_WAIT = 0.5
 class Compiler:
     """The compiler's event loop. Any error ends the process, and its successor rewrites all maps."""
 
-    def __init__(self, control: socket.socket, table: Table, counters: Counters, virtual_range: str) -> None:
+    def __init__(
+        self, control: socket.socket, table: Table, counters: Counters, virtual_range: str, outside: tuple[str, ...]
+    ) -> None:
         self._control, self._table, self._loop = control, table, EventLoop()
         start = codec.receive(control)
         assert isinstance(start, messages.StartCompiler)
@@ -56,7 +58,7 @@ class Compiler:
         self._bell = maps.Doorbell(self._hooks.bell.fd)  # the hooks wake this process with it
         self._probes = Probes(self._loop, self._hooks, self._compile_soon)
         self._directory = BackendDirectory(table, self._hooks, self._probes)
-        self._route_maps = RouteMaps(table, self._hooks, virtual_range, self._renew_lease)
+        self._route_maps = RouteMaps(table, self._hooks, virtual_range, outside, self._renew_lease)
         self._flows = FlowReader(table, self._hooks, self._route_maps, counters.add)
         self._timer, self._not_before = Timer(self._loop, self._compile), 0.0
         self._progress = compiled.read(table.directory) or compiled.Progress(0, 0.0, self._ends_map_id)

@@ -19,11 +19,10 @@ from appswitch.model.policy.rules import ALLOW, DENY, EVERYBODY
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
 from appswitch.model.routing.cluster_ip import found_service
+from appswitch.model.routing.egress import Span
 from appswitch.model.routing.results import Decision, Deny, Reach, Refuse
 from appswitch.model.service import TCP, Service
 
-#: The first and the last address of a range, packed as IPv6.
-Span = tuple[bytes, bytes]
 RouteEntries = dict[bytes, bytes]
 #: Returns the id of an instance's gate (its BPF admission filter), or None if the kernel cannot connect to it directly.
 GateLookup = Callable[[Service], int | None]
@@ -34,7 +33,7 @@ _ALL_ADDRESSES, _ALL_PORTS = (ANY, b"\xff" * 16), (0, 65535)
 _LOOPBACKS = ((OTHER_LOOPBACK, pack("127.255.255.255")), (LOOPBACK6, LOOPBACK6))
 _IPV6_ALIASES = (ULA + bytes(4), ULA + b"\xff" * 4)  # those of the IPv4 virtual IPs
 _LINK_LOCAL6 = (pack("fe80::"), b"\xfe\xbf" + b"\xff" * 14)
-#: If the host's own routes split the virtual range into more pieces than this, a worker decides for all of it.
+#: If routes and named addresses split the virtual range into more pieces than this, a worker decides for all of it.
 _MAX_PIECES = 64
 _WORKER, _REFUSED = layout.plain_route(TO_WORKER), layout.plain_route(REFUSE, errno.ECONNREFUSED)
 
@@ -128,20 +127,32 @@ def _fits_option(client: Identity, destination: bytes) -> bool:
 
 
 def for_other_addresses(
-    client: Identity, access: Access, virtual: Sequence[Span], routed: Iterable[Span], *, egress: str
+    client: Identity,
+    access: Access,
+    virtual: Sequence[Span],
+    routed: Iterable[Span],
+    *,
+    egress: str,
+    named: Sequence[Span] = (),
 ) -> RouteEntries:
     """Return ordered ranges for all remaining addresses; the first match decides, as `model.routing.route` would.
 
     `virtual` has the addresses that only switches assign, the virtual range first. `routed` has the host's networks.
+    `named` has virtual addresses that may be real servers'. Only a worker knows whether they are for this client.
     """
-    ranges = list(_ranges(client, access, virtual, routed, egress))
+    ranges = list(_ranges(client, access, virtual, routed, named, egress))
     if len(ranges) > MAX_RANGES:
         ranges[MAX_RANGES - 1 :] = [layout.range_route(_ALL_ADDRESSES, _ALL_PORTS, TO_WORKER)]
     return {layout.ROUTE_KEY.pack(ANY, index, True): route for index, route in enumerate(ranges)}
 
 
 def _ranges(
-    client: Identity, access: Access, virtual: Sequence[Span], routed: Iterable[Span], egress: str
+    client: Identity,
+    access: Access,
+    virtual: Sequence[Span],
+    routed: Iterable[Span],
+    named: Sequence[Span],
+    egress: str,
 ) -> Iterator[bytes]:
     allowed = (TO_OUTSIDE, 0) if egress == "allow" else (TO_WORKER, 0)
     denied, unreachable = (REFUSE, errno.EACCES), (REFUSE, errno.EHOSTUNREACH)
@@ -151,9 +162,11 @@ def _ranges(
         yield layout.range_route(_ALL_ADDRESSES, _ALL_PORTS, *denied)
         return
     pieces = without(virtual[0], routed)
-    if len(pieces) > _MAX_PIECES:
-        pieces = []
-        yield layout.range_route(virtual[0], _ALL_PORTS, TO_WORKER)
+    for_worker = list(_overlaps(named, [*pieces, *virtual[1:]]))
+    if len(pieces) + len(for_worker) > _MAX_PIECES:
+        pieces, for_worker = [], [virtual[0], *_overlaps(named, virtual[1:])]
+    for span in for_worker:
+        yield layout.range_route(span, _ALL_PORTS, TO_WORKER)
     for span in (*pieces, *virtual[1:], _IPV6_ALIASES):
         yield layout.range_route(span, _ALL_PORTS, *unreachable)
     # The program's interface indexes differ from the host's.
@@ -171,6 +184,12 @@ def _ranges(
                 yield layout.range_route(addresses, ports, *(denied if rule.action == DENY else allowed))
     by_default = policy is None or policy.default in (ALLOW, "group")  # groups do not apply to the outside
     yield layout.range_route(_ALL_ADDRESSES, _ALL_PORTS, *(allowed if by_default else denied))
+
+
+def _overlaps(spans: Sequence[Span], others: Sequence[Span]) -> Iterator[Span]:
+    for (first, last), (low, high) in product(spans, others):
+        if first <= high and low <= last:
+            yield max(first, low), min(last, high)
 
 
 def without(span: Span, holes: Iterable[Span]) -> list[Span]:

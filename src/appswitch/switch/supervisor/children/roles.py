@@ -69,6 +69,7 @@ class Roles:
             index,
             len(self.workers),
             virtual_range=str(self._settings.network),
+            outside_addresses=self._settings.outside_addresses,
             listeners_per_user=LISTENERS_PER_PROGRAM * self._settings.per_user,
             on_demand=self._settings.permanent_workers <= index < self._settings.workers,
             upstreams=self._settings.upstreams,
@@ -85,6 +86,7 @@ class Roles:
             table,
             domain=DOMAIN,
             virtual_range=str(self._settings.network),
+            outside_addresses=self._settings.outside_addresses,
             run_dir=self._run_dir.path,
             upstreams=list(self._settings.upstreams) or None,
             stats=Counters(f"{self._run_dir.stats}/relay"),
@@ -110,4 +112,7 @@ class Roles:
         settings = self._settings
         counters = Counters(f"{self._run_dir.stats}/gateway")
         shared = context.Context(settings.gateway, Table(self._run_dir.table), counters)
-        gateway.GatewayProcess(channel, shared, str(settings.network), list(settings.upstreams)).run(signal.SIGUSR1)
+        process = gateway.GatewayProcess(
+            channel, shared, str(settings.network), settings.outside_addresses, list(settings.upstreams)
+        )
+        process.run(signal.SIGUSR1)

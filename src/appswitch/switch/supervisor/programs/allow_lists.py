@@ -15,6 +15,7 @@ from functools import lru_cache, partial
 from appswitch.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ChangeAllowLists, GetAllowLists
+from appswitch.model.identity import Refusal
 from appswitch.model.options import allow_list, allow_list_changes, proxy_warnings
 from appswitch.switch.queries.view import Row, View
 from appswitch.switch.registry import ProgramEntry
@@ -62,9 +63,13 @@ class AllowListChanges:
             with closing(Table(self._context.run_dir.table)) as table:
                 entries = self._select(table, client, request.target)
                 lists = _changed_lists(entries, request)
+                for text in set(lists):
+                    self._context.registry.check_allow_list(text)
                 for entry, text in zip(entries, lists, strict=True):
                     changed = replace(entry, options=replace(entry.options, egress_allow=text))
                     table.put_program(entry.number, changed.record())
+        except Refusal as refusal:
+            raise SwitchError(str(refusal)) from None
         except OSError as error:
             raise SwitchError(f"cannot write the list ({error.strerror}): free space in the run directory") from None
         result = {  # without the lists, because it must fit into the socket's buffer
