@@ -21,11 +21,8 @@ from appswitch.model import domains
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.policy import by_name
-<<<<<<< HEAD
 from appswitch.model.routing import links
-=======
 from appswitch.model.routing.egress import span_of
->>>>>>> 8c6188a3 (Reach named real servers in the virtual range and at link-local addresses)
 from appswitch.relay.dns.filtering import has_allow_list
 from appswitch.relay.program import RelayProgram
 from appswitch.table import compiled
@@ -92,12 +89,11 @@ class DnsGrants:
         else:
             deliver(dns.error(query, dns.SERVFAIL))
 
-<<<<<<< HEAD
     def grant_link(self, grantee: int, name: str) -> None:
         """Record that a program has looked up a name below `localhost`, to which it may connect next."""
         if domains.is_name(name):
             self._try(lambda: self._open().add(grantee, name, [links.GRANT_ADDRESS]))
-=======
+
     def _open_for_kernel(self, found: list[bytes], then: Callable[[], None]) -> None:
         """Call `then` once the kernel generator leaves those of the addresses in the virtual range to a worker."""
         table = self._table
@@ -115,7 +111,6 @@ class DnsGrants:
             self._timers.call_later(_COMPILER_POLL_INTERVAL, partial(self._when_compiled, version, then))
         else:
             then()
->>>>>>> 8c6188a3 (Reach named real servers in the virtual range and at link-local addresses)
 
     def forget(self, grantee: int) -> None:
         if (writer := self._writer) is not None:
