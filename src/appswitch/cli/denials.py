@@ -10,7 +10,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.listing import Columns
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import Command, Option, UsageError, Values
-from appswitch.cli.output import Row, local_time
+from appswitch.cli.output import Row, local_time, short_time
 from appswitch.control import restricted
 from appswitch.control.requests import ListDenials
 
@@ -32,6 +32,7 @@ _COLUMNS = Columns(
     "TIME CLIENT PROGRAM SERVICE DESTINATION PORT RULE",
     droppable="PROGRAM DESTINATION",
     computed={"TIME": lambda row: local_time(row["time"]), "RULE": _rule_cell, **CELLS},
+    brief={"TIME": lambda row: short_time(row["time"])},
 )
 
 

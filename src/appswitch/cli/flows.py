@@ -7,7 +7,8 @@ import re
 from appswitch.cli import listing
 from appswitch.cli.listing import Columns
 from appswitch.cli.options import Command, Option, Values, either
-from appswitch.cli.output import Row, latency, short_time
+from appswitch.cli.output import Row, latency, short_time, terminal_width
+from appswitch.cli.repeats import Repeats
 from appswitch.control.requests import ListFlows
 from appswitch.model.identity import DOMAIN
 from appswitch.model.service import program_of
@@ -28,8 +29,11 @@ def _normalize_name(name: str | None) -> str | None:
 
 def main(values: Values) -> int:
     all_hosts, all_rules = values.flag("--all-hosts"), values.flag("--wide")
+    is_merged = not values.flag("--all") and values.one("--output") != "json"
+    # Scripts find the other columns at their positions, so only a terminal gets a column for the count.
+    has_count = is_merged and terminal_width() is not None and not values.flag(listing.FOLLOW.name)
     columns = Columns(
-        f"TIME {'HOST' if all_hosts else ''} CLIENT SERVICE PORT INSTANCE TRANSPORT SETUP VERDICT RULE",
+        f"TIME {'HOST' * all_hosts} CLIENT SERVICE PORT INSTANCE TRANSPORT SETUP VERDICT {'COUNT' * has_count} RULE",
         droppable="TRANSPORT HOST SETUP INSTANCE",
         computed={
             "TIME": lambda row: short_time(row["time"]),
@@ -40,6 +44,7 @@ def main(values: Values) -> int:
             "SETUP": lambda row: None if row["setup_us"] is None else latency(row["setup_us"]),
             "RULE": lambda row: row["rule"] if all_rules or row["verdict"] != ALLOWED else None,
         },
+        defaults=(("COUNT", 1),) if has_count else (),
     )
     request = ListFlows(
         client=_normalize_name(values.one("--from")),
@@ -47,7 +52,7 @@ def main(values: Values) -> int:
         verdicts=listing.parse_choices(values, "--verdict", VERDICTS),
         all_hosts=all_hosts,
     )
-    return listing.show_history(values, columns, request)
+    return listing.show_history(values, columns, request, Repeats(merge_all=has_count) if is_merged else None)
 
 
 COMMAND = Command(
@@ -61,6 +66,7 @@ COMMAND = Command(
         Option("--to", "SERVICE[:PORT]", "only to this name or address; * matches any text"),
         Option("--verdict", "VERDICT", f"only these: {either(VERDICTS)}", many=True),
         Option("--all-hosts", "", "include clients on all hosts of the cluster"),
+        Option("--all", "", "list each repeat of a flow, such as each health check", short="-a"),
         *listing.HISTORY_OPTIONS,
     ),
     main,
@@ -69,6 +75,10 @@ Denied: policy forbade it. Refused: nothing accepted it. Failed: another error. 
 A name that did not resolve is a failed flow without a port (0 in JSON); destination holds the name.
 INSTANCE is the server's program and its host. SETUP is how long the switch took to answer the connect().
 --wide also shows the rules that allowed flows.
+
+In a terminal, equal flows share the row of the last one, and COUNT says how many there were. With --follow or in a
+pipe, only a program's repeated connections to itself are left out, which is what health commands make. --all and JSON
+list every flow.
 
 JSON: [{time (ISO 8601), client, program (its id), client_host, service, destination, port, protocol, instance, host,
 transport, verdict, rule (or the reason), setup_us, dns_name (of an outside address)}]; null where there is none.

@@ -52,13 +52,17 @@ def main(values: Values) -> int:
         if row.get("state", "up") != "up"
     )
     tables = [
-        (("WHAT", "VALUE"), summary),
-        _table(f"{part} ID PID USER TAGS PORTS AGE COMMAND", programs),
-        _table(f"{part} PORT PROTOCOL HOST PROGRAM BOUND ADDRESS PUBLISHED TRANSPORT BALANCE WEIGHT AGE", services),
-        (("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), list(not_up)),
-        (("PROGRAM", "ACCESS", "PATH"), [row for program in programs for row in _sandbox_rows(program)]),
+        Table(("WHAT", "VALUE"), summary),
+        _table(f"{part} ID PID USER TAGS PORTS AGE COMMAND", programs, droppable="AGE USER"),
+        _table(
+            f"{part} PORT PROTOCOL HOST PROGRAM BOUND ADDRESS PUBLISHED TRANSPORT BALANCE WEIGHT AGE",
+            services,
+            droppable="AGE WEIGHT BALANCE TRANSPORT BOUND PROTOCOL",
+        ),
+        Table(("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), list(not_up)),
+        Table(("PROGRAM", "ACCESS", "PATH"), [row for program in programs for row in _sandbox_rows(program)]),
         _table("PROGRAM LOCAL PEER SIDE TRANSPORT", result["connections"]),
-        _table("TIME CLIENT SERVICE DESTINATION PORT RULE", result["denials"], denials.CELLS),
+        _table("TIME CLIENT SERVICE DESTINATION PORT RULE", result["denials"], denials.CELLS, "DESTINATION"),
     ]
     return report_all(values, result, tables)
 
@@ -82,8 +86,8 @@ def _restart_lines(program: Row) -> list[tuple[str, str]]:
     return [("restart calls", "always")] if program["options"].get("restart_calls") == "always" else []
 
 
-def _table(header: str, rows: list[Row], cells: Cells | None = None) -> Table:
-    return header.split(), Columns(header, droppable="", computed=_CELLS | (cells or {})).cells(rows)
+def _table(header: str, rows: list[Row], cells: Cells | None = None, droppable: str = "") -> Table:
+    return Table(header.split(), Columns(header, droppable, _CELLS | (cells or {})).cells(rows), droppable)
 
 
 COMMAND = Command(

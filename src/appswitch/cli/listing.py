@@ -17,6 +17,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.main import print_result, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
 from appswitch.cli.output import Row
+from appswitch.cli.repeats import Repeats
 from appswitch.control.requests import HistoryQuery
 from appswitch.model.apps import app_tags
 from appswitch.model.telemetry.flow import DEFAULT_LIMIT, MAX_LIMIT, matches
@@ -56,19 +57,19 @@ _MAX_SINCE = 1e12
 
 
 class Columns(NamedTuple):
-    """The layout of a table. `header`, `droppable` and `optional` are column names separated by spaces.
+    """The columns of a table. `header` and `droppable` are column names separated by spaces.
 
-    A narrow terminal loses the `droppable` columns, in that order, and the `optional` ones if they are empty. A cell is
-    the row's value under the column's lowercase name, unless `computed` has a function for it. `sort_key` sorts the
-    table, but not JSON. `defaults` pairs columns with values: a column with only that value is omitted.
+    A narrow terminal loses the `droppable` columns, in that order. A cell is the row's value under the column's
+    lowercase name, unless `computed` has a function for it. In a terminal, those of `brief` take precedence. `sort_key`
+    sorts the table, but not JSON. `defaults` pairs columns with values: a column with only that value is omitted.
     """
 
     header: str
     droppable: str
     computed: Cells
-    optional: str = ""
+    brief: Cells = {}
     sort_key: Callable[[Row], Any] | None = None
-    defaults: tuple[tuple[str, str], ...] = ()
+    defaults: tuple[tuple[str, object], ...] = ()
 
     def cell(self, row: Row, name: str) -> object:
         return self.computed[name](row) if name in self.computed else row[name.lower()]
@@ -81,10 +82,10 @@ class Columns(NamedTuple):
         omitted = [name for name, value in self.defaults if all(self.cell(row, name) == value for row in rows)]
         names = [name for name in self.header.split() if name not in omitted]
         ordered = sorted(rows, key=self.sort_key) if self.sort_key else rows
-        cells = [[self.cell(row, name) for name in names] for row in ordered]
-        if width is None:
-            return output.table(names, cells)
-        return output.fitted_table(names, cells, self.droppable.split(), width, self.optional.split())
+        shown = self if width is None else self._replace(computed=self.computed | self.brief)
+        return output.table(
+            names, [[shown.cell(row, name) for name in names] for row in ordered], width, self.droppable
+        )
 
 
 def width(values: Values) -> int | None:
@@ -180,17 +181,23 @@ def parse_choices(values: Values, option: str, choices: Sequence[str]) -> list[s
     return items
 
 
-def show_history(values: Values, columns: Columns, request: HistoryQuery) -> int:
-    """Run a history query and print its entries. With --follow, continue from the reply's cursor until interrupted."""
+def show_history(values: Values, columns: Columns, request: HistoryQuery, repeats: Repeats | None = None) -> int:
+    """Run a history query and print its entries. With --follow, continue from the reply's cursor until interrupted.
+
+    `repeats` keeps repeated entries out of the table.
+    """
     kind = request.op  # "flows" or "events", which is also the key of the entries in a reply
     since, as_json = values.one("--since"), values.one("--output") == "json"
     limit = parse_last(values, DEFAULT_LIMIT if since is None else MAX_LIMIT)
     seconds = None if since is None else values.seconds("--since", 0, _MAX_SINCE)
     reply = ask(values, request | HistoryQuery(seconds=seconds, limit=limit))
-    if len(reply[kind]) == MAX_LIMIT:
+    if repeats and len(repeats.merged(reply[kind])) < len(reply[kind]) == limit < MAX_LIMIT:
+        reply = ask(values, request | HistoryQuery(seconds=seconds, limit=MAX_LIMIT))  # repeats took the others' place
+    elif len(reply[kind]) == MAX_LIMIT:
         reply["warnings"].append(f"only the last {MAX_LIMIT:,} {kind} are shown: use the options to narrow them down")
+    entries = repeats.merged(reply[kind])[-limit:] if repeats else reply[kind]
     if not values.flag(FOLLOW.name):
-        code = print_result(indented(reply[kind]) if as_json else columns.table(reply[kind], width(values)))
+        code = print_result(indented(entries) if as_json else columns.table(entries, width(values)))
         for warning in reply["warnings"]:
             warn(warning)
         return code
@@ -203,9 +210,11 @@ def show_history(values: Values, columns: Columns, request: HistoryQuery) -> int
         last_warnings = reply["warnings"]
         if reply["lost"]:
             warn(f"{reply['lost']:,} {kind} were lost: they arrived faster than they were read")
-        text = "\n".join(map(json.dumps, reply[kind])) if as_json else table.add_rows(columns.cells(reply[kind]))
+        entries = repeats.unseen(entries) if repeats else entries
+        text = "\n".join(map(json.dumps, entries)) if as_json else table.add_rows(columns.cells(entries))
         if text and print_result(text):
             return 1
         if not pause(POLL_INTERVAL):
             return 0
         reply = ask(values, request | HistoryQuery(cursor=reply["cursor"], limit=MAX_LIMIT))
+        entries = reply[kind]

@@ -13,6 +13,7 @@ from appswitch.control.requests import ListMembers, ManageTrust
 from appswitch.model import capabilities
 
 _HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS", "POLICY", "GATEWAY")
+_DROPPABLE = "KIND PROGRAMS TAGS SINCE SERVICES VERSION"
 
 
 def _remove(values: Values, args: list[str]) -> int:
@@ -51,9 +52,9 @@ def _list(values: Values, _: list[str]) -> int:
     if any(row.get("policy") for row in members) and any(row.get("groups_only") for row in members):
         warn("a host supports only groups: between it and the others, the policy and the groups must both allow")
     if not any(row.get("tunnel") for row in members):
-        return report(values, members, _HEADER, rows)
+        return report(values, members, _HEADER, rows, _DROPPABLE)
     with_tunnel = [(*cells, _tunnel_cell(row)) for cells, row in zip(rows, members, strict=True)]
-    return report(values, members, (*_HEADER, "TUNNEL"), with_tunnel)
+    return report(values, members, (*_HEADER, "TUNNEL"), with_tunnel, _DROPPABLE)
 
 
 def _tunnel_cell(row: Row) -> str | None:

@@ -4,110 +4,57 @@ from __future__ import annotations
 
 import datetime
 import os
+from collections import deque
 from collections.abc import Mapping, Sequence
-from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
+from appswitch.cli import layout
 from appswitch.cli.main import print_result
 from appswitch.cli.options import Values
 from appswitch.text.documents import indented
 
 #: One object of a JSON listing.
 Row = dict[str, Any]
-#: A table's header and rows.
-Table = tuple[Sequence[str], Sequence[Sequence[object]]]
 
-#: A table that ends in one of these text columns never has its cells truncated.
-_TEXT_COLUMNS = ("VALUE", "RULE", "PROBLEM", "DETAIL")
-#: These last columns wrap onto further lines. With REASON, the other cells may still be truncated.
-_WRAPPED_COLUMNS = (*_TEXT_COLUMNS, "REASON")
-#: A wrapped text with less than this width goes below its row instead, with this indent.
-_MIN_TEXT_WIDTH, _INDENT = 16, 4
-#: Truncation never makes a column narrower than this.
-_MIN_CELL_WIDTH = 12
+#: The layout of a growing table takes this many earlier rows into account, besides its widest cells.
+_REMEMBERED_ROWS = 100
 
 
-def report(values: Values, document: Any, header: Sequence[str], rows: Sequence[Sequence[object]]) -> int:
+class Table(NamedTuple):
+    """A table. `droppable` names the columns that a narrow terminal may lose, in that order, separated by spaces."""
+
+    header: Sequence[str]
+    rows: Sequence[Sequence[object]]
+    droppable: str = ""
+
+
+def report(
+    values: Values, document: Any, header: Sequence[str], rows: Sequence[Sequence[object]], droppable: str = ""
+) -> int:
     """Print `document` as JSON if --output asks for it, or else the table. Return the exit code."""
     if values.one("--output") == "json":
         return print_result(indented(document))
-    return print_result(table(header, rows, terminal_width()))
+    return print_result(table(header, rows, terminal_width(), droppable))
 
 
 def report_all(values: Values, document: Any, tables: Sequence[Table]) -> int:
     """Like `report`, for several tables. Empty ones are omitted."""
     if values.one("--output") == "json":
         return print_result(indented(document))
-    return print_result("\n\n".join(table(header, rows, terminal_width()) for header, rows in tables if rows))
+    texts = [table(header, rows, terminal_width(), droppable) for header, rows, droppable in tables if rows]
+    return print_result("\n\n".join(texts))
 
 
-def table(header: Sequence[str], rows: Sequence[Sequence[object]], width: int | None = None) -> str:
-    """Format left-aligned columns, two spaces apart. Lines longer than `width` are truncated and end in `…`.
-
-    If the last column is one of `_WRAPPED_COLUMNS`, it is wrapped instead, and nothing is truncated.
-    """
-    cells = [list(header), *([printable(cell) for cell in row] for row in rows)]
-    return _format_lines(header, cells, _widths(cells), width)
-
-
-def fitted_table(
-    header: Sequence[str], rows: Sequence[Sequence[object]], droppable: list[str], width: int, optional: list[str]
+def table(
+    header: Sequence[str], rows: Sequence[Sequence[object]], width: int | None = None, droppable: str = ""
 ) -> str:
-    """Format a table to fit `width`: drop `droppable` columns, empty ones first, then truncate the widest cells.
-
-    The `optional` columns are dropped only if they are empty.
-    """
+    """Format left-aligned columns, two spaces apart. With a `width`, `cli.layout` fits them into it."""
     cells = [list(map(printable, row)) for row in rows]
-    empty = {name for index, name in enumerate(header) if all(row[index] == "-" for row in cells)}
-    drop_order = [name for name in optional + droppable if name in empty]
-    drop_order += _least_distinctive_first(header, cells, [name for name in droppable if name not in empty])
-    sizes = _fit_columns(header, _widths([header, *cells]), drop_order, width)
-    return table([header[index] for index in sizes], [_truncate(row, sizes) for row in cells], width)
-
-
-def _least_distinctive_first(header: Sequence[str], cells: Sequence[Sequence[str]], names: list[str]) -> list[str]:
-    """Move to the end of `names` the columns without which different rows would look the same."""
-
-    def count_distinct(columns: list[int]) -> int:
-        return len({tuple(row[index] for index in columns) for row in cells})
-
-    kept, needed = [index for index, name in enumerate(header) if name != "AGE"], []  # an age identifies nothing
-    count = count_distinct(kept)
-    for name in names:
-        others = [index for index in kept if header[index] != name]
-        if count_distinct(others) < count:
-            needed.append(name)
-        else:
-            kept = others
-    return [name for name in names if name not in needed] + needed
-
-
-def _fit_columns(
-    header: Sequence[str], widths: Sequence[int], droppable: Sequence[str], width: int | None
-) -> dict[int, int]:
-    """Return the width of each remaining column by its index, after dropping and then narrowing columns to fit."""
-    sizes, last = dict(enumerate(widths)), len(header) - 1
     if width is None:
-        return sizes
-    elastic = header[last] in (*_WRAPPED_COLUMNS, "COMMAND")  # `_format_lines` wraps or truncates these
-    if elastic:
-        sizes[last] = min(sizes[last], _MIN_TEXT_WIDTH)
-    to_drop = [header.index(name) for name in droppable if name in header]
-    while sum(sizes.values()) + 2 * (len(sizes) - 1) > width:
-        widest = max((index for index in sizes if index != last or not elastic), key=sizes.__getitem__)
-        if to_drop:
-            del sizes[to_drop.pop(0)]
-        elif sizes[widest] > _MIN_CELL_WIDTH and header[last] not in _TEXT_COLUMNS:
-            sizes[widest] -= 1
-        else:
-            break
-    if elastic and last in sizes:
-        sizes[last] = widths[last]
-    return sizes
-
-
-def _truncate(row: Sequence[str], sizes: dict[int, int]) -> list[str]:
-    return [row[index] if len(row[index]) <= size else row[index][: size - 1] + "…" for index, size in sizes.items()]
+        widths = _lengths([header, *cells])
+        return "\n".join(_align_row(row, widths) for row in (header, *cells))
+    fitted = layout.fit(header, cells, width, layout.least_distinctive_first(header, cells, droppable.split()))
+    return "\n".join([fitted.header_line(), *(line for row in cells for line in fitted.lines(row))])
 
 
 class GrowingTable:
@@ -115,57 +62,45 @@ class GrowingTable:
 
     def __init__(self, header: Sequence[str], droppable: Sequence[str], width: int | None) -> None:
         self._header, self._droppable, self._width = header, droppable, width
-        self._widths = _widths([header])
+        self._widest = [layout.EMPTY] * len(header)
+        self._recent: deque[list[str]] = deque(maxlen=_REMEMBERED_ROWS)
         self._last_header = ""
 
     def add_rows(self, rows: Sequence[Sequence[object]]) -> str:
         """Return the text to print for these new rows."""
-        cells: list[Sequence[str]] = [list(map(printable, row)) for row in rows]
-        self._widths = list(map(max, self._widths, _widths([self._header, *cells])))
-        sizes = _fit_columns(self._header, self._widths, self._droppable, self._width)
-        header_line = _align_row(_truncate(self._header, sizes), list(sizes.values()))
+        cells = [list(map(printable, row)) for row in rows]
+        if not cells and self._last_header:
+            return ""
+        columns = zip(self._widest, *cells, strict=True)
+        self._widest = [max(column, key=lambda cell: (len(cell), cell != layout.EMPTY)) for column in columns]
+        header_line, lines = self._format(cells)
+        self._recent.extend(cells)
         if header_line != self._last_header:
-            cells, self._last_header = [self._header, *cells], header_line
-        return _format_lines(self._header, [_truncate(row, sizes) for row in cells], list(sizes.values()), self._width)
-
-
-def _widths(cells: Sequence[Sequence[str]]) -> list[int]:
-    return [max(map(len, column)) for column in zip(*cells, strict=True)]
-
-
-def _format_lines(
-    header: Sequence[str], cells: Sequence[Sequence[str]], widths: Sequence[int], width: int | None
-) -> str:
-    lines = [_align_row(row, widths) for row in cells]
-    if width is None or max(map(len, lines), default=0) <= width:
+            lines, self._last_header = [header_line, *lines], header_line
         return "\n".join(lines)
-    if header[-1] in _WRAPPED_COLUMNS:
-        return "\n".join(_wrap_row(row, widths, width) for row in cells)
-    return "\n".join(line if len(line) <= width else line[: width - 1] + "…" for line in lines)
+
+    def _format(self, cells: list[list[str]]) -> tuple[str, list[str]]:
+        """Return the header's line, and the lines of these rows."""
+        if self._width is None:
+            widths = _lengths([self._header, self._widest])
+            return _align_row(self._header, widths), [_align_row(row, widths) for row in cells]
+        sample = [self._widest, *self._recent, *cells] if cells else []
+        fitted = layout.fit(self._header, sample, self._width, self._droppable)
+        return fitted.header_line(), [line for row in cells for line in fitted.lines(row)]
+
+
+def _lengths(cells: Sequence[Sequence[str]]) -> list[int]:
+    return [max(map(len, column)) for column in zip(*cells, strict=True)]
 
 
 def _align_row(row: Sequence[str], widths: Sequence[int]) -> str:
     return "  ".join(f"{cell:<{size}}" for cell, size in zip(row, widths, strict=True)).rstrip()
 
 
-def _wrap_row(row: Sequence[str], widths: Sequence[int], width: int) -> str:
-    """Format a row whose last cell is wrapped in its column, or below the row if that column is too narrow."""
-    import textwrap  # imported late, because a wide terminal does not need it
-
-    *front, last = row
-    start = sum(widths[:-1]) + 2 * len(front)
-    wrap = partial(textwrap.wrap, break_long_words=False, break_on_hyphens=False)  # paths stay whole
-    if width - start >= _MIN_TEXT_WIDTH:
-        first, *others = wrap(last, width - start) or [""]
-        return "\n".join([_align_row([*front, first], widths), *(" " * start + line for line in others)])
-    lines = wrap(last, max(width - _INDENT, _MIN_TEXT_WIDTH))
-    return "\n".join([_align_row(front, widths[:-1]), *(" " * _INDENT + line for line in lines)])
-
-
 def printable(value: object) -> str:
     """Format one cell. An empty value becomes `-`. Control characters are escaped, so a terminal cannot act on them."""
     if value is None or value == "" or value in ([], ()):
-        return "-"
+        return layout.EMPTY
     text = ",".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
     if text.isprintable():
         return text

@@ -36,7 +36,6 @@ COLUMNS = Columns(
         "AGE": lambda row: age(row["since_s"]),
         "REASON": lambda row: row.get("state_reason"),
     },
-    optional="HOST TAGS PUBLISHED REASON",
     sort_key=_by_name,
 )
 _PROBLEM_COLUMNS = Columns("NAME PORT PROBLEM", "", PART_CELLS | {"PROBLEM": _gateway_problems}, sort_key=_by_name)

@@ -6,17 +6,22 @@ calls), and was given a worker of its own. An "unserved" one has outlived its sw
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from appswitch.cli import layout
 from appswitch.cli.ask import ask
+from appswitch.cli.main import print_result
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, Values
-from appswitch.cli.output import Row, age, report
+from appswitch.cli.output import Row, age, printable, table, terminal_width
 from appswitch.control import capabilities, listings
-from appswitch.control.requests import GetStatus
+from appswitch.control.requests import GetStatus, ListServices
+from appswitch.model.apps import app_tags
 from appswitch.switch.unserved_programs import REMEDY
 from appswitch.table.telemetry import counters
+from appswitch.text.documents import indented
 from appswitch.trap import core
 
+_HEADER = ("WHAT", "VALUE")
 #: Without --all, at most this many counters and programs with problems are shown.
 _MAX_COUNTERS, _MAX_PROGRAMS = 6, 3
 #: Counters of normal traffic are listed after those that indicate trouble. `counters.DESCRIPTIONS` explains each name.
@@ -34,27 +39,75 @@ _DETAIL_COUNTERS = {
 
 def main(values: Values) -> int:
     status, show_all = listings.status(ask(values, GetStatus())), values.flag("--all")
-    rows = [*_overview_rows(status, show_all), *_problem_rows(status, show_all)]
-    return report(values, status, ("WHAT", "VALUE"), [*rows, *_counter_rows(status["counters"], show_all)])
+    if values.one("--output") == "json":
+        return print_result(indented(status))
+    return print_result(describe(status, ask(values, ListServices()), terminal_width(), show_all=show_all))
 
 
-def _overview_rows(status: Row, show_all: bool) -> Iterator[tuple[str, object]]:
+def describe(status: Row, listeners: Sequence[Row], width: int | None, *, show_all: bool) -> str:
+    """Format the status, with its problems first: as paragraphs for a terminal of that `width`, or as one table."""
+    problems, counts = _problem_rows(status, show_all), _counter_rows(status["counters"], show_all)
+    overview = list(_overview_rows(status, listeners))
+    if width is None:
+        no_problems = ("problems", "none" if "problems" in status else "this switch's version does not report it")
+        details = _detail_rows(status, show_all)
+        return table(_HEADER, [*(problems or [no_problems]), *overview, *details, *counts])
+    overview += _detail_rows(status, show_all) if show_all else _unusual_rows(status)
+    paragraphs = [_problem_lines(status, problems, width), _pairs(overview, width)]
+    if counts:
+        paragraphs.append(["Since it started:", *_pairs(counts, width)])
+    return "\n\n".join("\n".join(lines) for lines in paragraphs)
+
+
+def _problem_lines(status: Row, problems: Sequence[tuple[str, str]], width: int) -> list[str]:
+    if not problems:
+        return ["The switch is up, and has no problems." if "problems" in status else "The switch is up."]
+    count = len(status["fenced"]) + len(status["unserved"]) + len(status.get("problems", []))
+    lines = [f"The switch is up, but has {_plural(count, 'problem')}:"]
+    for subject, text in problems:
+        first, *others = layout.wrap(
+            printable(text if subject in ("problem", "…") else f"{subject}: {text}"), width - 4
+        )
+        lines += [f"  - {first}", *(f"    {line}" for line in others)]
+    return lines
+
+
+def _pairs(rows: Sequence[tuple[str, object]], width: int) -> list[str]:
+    """Return the lines of an indented table without a header."""
+    return [f"  {line}" for line in table(_HEADER, rows, width - 2).splitlines()[1:]]
+
+
+def _overview_rows(status: Row, listeners: Sequence[Row]) -> Iterator[tuple[str, object]]:
     """Yield the rows that describe the switch. Switches up to 0.3.0 omit some keys."""
-    yield "version", capabilities.release(status)
-    if "core" in status:  # the optional C extension that speeds up the workers
-        yield "core", core.describe(status["core"]["reason"])
-    if "launched" in status:  # by the optional C implementation of `appswitch run`
-        yield "launcher", f"has started {status['launched']} program{'s' * (status['launched'] != 1)}"
-    yield "run dir", status["run_dir"]
-    log = status.get("log", f"{status['run_dir']}/switch.log")
-    yield "log", log or "standard error, because it runs in the foreground"
-    yield "up for", age(status["uptime_s"])
+    yield "programs", status["programs"]
+    yield "services", _count_services(listeners, status["services"])
     yield from _cluster_rows(status["cluster"]) if status["cluster"] else [("cluster", "none")]
     if gateway := status.get("gateway"):
         where = f" at {', '.join(gateway['addresses'])}; ports: {len(gateway['ports'])}" if gateway["addresses"] else ""
         yield "gateway", " and ".join(gateway["roles"]) + where
-    for name in ("programs", "services", "restarts"):
-        yield name, status[name]
+    yield "version", capabilities.release(status)
+    yield "up for", age(status["uptime_s"])
+    yield "run dir", status["run_dir"]
+    log = status.get("log", f"{status['run_dir']}/switch.log")
+    yield "log", log or "standard error, because it runs in the foreground"
+
+
+def _count_services(listeners: Sequence[Row], local_count: int) -> str:
+    """Count the services by name, as the map does, and their listeners, which are the rows of `appswitch services`."""
+    services = len({app_tags.row_label(row) or row["vip"] for row in listeners})
+    here = f", {local_count} on this host" if any(row["host"] for row in listeners) else ""
+    if services == len(listeners) and not here:
+        return str(services)
+    return f"{services} ({_plural(len(listeners), 'listener')}{here})"
+
+
+def _detail_rows(status: Row, show_all: bool) -> Iterator[tuple[str, object]]:
+    """Yield the rows about the switch's internals, which a terminal shows only with --all."""
+    if "core" in status:  # the optional C extension that speeds up the workers
+        yield "core", core.describe(status["core"]["reason"])
+    if "launched" in status:  # by the optional C implementation of `appswitch run`
+        yield "launcher", f"has started {_plural(status['launched'], 'program')}"
+    yield "restarts", status["restarts"]
     if show_all:
         yield from ((process["role"], f"pid {process['pid']}") for process in status["processes"])
     else:
@@ -62,6 +115,20 @@ def _overview_rows(status: Row, show_all: bool) -> Iterator[tuple[str, object]]:
         yield "processes", f"{', '.join(others)}, workers: {len(status['processes']) - len(others)}"
     for row in status.get("missing", []):  # a kernel feature, the effect of its absence, and what provides it
         yield f"no {row['feature']}", f"{row['without']} ({row['since']})"
+
+
+def _unusual_rows(status: Row) -> Iterator[tuple[str, object]]:
+    """Yield a brief form of those details that differ from the usual."""
+    if "core" in status and not status["core"]["compiled"]:
+        yield "core", core.describe(status["core"]["reason"])
+    if status["restarts"]:
+        yield "restarts", status["restarts"]
+    if missing := [row["feature"] for row in status.get("missing", [])]:
+        yield "missing", f"{', '.join(missing)}: --all shows the effects"
+
+
+def _plural(number: int, noun: str) -> str:
+    return f"{number} {noun}{'s' * (number != 1)}"
 
 
 def _cluster_rows(cluster: Row) -> Iterator[tuple[str, str]]:
@@ -83,8 +150,7 @@ def _problem_rows(status: Row, show_all: bool) -> list[tuple[str, str]]:
     rows += [(f"unserved: pid {row['pid']}", f"{row['command']}: {REMEDY}") for row in status["unserved"]]
     if len(rows) > _MAX_PROGRAMS and not show_all:
         rows[_MAX_PROGRAMS:] = [("…", f"{len(rows) - _MAX_PROGRAMS} more programs: see --all")]
-    rows += [("problem", problem) for problem in status.get("problems", [])]
-    return rows or [("problems", "none" if "problems" in status else "this switch's version does not report it")]
+    return rows + [("problem", problem) for problem in status.get("problems", [])]
 
 
 def _counter_rows(counts: dict[str, int], show_all: bool) -> list[tuple[str, str]]:
@@ -102,12 +168,15 @@ def _counter_rows(counts: dict[str, int], show_all: bool) -> list[tuple[str, str
 COMMAND = Command(
     "status",
     "[OPTIONS]",
-    "Show the switch's status, its problems, and the counters that have changed since it started.",
-    (Option("--all", "", "show every process and counter", short="-a"), OUTPUT, RUN_DIR),
+    "Show the switch's problems, its state, and the counters that have changed since it started.",
+    (Option("--all", "", "show every process, counter and missing kernel feature", short="-a"), OUTPUT, RUN_DIR),
     main,
     """
+Services are counted by name, as on the map. `appswitch services` has a row for each of their listeners.
+
 JSON: {version, run_dir, log (null for standard error), uptime_s, programs, services, workers, restarts, processes:
 [{role, pid}], counters: {name: number}, capabilities: [text], problems: [text]}, and these keys.
+services counts this host's listeners.
 traps, denied and strangers count the trapped calls, the connections that policy denied, and those that were closed
 because they came from outside AppSwitch.
 core: {compiled, reason} says whether the optional C extension is in use, or why not.

@@ -34,7 +34,7 @@ def main(values: Values) -> int:
     document = traffic | {"services": services} if values.flag("--sort") else traffic
     columns = top_table.COLUMNS.values()
     rows = [[*(column.cell(row) for column in columns), top_table.state(row)] for row in services]
-    return report(values, document, [*(column.title for column in columns), "STATE"], rows)
+    return report(values, document, [*(column.title for column in columns), "STATE"], rows, top_table.droppable(order))
 
 
 _SORT_COLUMNS = tuple(top_table.COLUMNS)

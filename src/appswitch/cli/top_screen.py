@@ -19,16 +19,15 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from appswitch.cli import layout
 from appswitch.cli.output import Row
-from appswitch.cli.top_table import COLUMNS, format_rate, is_degraded, sort_rows, state
+from appswitch.cli.top_table import COLUMNS, droppable, format_rate, is_degraded, sort_rows, state
 from appswitch.control.errors import SwitchError
 from appswitch.text.diagnostics import one_line
 
 _REFRESH_INTERVAL = 1.0
 #: The number of lines outside the table's body: the summary, the warnings, the header and the key help.
 _FRAME_LINES = 4
-#: In a terminal narrower than this, STATE replaces a latency column.
-_WIDE_TERMINAL = 110
 #: Matches one key press: a character, or the escape sequence of an arrow or page key.
 _KEY = re.compile(r"\x1b[\[O][0-9;]*[A-Z~]|.", re.DOTALL)
 _SORT_KEYS = {"\x1b[D": -1, "<": -1, "\x1b[C": 1, ">": 1}  # left and right: the step to the next sort column
@@ -66,28 +65,34 @@ class TopScreen:
         return Group(
             _line(f"{time.strftime('%X')}  last {self.seconds} s: {summary}", "bold"),
             _line("; ".join(traffic["warnings"]), "yellow"),
-            self._table(visible, bool(not_up), width),
+            self._table(rows, visible, width),
             *[Text()] * (max_rows - len(visible)),
             _line(f"left/right sort   r reverse   up/down scroll   q quit   {position}", "dim"),
         )
 
-    def _table(self, rows: list[Row], with_state: bool, width: int) -> Table:
-        columns = dict(COLUMNS)
-        if with_state and width < _WIDE_TERMINAL:
-            del columns["p99" if self.order == "median" else "median"]
+    def _table(self, rows: list[Row], visible: list[Row], width: int) -> Table:
+        """Return the table of the `visible` rows. All `rows` decide its columns, so that scrolling keeps them."""
+        with_state = any(map(is_degraded, rows))
+        header = [column.title for column in COLUMNS.values()] + ["STATE"] * with_state
+        numeric = [column.title for column in COLUMNS.values() if column.format_number]
+
+        def cells(row: Row) -> list[str]:
+            return [column.cell(row) for column in COLUMNS.values()] + [state(row)] * with_state
+
+        fitted = layout.fit(header, list(map(cells, rows)), width, droppable(self.order).split())
         table = Table(box=None, expand=True, pad_edge=False)
-        for name, column in columns.items():
-            title = Text(column.title, "reverse" if name == self.order else "")
-            if column.format_number is None:
-                table.add_column(title, no_wrap=True, ratio=3 if name == "name" else 2)
+        for index, size in fitted.sizes.items():
+            title = Text(header[index], "reverse" if header[index] == COLUMNS[self.order].title else "")
+            if index == 0:
+                table.add_column(title, no_wrap=True, ratio=1)  # takes the remaining width
             else:
-                table.add_column(title, no_wrap=True, justify="right", width=max(7, len(title)))
-        if with_state:
-            table.add_column("STATE", no_wrap=True, width=13 if width < _WIDE_TERMINAL else 26)
-        for row in rows:
+                table.add_column(
+                    title, no_wrap=True, justify="right" if header[index] in numeric else "left", width=size
+                )
+        for row in visible:
             style = "red" if row["refusals"] else "" if row["connects"] or row["open"] else "dim"
-            cells = [column.cell(row) for column in columns.values()] + [state(row)] * with_state
-            table.add_row(*map(Text, cells), style="yellow" if is_degraded(row) else style)  # Text disables Rich markup
+            texts = [layout.first_words(fitted.cell(cells(row), index), size) for index, size in fitted.sizes.items()]
+            table.add_row(*map(Text, texts), style="yellow" if is_degraded(row) else style)  # Text disables Rich markup
         return table
 
 

@@ -40,6 +40,11 @@ COLUMNS = {
 DEFAULT_ORDER = "connects"
 
 
+def droppable(order: str) -> str:
+    """Return the titles of the columns that a narrow terminal may lose, which exclude the one that sorts the rows."""
+    return " ".join(COLUMNS[name].title for name in ("median", "p99", "open", "host") if name != order)
+
+
 def state(row: Row) -> str:
     """Return the STATE cell. A switch of version 0.2.0 reports no states."""
     return printable(health(row.get("states", {})))

@@ -10,10 +10,6 @@ def test_columns_are_aligned_and_nothing_trails() -> None:
     assert text.splitlines() == ["NAME      PORT", "web       80", "database  5432", "-         -"]
 
 
-def test_lines_are_cut_at_the_width_and_show_it() -> None:
-    assert table(("A",), [("x" * 50,), ("x" * 10,)], 10).splitlines()[1:] == ["x" * 9 + "…", "x" * 10]
-
-
 @pytest.mark.parametrize(
     ("client", "rule", "lines"),
     [

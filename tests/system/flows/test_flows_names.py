@@ -23,11 +23,11 @@ def look_up(name):
 
 
 def serve_dns(sock):
-    """Knows `shop.example` alone."""
+    """Knows only `shop.example` and `blog.example`, which share an address."""
     while (received := sock.recvfrom(512))[0]:
         query, client = received
         labels, kind, _, end = dns.question(query)
-        known = labels == (b"shop", b"example")
+        known = labels in ((b"shop", b"example"), (b"blog", b"example"))
         answers = [dns.record(dns.pointer(12), dns.A, 60, bytes([192, 0, 2, 7]))] * (known and kind == dns.A)
         flags = dns.QR | dns.RA | dns.RD | (0 if known else dns.NXDOMAIN)
         head = dns.HEADER.pack(int.from_bytes(query[:2]), flags, 1, len(answers), 0, 0)
@@ -74,6 +74,17 @@ def test_a_failed_lookup_is_one_flow_with_a_name_that_the_client_can_reach(switc
     other("look_up('the-end')")
     wait_until(lambda: flows(switch, 1, "client", service="the-end"), lambda: "the last lookup")
     assert 0 < len(flows(switch, 1, "destination", service="flood*", limit=1000)) < 200
+
+
+def test_each_flow_names_the_site_that_was_looked_up_before_it(switch, program_on):
+    web = program_on(switch, "web", options=["--egress", "deny"])  # nothing leaves
+    web(LOOK_UP)
+    web("outcome_of(lambda: call('192.0.2.7', 443))")
+    sites = ["shop.example", "blog.example"] * 3  # the later answers are reused ones
+    web(f"for site in {sites}: outcome_of(lambda: call(look_up(site), 443))")
+    assert flows(switch, 7, "dns_name") == [(site,) for site in (None, *sites)]
+    assert len(flows(switch, 3, "port", service="blog.example")) == 3
+    assert switch.ask("status")["counters"]["dns_cached"] > 0
 
 
 def test_details_of_a_load_travel_apart_from_what_older_hosts_read():

@@ -44,11 +44,9 @@ def test_mistakes_are_reported():
 
 @pytest.mark.parametrize("name", ["web", "n" * 63])
 def test_essential_columns_fit_in_80_characters(name):
-    header, line = COLUMNS.table([WEB | {"name": name}], 80).splitlines()
-    assert max(len(header), len(line)) <= 80
-    cells = dict(zip(header.split(), line.split(), strict=True))
-    assert (cells["NAME"][:20], cells["PORT"], cells["HOST"]) == (name[:20], "80", WEB["host"])
-    assert cells["TAGS"] == "group=1,tier=Front"
+    text = COLUMNS.table([WEB | {"name": name}], 80)
+    assert max(map(len, text.splitlines())) <= 80
+    assert {name, "80", WEB["host"], "group=1,tier=Front"} <= set(text.split())
 
 
 def test_a_followed_table_repeats_its_header_only_when_columns_move():

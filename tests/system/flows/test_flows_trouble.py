@@ -43,6 +43,6 @@ def test_inspect_top_and_services_show_a_draining_instance(appswitch_command, pr
         email | {"state": "unhealthy", "state_reason": "GET /missing returned 404"},
     ]
     header, *lines = COLUMNS.table(rows, 80).splitlines()
-    assert header.split() == ["NAME", "PORT", "PUBLISHED", "TAGS", "STATE", "REASON"]
-    assert [line.split()[0] for line in lines] == ["email", "returned", "recommendation"]
+    assert header.split() == ["NAME", "PORT", "PROTOCOL", "PUBLISHED", "TAGS", "STATE"]
+    assert [line.split()[0] for line in lines] == ["email", "GET", "recommendation"]
     assert max(map(len, lines)) <= 80

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.cli.app.output import color_states
-from appswitch.cli.output import fitted_table, table
+from appswitch.cli.output import table
 from appswitch.features.apps import logs
 from appswitch.features.apps.runner.screen import MAX_LINE, Screen
 
@@ -109,4 +109,4 @@ def test_states_are_coloured_and_stay_aligned():
 
 def test_a_narrow_table_keeps_the_column_that_tells_rows_apart():
     rows = [["shop/db", "100.64.0.1", bound] for bound in ("0.0.0.0", "::")]
-    assert fitted_table(["NAME", "VIP", "BOUND"], rows, ["BOUND", "VIP"], 20, []).split()[:2] == ["NAME", "BOUND"]
+    assert table(["NAME", "VIP", "BOUND"], rows, 20, "BOUND VIP").split()[:2] == ["NAME", "BOUND"]

@@ -16,10 +16,11 @@ from itertools import islice
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.focus import warn_of_taken_ports
-from appswitch.cli.app.output import Printer, color_states, has_color
+from appswitch.cli.app.output import Printer, has_color
+from appswitch.cli.app.tables import parts_table
 from appswitch.cli.main import print_result, print_stderr
 from appswitch.cli.options import UsageError, Values
-from appswitch.cli.output import Row, report, table, terminal_width
+from appswitch.cli.output import Row, report, terminal_width
 from appswitch.features.apps import listing, logs
 from appswitch.features.apps.file.document import EXTERNAL
 from appswitch.features.apps.session import Session
@@ -61,10 +62,9 @@ def _focus_cell(row: Row) -> str:
 
 
 def _report_columns(values: Values, rows: list[Row], columns: list[str]) -> int:
-    header, cells = [name.upper() for name in columns], [[row[name] for name in columns] for row in rows]
-    if "state" in columns and values.one("--output") != "json" and has_color(1):
-        return print_result(color_states(table(header, cells, terminal_width())))
-    return report(values, rows, header, cells)
+    if values.one("--output") == "json":
+        return report(values, rows, [], [])
+    return print_result(parts_table(rows, columns, terminal_width(), color=has_color(1)))
 
 
 def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:

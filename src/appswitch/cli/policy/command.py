@@ -121,7 +121,7 @@ def _history(values: Values, _: list[str]) -> int:
         )
         for row in versions
     ]
-    return report(values, versions, ("VERSION", "ID", "TIME", "USER", "HOST", "SOURCE"), rows)
+    return report(values, versions, ("VERSION", "ID", "TIME", "USER", "HOST", "SOURCE"), rows, droppable="ID")
 
 
 def _test(values: Values, args: list[str]) -> int:

@@ -85,6 +85,8 @@ class DnsQueries:
         answer, counters = found
         for counter in counters:
             self._stats.add(counter)
+        if counters != _FROM_TABLE:  # another name may have led to the same address in between
+            self.recording.record_addresses(asker, query, answer)
         self.recording.record_table_answer(asker, query, answer)
         return answer
 

@@ -56,29 +56,31 @@ class DnsRecording:
         if dns.rcode(answer) or self._lookups.groups:
             self.watch(asker, query, lambda _: None, outside=False)(answer)
 
+    def record_addresses(self, asker: RelayProgram, query: bytes, answer: bytes) -> None:
+        """Record that the addresses in an outside server's answer have the query's name from now on."""
+        if (question := _question_of(query)) is not None and asker.identity is not None:
+            for address in _addresses_in(bytes(answer[2:])):
+                self._addresses.add(asker.identity.label, address, question[0])
+
     def watch(
         self, asker: RelayProgram | None, query: bytes, deliver: Callable[[bytes], None], *, outside: bool = True
     ) -> Callable[[bytes], None]:
-        """Wrap `deliver`, so that the answer is recorded afterwards. `outside` means that it comes from upstream."""
-        question = _question(bytes(query[dns.HEADER.size :])) if len(query) <= dns.CLASSIC_UDP_SIZE else None
+        """Wrap `deliver`, so that the answer is recorded. `outside` means that it comes from upstream."""
+        question = _question_of(query)
         if question is None or asker is None or asker.identity is None:
             return deliver
-        (name, query_type), client = question, asker.identity.label
+        name, query_type = question
         group = self._lookups.on_query(asker, name, None if asker.container else _SUFFIX, time.monotonic())
 
         def record(answer: bytes) -> None:
+            if outside:  # first, because a flow gets the name that its address had before it
+                self.record_addresses(asker, query, answer)
             deliver(answer)
             code = dns.rcode(answer)
             # Some servers fail all AAAA queries, even for names that they know.
             is_conclusive = query_type == dns.A or code in (dns.NOERROR, dns.NXDOMAIN)
             due = self._lookups.on_response(asker, name, group, code if is_conclusive else None, time.monotonic())
             self._wake_at(due)
-            if outside and code == dns.NOERROR:
-                with suppress(dns.MalformedDns):
-                    _, _, _, answer_count, *_ = dns.HEADER.unpack_from(answer)
-                    for resource in dns.records(answer, dns.question(answer).end, answer_count):
-                        if _ADDRESS_SIZES.get(resource.rtype) == resource.end - resource.data:
-                            self._addresses.add(client, bytes(answer[resource.data : resource.end]), name)
 
         return record
 
@@ -124,6 +126,23 @@ def _known_names(table: Table, version: int) -> list[str]:
     """Return the services' names, and their first labels, which scoped containers use within their project."""
     full = {row.name for row in table.all_services() if row.name}
     return sorted(full | {name.partition(".")[0] for name in full})
+
+
+@lru_cache(maxsize=64)
+def _addresses_in(body: bytes) -> list[bytes]:
+    """Return the addresses in a successful answer, given without its ID."""
+    answer, addresses = bytes(2) + body, []
+    if dns.rcode(answer) == dns.NOERROR:
+        with suppress(dns.MalformedDns):
+            _, _, _, answer_count, *_ = dns.HEADER.unpack_from(answer)
+            for resource in dns.records(answer, dns.question(answer).end, answer_count):
+                if _ADDRESS_SIZES.get(resource.rtype) == resource.end - resource.data:
+                    addresses.append(answer[resource.data : resource.end])
+    return addresses
+
+
+def _question_of(query: bytes) -> tuple[str, int] | None:
+    return _question(bytes(query[dns.HEADER.size :])) if len(query) <= dns.CLASSIC_UDP_SIZE else None
 
 
 @lru_cache(maxsize=1024)

@@ -9,10 +9,11 @@ from __future__ import annotations
 import base64
 import json
 import time
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from operator import itemgetter
-from typing import Any, get_type_hints
+from typing import Any, NamedTuple, get_type_hints
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import HistoryQuery, ListEvents, ListFlows
@@ -37,15 +38,31 @@ _DEFAULTS = {"dns_name": None}
 _DOCUMENTS = {"flows": documents.Flow, "events": documents.Event}
 
 
+class _Selection(NamedTuple):
+    """The rows for the records of one description, or None to skip them. At each of `changes`, the next row applies."""
+
+    rows: Sequence[Row | None]
+    changes: Sequence[int] = ()
+
+    def at(self, timestamp: int) -> Row | None:
+        return self.rows[bisect_right(self.changes, timestamp)]
+
+
 def flows(view: View, table: Table, query: ListFlows) -> Row:
     client, service, verdicts = query.client, query.service, query.verdicts or VERDICTS
     layouts = tuple({flow_files.ALLOWED_RING if verdict == ALLOWED else flow_files.OTHERS_RING for verdict in verdicts})
-    looked_up = dns_names.read(view.run_dir.table)
+    looked_up = dns_names.read_timelines(view.run_dir.table)
 
-    def select(fields: Sequence[Any]) -> Row | None:
+    def select(fields: Sequence[Any]) -> _Selection:
         flow = Flow(*fields)
+        timeline = None if flow.service else looked_up.get((flow.client, flow.destination))
+        if timeline is None:
+            return _Selection([to_row(flow, None)])
+        by_name = {name: to_row(flow, name) for name in set(timeline.names)}
+        return _Selection([by_name[name] for name in timeline.names], timeline.changes)
+
+    def to_row(flow: Flow, dns_name: str | None) -> Row | None:
         address = f"[{flow.destination}]" if ":" in flow.destination else flow.destination
-        dns_name = None if flow.service else looked_up.get((flow.client, flow.destination))
         labels = aliases(flow.service) if flow.service else (dns_name,) if dns_name else ()
         # The filter may name the destination by label or by address, with or without the port.
         names = *labels, flow.destination, *(f"{label}:{flow.port}" for label in (*labels, address))
@@ -68,10 +85,10 @@ def flows(view: View, table: Table, query: ListFlows) -> Row:
 def events(view: View, table: Table, query: ListEvents) -> Row:
     name, kinds = query.name, query.kinds or KINDS
 
-    def select(fields: Sequence[Any]) -> Row | None:
+    def select(fields: Sequence[Any]) -> _Selection:
         event = Event(*fields)
         is_wanted = event.kind in kinds and matches(name, *aliases(event.name))
-        return {"host": view.host, **event._asdict()} if is_wanted else None
+        return _Selection([{"host": view.host, **event._asdict()} if is_wanted else None])
 
     def read_local(request: HistoryQuery) -> Row:
         return _local_result("events", event_file.read(view.run_dir.table, request.seen or {}, kinds), select, request)
@@ -80,9 +97,9 @@ def events(view: View, table: Table, query: ListEvents) -> Row:
 
 
 def _local_result(
-    listing: str, readings: list[Reading], select: Callable[[Any], Row | None], request: HistoryQuery
+    listing: str, readings: list[Reading], select: Callable[[Any], _Selection], request: HistoryQuery
 ) -> Row:
-    """Build this host's result: the newest records within the limits. `select` makes a row, or None to skip it.
+    """Build this host's result: the newest records within the limits. `select` turns a description into rows.
 
     A ring's records are (nanoseconds since boot, key in its `descriptions`, setup time in microseconds or 0).
     """
@@ -90,11 +107,11 @@ def _local_result(
     earliest = 0 if request.seconds is None else now - request.seconds * 1e9
     matching = []
     for reading in readings:
-        rows = {key: select(fields) for key, fields in reading.descriptions.items()}
+        selections = {key: select(fields) for key, fields in reading.descriptions.items()}
         matching += [
             (timestamp, row, value)
             for timestamp, key, value in reading.records
-            if timestamp >= earliest and (row := rows[key])
+            if timestamp >= earliest and (row := selections[key].at(timestamp - 1000 * value))
         ]
     matching.sort(key=itemgetter(0))
     newest = matching[max(0, len(matching) - limit) :]

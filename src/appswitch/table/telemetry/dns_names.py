@@ -10,6 +10,7 @@ import mmap
 import os
 from contextlib import suppress
 from ipaddress import ip_address
+from typing import NamedTuple
 
 from appswitch.linux.events.clock import now
 from appswitch.linux.storage import reserve
@@ -53,9 +54,35 @@ def read(directory: str) -> dict[tuple[str, str], str]:
 
 def read_all(directory: str) -> list[tuple[str, str, str]]:
     """Return each recorded client, address and name, oldest first."""
+    reading = _read_ring(directory)
+    rows = (reading.descriptions[key] for _, key, _ in reading.records)
+    return [(client, address, name) for client, address, name in rows]
+
+
+class Timeline(NamedTuple):
+    """The names of one address for one client. `names[0]` holds until `changes[0]` (by linux.clock), and so on."""
+
+    changes: list[int]
+    names: list[str | None]
+
+
+def read_timelines(directory: str) -> dict[tuple[str, str], Timeline]:
+    """Map each client and address to the names that it had over time, because several sites may share an address."""
+    reading = _read_ring(directory)
+    timelines: dict[tuple[str, str], Timeline] = {}
+    for timestamp, key, _ in reading.records:
+        client, address, name = reading.descriptions[key]
+        timeline = timelines.setdefault((client, address), Timeline([], [None]))
+        timeline.changes.append(timestamp)
+        timeline.names.append(name)
+    for timeline in timelines.values():
+        if reading.lost and len(set(timeline.names[1:])) == 1:  # the first lookup may have been overwritten
+            timeline.names[0] = timeline.names[1]
+    return timelines
+
+
+def _read_ring(directory: str) -> history.Reading:
     with suppress(FileNotFoundError), open(f"{directory}/{_FILE}", "rb") as file:
         if os.fstat(file.fileno()).st_size == _LAYOUT.end:
-            reading = history.read(file.fileno(), _LAYOUT, {})
-            rows = (reading.descriptions[key] for _, key, _ in reading.records)
-            return [(client, address, name) for client, address, name in rows]
-    return []
+            return history.read(file.fileno(), _LAYOUT, {})
+    return history.Reading("", 0, [], {}, 0)
