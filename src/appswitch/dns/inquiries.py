@@ -2,8 +2,12 @@
 
 An inquiry is one question in flight. It goes to the servers in turn, each as often as the host's resolv.conf says
 (`attempts`), all within the `timeout` of one server. A client sees only one server, and thus learns of a failure before
-it gives up. Earlier attempts stay open while later ones are made, and the first answer wins. Clients that ask the same
-question at the same time share one inquiry, so that a forger has only one id to guess (RFC 5452, 5).
+it gives up. Earlier attempts stay open while later ones are made. Clients that ask the same question at the same time
+share one inquiry, so that a forger has only one id to guess (RFC 5452, 5).
+
+Servers may know different names, as a VPN's and a public one do. So, as with the C library, a server's answer counts
+only when those before it have failed or timed out. One that has timed out is still asked first, but is hardly waited
+for until it responds again (`silent_servers.py`). With `rotate` the servers have no order, and the first answer counts.
 """
 
 from __future__ import annotations
@@ -18,13 +22,12 @@ from typing import Any
 from appswitch.dns import message as dns
 from appswitch.dns import upstream
 from appswitch.dns.resolv_conf import ResolvConf, Server
+from appswitch.dns.silent_servers import SilentServers
 from appswitch.dns.upstream import Cache
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timers
 
 MAX_WAITING = 1024  # waiting clients in total
 MAX_PER_OWNER = 256  # waiting clients of one owner, so that one program's flood cannot starve the others
-SILENT_PENALTY = 30.0  # seconds for which a server that did not answer is asked last
 TIMEOUT_FRACTION = 0.9  # of the client's `timeout`, after which it gets a failure
 
 _RETRY_RCODES = (dns.FORMERR, dns.SERVFAIL, dns.NOTIMP, dns.REFUSED)
@@ -87,10 +90,20 @@ class _Inquiry:
     deadline: float
     max_deadline: float
     start_over_tcp: bool  # resolv.conf has `use-vc`
+    started_at: float
+    ranking: tuple[Server, ...]  # the servers in the order in which their answers count; empty with `rotate`
+    failed: set[Server] = field(default_factory=set)
+    best: tuple[Server, upstream.UpstreamAnswer] | None = None  # it may have to wait for an earlier server's answer
+    next_attempt_at: float = 0.0
     clients: list[_Client] = field(default_factory=list)
     pending: dict[int, _Attempt] = field(default_factory=dict)
     fallback: upstream.UpstreamAnswer | None = None  # an error response, in case no other server does better
     timer: int = 0
+
+    def before(self, server: Server) -> list[Server]:
+        """Return the servers whose answers would count instead of this server's."""
+        earlier = self.ranking[: self.ranking.index(server)] if self.ranking else ()
+        return [each for each in earlier if each not in self.failed]
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,8 +137,7 @@ class Inquiries:
         self._attempts: dict[int, _Attempt] = {}
         self._owners: Counter[Hashable] = Counter()
         self._waiting = 0
-        # This is bounded, because a container may address any number of servers.
-        self._silent_until = BoundedDict[Server, float](MAX_WAITING, evict_all=True)
+        self._silent = SilentServers()
         self._timers, self._on_timeout = timers, on_timeout
         self._numbers = itertools.count()
         self._started_count = 0
@@ -166,7 +178,9 @@ class Inquiries:
         except dns.MalformedDns:
             return self.failed(attempt, now)
         inquiry = sent.inquiry
-        self._silent_until.pop(sent.server, None)
+        if sent.server in self._silent and sent.server in inquiry.ranking[:-1]:
+            self.cache.clear()  # later servers have answered in its place
+        self._silent.on_response(sent.server, now)
         if answer.truncated and sent.over_tcp:
             return self.failed(attempt, now)
         if answer.truncated and inquiry.over_tcp:
@@ -177,7 +191,7 @@ class Inquiries:
             # Like the C library, try another server, which may be able to answer.
             inquiry.fallback = inquiry.fallback or answer
             return self.failed(attempt, now)
-        return self._finish(inquiry, answer, now, sent.server)
+        return self._on_answer(sent, answer, now)
 
     def failed(self, attempt: int, now: float) -> list[Effect]:
         """End an attempt that got no socket, was refused or lost its connection. Skip its server from now on."""
@@ -185,21 +199,26 @@ class Inquiries:
             return []
         inquiry = sent.inquiry
         effects = self._abandon(attempt)
+        inquiry.failed.add(sent.server)
         inquiry.servers_left = [server for server in inquiry.servers_left if server != sent.server]
+        if inquiry.best is not None:
+            return effects + self._advance(inquiry, now)
         if inquiry.servers_left:
             return effects + self._ask_next(inquiry, now)
-        return effects if inquiry.pending else effects + self._finish(inquiry, None, now)
+        return effects if inquiry.pending else effects + self._finish(inquiry, now)
 
     def close(self) -> list[Effect]:
         """Drop all queries without an answer."""
-        return [effect for owner in list(self._owners) for effect in self.forget(owner)]
+        self._owners.clear()
+        self._waiting = 0
+        return [effect for inquiry in list(self._open.values()) for effect in self._end(inquiry)]
 
     def forget(self, owner: Hashable) -> list[Effect]:
         effects: list[Effect] = []
         if not (waiting := self._owners.pop(owner, 0)):
             return effects
         self._waiting -= waiting
-        for inquiry in list(self._open.values()):
+        for inquiry in [each for each in self._open.values() if each.clients]:
             inquiry.clients = [client for client in inquiry.clients if client.owner != owner]
             if not inquiry.clients:
                 effects += self._end(inquiry)
@@ -208,7 +227,8 @@ class Inquiries:
     def _start_inquiry(
         self, query: dns.Query, raw: bytes, key: Hashable, over_tcp: bool, conf: ResolvConf, now: float
     ) -> _Inquiry:
-        servers_left = self._order(conf, now) * conf.attempts
+        servers = self._order(conf, now)
+        servers_left = servers * conf.attempts
         self._started_count += 1
         timeout = conf.timeout * TIMEOUT_FRACTION
         inquiry = self._open[key] = _Inquiry(
@@ -222,58 +242,90 @@ class Inquiries:
             deadline=now + timeout,
             max_deadline=now + 2 * timeout,  # one timeout for UDP and one for TCP, however many servers truncate
             start_over_tcp=conf.over_tcp,
+            started_at=now,
+            ranking=() if conf.rotate else tuple(servers),
         )
         return inquiry
 
     def _order(self, conf: ResolvConf, now: float) -> list[Server]:
         servers = list(dict.fromkeys(conf.servers))
-        if conf.rotate:
-            first = self._started_count % len(servers)
-            servers = servers[first:] + servers[:first]
-        # The sort is stable, so responsive servers keep their configured order.
-        return sorted(servers, key=lambda server: self._silent_until.get(server, 0.0) > now)
+        if not conf.rotate:
+            return servers
+        first = self._started_count % len(servers)
+        # The sort is stable, so responsive servers keep their turn.
+        return sorted(servers[first:] + servers[:first], key=lambda server: self._silent.has_penalty(server, now))
 
     def _ask_next(self, inquiry: _Inquiry, now: float) -> list[Effect]:
-        return self._send(inquiry, inquiry.servers_left.pop(0), inquiry.start_over_tcp, now)
+        """Make the next attempt. If its server is silent, also ask the following one for the first time."""
+        server = inquiry.servers_left.pop(0)
+        effects = self._send(inquiry, server, inquiry.start_over_tcp, now)
+        asked = {attempt.server for attempt in inquiry.pending.values()}
+        if inquiry.ranking and server in self._silent and not asked.issuperset(inquiry.servers_left[:1]):
+            effects += self._ask_next(inquiry, now)
+        return effects
 
     def _send(self, inquiry: _Inquiry, server: Server, over_tcp: bool, now: float) -> list[Effect]:
         number = next(self._numbers)
         wire = upstream.question(inquiry.query, inquiry.raw, self._random_id())
         attempt = _Attempt(inquiry, server, wire, over_tcp, now)
         self._attempts[number] = inquiry.pending[number] = attempt
-        next_attempt = now + inquiry.retry_interval if inquiry.servers_left else inquiry.deadline
-        self._schedule(inquiry, min(inquiry.deadline, next_attempt))
+        inquiry.next_attempt_at = now + inquiry.retry_interval
+        self._schedule(inquiry)
         return [Send(number, server, wire, over_tcp)]
 
-    def _schedule(self, inquiry: _Inquiry, when: float) -> None:
+    def _on_answer(self, sent: _Attempt, answer: upstream.UpstreamAnswer, now: float) -> list[Effect]:
+        """Keep an answer, and drop the attempts that can no longer change the outcome."""
+        inquiry = sent.inquiry
+        inquiry.best = sent.server, answer
+        if not (earlier := inquiry.before(sent.server)) or not inquiry.clients:
+            return self._finish(inquiry, now)
+        inquiry.servers_left = [server for server in inquiry.servers_left if server in earlier]
+        needless = [number for number, attempt in inquiry.pending.items() if attempt.server not in earlier]
+        return [effect for number in needless for effect in self._abandon(number)] + self._advance(inquiry, now)
+
+    def _due_at(self, inquiry: _Inquiry) -> float:
+        """Return when the inquiry ends if no further response comes."""
+        if inquiry.best is None:
+            return inquiry.deadline
+        server, answer = inquiry.best
+        wait_time = partial(self._silent.wait_time, is_name_missing=answer.rcode == dns.NXDOMAIN)
+        return inquiry.started_at + max(
+            (wait_time(each, inquiry.timeout) for each in inquiry.before(server)), default=0
+        )
+
+    def _advance(self, inquiry: _Inquiry, now: float) -> list[Effect]:
+        """End the inquiry or make its next attempt, if either is due. Otherwise wait for that."""
+        if now >= self._due_at(inquiry):
+            return self._finish(inquiry, now)
+        if inquiry.servers_left and now >= inquiry.next_attempt_at:
+            return self._ask_next(inquiry, now)
+        self._schedule(inquiry)
+        return []
+
+    def _schedule(self, inquiry: _Inquiry) -> None:
+        when = min(self._due_at(inquiry), inquiry.next_attempt_at) if inquiry.servers_left else self._due_at(inquiry)
         self._timers.cancel(inquiry.timer)
         inquiry.timer = self._timers.call_at(when, partial(self._on_timer, inquiry))
 
     def _on_timer(self, inquiry: _Inquiry) -> None:
-        now = self._timers.now()
-        if now >= inquiry.deadline:
-            self._on_timeout(self._finish(inquiry, None, now))
-        elif inquiry.servers_left:
-            self._on_timeout(self._ask_next(inquiry, now))
-        else:
-            self._schedule(inquiry, inquiry.deadline)
+        self._on_timeout(self._advance(inquiry, self._timers.now()))
 
     def _abandon(self, attempt: int) -> list[Effect]:
         sent = self._attempts.pop(attempt)
         del sent.inquiry.pending[attempt]
         return [Abandon(attempt)]
 
-    def _finish(
-        self, inquiry: _Inquiry, answer: upstream.UpstreamAnswer | None, now: float, server: Server | None = None
-    ) -> list[Effect]:
-        """Give the clients the answer of `server`. Without one, give them an earlier error response, or SERVFAIL."""
-        for attempt in inquiry.pending.values():
-            is_overdue = now - attempt.sent_at >= inquiry.retry_interval * 0.9  # it had nearly its whole turn
-            # The server that answered is not penalized, because an earlier query to it may just have been lost.
-            if is_overdue and attempt.server != server:
-                self._silent_until[attempt.server] = now + SILENT_PENALTY
-        if answer is not None:
+    def _finish(self, inquiry: _Inquiry, now: float) -> list[Effect]:
+        """Give the clients the best answer. Without one, give them an earlier error response, or SERVFAIL."""
+        server, answer = inquiry.best or (None, None)
+        passed_over = [] if server is None else inquiry.before(server)
+        for each in self._missed(inquiry, server, passed_over, now):
+            self._silent.on_miss(each, inquiry.started_at, now)
+        # A server that was passed over may know the name, so it is asked again next time.
+        if answer is not None and not (passed_over and answer.rcode == dns.NXDOMAIN):
             self.cache.put(upstream.key_of(inquiry.query, inquiry.raw), answer, now)
+        for each in passed_over:
+            self._keep_listening(inquiry, each, now)
         answer = answer or inquiry.fallback
         effects = self._end(inquiry)
         for client in inquiry.clients:
@@ -286,6 +338,27 @@ class Inquiries:
             else:
                 effects.append(Deliver(client.client, answer.for_client(client.query, client.raw, inquiry.over_tcp)))
         return effects
+
+    def _missed(self, inquiry: _Inquiry, answered: Server | None, passed_over: list[Server], now: float) -> set[Server]:
+        """Return the servers that had their time to answer an inquiry that ends now, and did not."""
+        if inquiry.ranking and answered is not None:
+            return set(passed_over)
+        overdue_since = now - inquiry.retry_interval * 0.9  # it had nearly its whole turn
+        overdue = {attempt.server for attempt in inquiry.pending.values() if attempt.sent_at <= overdue_since}
+        return {server for server in overdue if server != answered}  # an earlier query to that may just have been lost
+
+    def _keep_listening(self, inquiry: _Inquiry, server: Server, now: float) -> None:
+        """Move an attempt to an inquiry without clients, so that a late response ends the server's silence.
+
+        Each server has at most one such inquiry.
+        """
+        number = next((number for number, attempt in inquiry.pending.items() if attempt.server == server), None)
+        if number is None or server in self._open or now >= inquiry.deadline:
+            return
+        rest = replace(inquiry, key=server, servers_left=[], best=None, clients=[], pending={}, timer=0)
+        self._open[server] = rest
+        self._attempts[number] = rest.pending[number] = replace(inquiry.pending.pop(number), inquiry=rest)
+        self._schedule(rest)
 
     def _end(self, inquiry: _Inquiry) -> list[Effect]:
         """Remove an inquiry, with its timer and its attempts."""

@@ -13,6 +13,7 @@ import pytest
 
 from appswitch.dns.forward import Forwarder
 from appswitch.dns.resolv_conf import ResolvConfWatcher, parse
+from appswitch.dns.silent_servers import SHORT_WAIT
 from appswitch.linux.events.event_loop import EventLoop
 from support.manual_clock import ManualClock
 from support.ports import udp_and_tcp
@@ -214,7 +215,7 @@ def test_the_first_error_is_returned_when_all_servers_fail(bench: Bench) -> None
     assert bench.until_answers()[0].header.rcode == dnslib.RCODE.REFUSED
 
 
-def test_a_silent_server_is_followed_by_the_next_and_then_asked_last(bench: Bench) -> None:
+def test_a_silent_server_is_followed_by_the_next_and_then_hardly_waited_for(bench: Bench) -> None:
     first, second = bench.upstream(silent), bench.upstream(good)
     bench.start()
     bench.ask(query())
@@ -222,8 +223,8 @@ def test_a_silent_server_is_followed_by_the_next_and_then_asked_last(bench: Benc
     bench.ask(query("other.example.com"))
     begin = bench.clock.now
     bench.until_answers(2)
-    assert bench.clock.now == begin
-    assert (len(first.asked), len(second.asked)) == (1, 2)
+    assert bench.clock.now == begin + SHORT_WAIT
+    assert (len(first.asked), len(second.asked)) == (3, 2)
 
 
 def test_a_closed_port_costs_no_time(bench: Bench, closed_port: str) -> None:

@@ -7,14 +7,17 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from appswitch.dns import message as m
-from appswitch.dns.inquiries import SILENT_PENALTY, TIMEOUT_FRACTION, Abandon, Deliver, Effect, Inquiries, Send
+from appswitch.dns.inquiries import TIMEOUT_FRACTION, Abandon, Deliver, Effect, Inquiries, Send
 from appswitch.dns.resolv_conf import parse
+from appswitch.dns.silent_servers import MAX_MISSES, SHORT_WAIT, SILENT_PENALTY
 from appswitch.dns.upstream import Cache
 from appswitch.linux.events.timers import Timers
 from support.manual_clock import ManualClock
 
 HOST = parse("nameserver 192.0.2.1\nnameserver 192.0.2.2\n")
 ONE = parse("nameserver 192.0.2.1\n")
+THREE = parse("nameserver 192.0.2.1\nnameserver 192.0.2.2\nnameserver 192.0.2.3\n")
+ROTATING = parse("nameserver 192.0.2.1\nnameserver 192.0.2.2\noptions rotate\n")
 PATIENCE = 5 * TIMEOUT_FRACTION
 
 
@@ -82,14 +85,99 @@ def test_rotate_begins_with_another_server_each_time() -> None:
     assert firsts == ["192.0.2.1", "192.0.2.2"] * 2
 
 
-def test_a_silent_server_is_asked_last_for_a_while() -> None:
+def test_with_rotate_a_silent_server_is_asked_last_for_a_while() -> None:
     core = TimedInquiries()
-    core.ask(query(), "web", 1, False, HOST, 0.0)
+    core.ask(query(), "web", 1, False, ROTATING, 0.0)
     now = core.next_due() or 0.0
     (second,) = [effect for effect in core.due(now) if isinstance(effect, Send)]
     assert delivered(core.on_response(second.attempt, answer(second.wire), now + 0.01)) == [(1, 0)]
-    assert sends(core.ask(query("b.test"), "web", 2, False, HOST, now + 1)) == [("192.0.2.2", False)]
-    assert sends(core.ask(query("c.test"), "web", 3, False, HOST, now + 1 + SILENT_PENALTY)) == [("192.0.2.1", False)]
+
+    def firsts(at: float) -> set[str]:
+        return {sends(core.ask(query(f"{n}.{at}.test"), "web", n, False, ROTATING, at))[0][0] for n in range(2)}
+
+    assert firsts(now + 1) == {"192.0.2.2"}
+    assert firsts(now + 1 + SILENT_PENALTY) == {"192.0.2.1", "192.0.2.2"}
+
+
+#: A server's delay and response code, or None if it does not answer.
+Behaviour = tuple[float, int] | None
+FOUND, MISSING = (0.01, m.NOERROR), (0.01, m.NXDOMAIN)
+
+
+class Network:
+    """Servers that answer after a delay. An answer's TTL is 10 plus the index of its server."""
+
+    def __init__(self) -> None:
+        self.core, self.now = TimedInquiries(), 0.0
+        self._responses: list[tuple[float, int, bytes]] = []
+
+    def look_up(self, name: str, *servers: Behaviour) -> tuple[int | None, float]:
+        """Return the index of the server whose address the client got, or None, and the seconds that it waited."""
+        conf, started_at = {2: HOST, 3: THREE}[len(servers)], self.now
+        effects = self.core.ask(query(name), "web", "c", False, conf, self.now)
+        while not delivered(effects):
+            for send in (effect for effect in effects if isinstance(effect, Send)):
+                index = conf.servers.index(send.server)
+                if behaviour := servers[index]:
+                    message = answer(send.wire, 10 + index, behaviour[1])
+                    self._responses.append((self.now + behaviour[0], send.attempt, message))
+            effects = self._step()
+        [message] = [effect.message for effect in effects if isinstance(effect, Deliver)]
+        records = dnslib.DNSRecord.parse(message).rr
+        return records[0].ttl - 10 if records else None, round(self.now - started_at, 3)
+
+    def settle(self) -> None:
+        while self.core.next_due() is not None:
+            self._step()
+
+    def _step(self) -> list[Effect]:
+        self._responses.sort()
+        if self._responses and self._responses[0][0] <= self.core.next_due():
+            at, attempt, message = self._responses.pop(0)
+            self.now = max(self.now, at)
+            return self.core.on_response(attempt, message, self.now)
+        self.now = self.core.next_due()
+        return self.core.due(self.now)
+
+
+@pytest.mark.parametrize("second", [FOUND, MISSING])
+def test_a_slow_first_server_decides_and_stays_first(second: Behaviour) -> None:
+    network = Network()
+    assert network.look_up("slow.test", (4.0, m.NOERROR), second) == (0, 4.0)
+    assert network.look_up("internal.test", (1.2, m.NOERROR), second) == (0, 1.2)
+
+
+def test_a_later_answer_counts_as_soon_as_the_servers_before_it_have_failed() -> None:
+    assert Network().look_up("a.test", (2.0, m.SERVFAIL), FOUND) == (1, 2.0)
+    assert Network().look_up("a.test", (3.0, m.REFUSED), (2.0, m.NOERROR), FOUND) == (1, 3.0)
+    assert Network().look_up("a.test", None, (2.0, m.NOERROR), FOUND) == (1, PATIENCE)
+
+
+@pytest.mark.parametrize("second", [FOUND, MISSING])
+def test_a_name_that_times_out_hides_no_other(second: Behaviour) -> None:
+    network = Network()
+    assert network.look_up("broken.test", None, FOUND) == (1, PATIENCE)
+    assert network.look_up("internal.test", (0.1, m.NOERROR), second) == (0, 0.1)
+    assert network.look_up("slow.test", (2.0, m.NOERROR), second) == (0, 2.0)
+
+
+def test_a_dead_first_server_delays_only_the_first_lookups() -> None:
+    network = Network()
+    waits = [network.look_up(f"{n}.test", None, FOUND)[1] for n in range(MAX_MISSES + 2)]
+    assert waits == [PATIENCE, *[SHORT_WAIT] * (MAX_MISSES - 1), 0.01, 0.01]
+    network.settle()
+    network.now += 3600
+    assert network.look_up("later.test", None, FOUND) == (1, 0.01)
+    assert network.look_up("internal.test", None, MISSING) == (None, SHORT_WAIT)
+    assert network.look_up("internal.test", (0.1, m.NOERROR), MISSING) == (0, 0.1)
+
+
+def test_a_late_response_restores_the_first_server_and_discards_the_answers_of_others() -> None:
+    network = Network()
+    network.look_up("both.test", None, FOUND)
+    assert network.look_up("far.test", (1.0, m.NOERROR), FOUND) == (1, SHORT_WAIT)
+    network.settle()
+    assert network.look_up("both.test", (1.0, m.NOERROR), FOUND) == (0, 1.0)
 
 
 def test_the_first_answer_of_a_slow_server_counts_though_it_was_asked_again() -> None:
@@ -187,7 +275,7 @@ class AnyCourse(RuleBasedStateMachine):
         owner=st.sampled_from(["web", "db"]),
         ident=st.integers(0, 65535),
         tcp=st.booleans(),
-        host=st.sampled_from([ONE, HOST]),
+        host=st.sampled_from([ONE, HOST, THREE, ROTATING]),
     )
     def ask(self, name: str, owner: str, ident: int, tcp: bool, host: object) -> None:
         raw = query(name, ident)
@@ -222,12 +310,14 @@ class AnyCourse(RuleBasedStateMachine):
     @invariant()
     def nothing_is_left_over(self) -> None:
         assert len(self.core) == len(self.waiting) <= 12
-        assert bool(self.waiting) == bool(self.attempts) == (self.core.next_due() is not None)
+        assert bool(self.attempts) == (self.core.next_due() is not None)
+        assert self.attempts if self.waiting else len(self.attempts) <= 2  # one for each server that was passed over
         assert set(self.core._attempts) == set(self.attempts)
 
     def teardown(self) -> None:
         self.wait(2 * PATIENCE + 1)
         assert not self.waiting
+        assert not self.attempts
 
 
 TestAnyCourse = AnyCourse.TestCase

@@ -1,0 +1,56 @@
+"""Remembers which upstream DNS servers have stopped answering, and says how long to wait for them. It does no I/O."""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+from appswitch.dns.resolv_conf import Server
+from appswitch.limits.bounded_dict import BoundedDict
+
+#: Seconds for which a silent server is asked last, where the servers have no order.
+SILENT_PENALTY = 30.0
+#: Seconds for which a later server's answer waits for a silent one, which may only have failed at one name.
+SHORT_WAIT = 0.3
+#: After this many unanswered questions in a row, only an answer that a name does not exist still waits.
+MAX_MISSES = 4
+#: A container may address any number of servers.
+_MAX_SERVERS = 1024
+
+
+class _Record(NamedTuple):
+    """A server's unanswered questions in a row, and the time of the last of those, or else of its last response."""
+
+    misses: int = 0
+    changed_at: float = -math.inf
+
+
+class SilentServers:
+    """A server is silent from the time that it leaves a question unanswered until its next response."""
+
+    def __init__(self) -> None:
+        self._records = BoundedDict[Server, _Record](_MAX_SERVERS, evict_all=True)
+
+    def __contains__(self, server: Server) -> bool:
+        return self._record(server).misses > 0
+
+    def on_response(self, server: Server, now: float) -> None:
+        self._records[server] = _Record(0, now)
+
+    def on_miss(self, server: Server, asked_at: float, now: float) -> None:
+        """Count an unanswered question, unless the server has answered another one meanwhile."""
+        misses, changed_at = self._record(server)
+        if misses or changed_at <= asked_at:
+            self._records[server] = _Record(misses + 1, now)
+
+    def has_penalty(self, server: Server, now: float) -> bool:
+        return server in self and now < self._record(server).changed_at + SILENT_PENALTY
+
+    def wait_time(self, server: Server, timeout: float, *, is_name_missing: bool) -> float:
+        """Return for how many seconds after a question a later server's answer must wait for this server's."""
+        if not (misses := self._record(server).misses):
+            return timeout
+        return SHORT_WAIT if is_name_missing or misses < MAX_MISSES else 0.0
+
+    def _record(self, server: Server) -> _Record:
+        return self._records.get(server, _Record())
