@@ -2,8 +2,8 @@
  * sockets that replace TCP sockets belong to the switch's namespace. Plain options of a connection to the outside
  * continue too.
  *
- * No verdict here depends on the caller's memory. A program that swaps the descriptor meanwhile gains nothing, because
- * Python lets the same calls continue (docs/security.md).
+ * No security verdict here depends on the caller's memory. A program that swaps the descriptor meanwhile gains nothing,
+ * because Python lets the same calls continue (docs/security.md).
  */
 #include "calls.h"
 
@@ -39,10 +39,37 @@ static int kind_of(int sock)
     return family == AF_NETLINK ? NETLINK : family == AF_UNIX ? LOCAL : 0;
 }
 
+/* Return whether an address is local or in the default range of virtual IPs, as the resolver's is. */
+static bool is_usually_internal(const union address *to)
+{
+    if (to->any.sa_family == AF_INET6)
+        return IN6_IS_ADDR_LOOPBACK(&to->v6.sin6_addr) || IN6_IS_ADDR_LINKLOCAL(&to->v6.sin6_addr);
+    uint32_t address = ntohl(to->v4.sin_addr.s_addr);
+    return address >> 24 == 127 || address >> 16 == (169 << 8 | 254) || address >> 22 == (100 << 2 | 1);
+}
+
+/* Return whether the host may have no route for a UDP connect(), which trap/calls/host_route.py then decides. */
+static bool may_lack_route(const struct call *call)
+{
+    union address to = {0};
+    size_t size = (size_t)INT_ARGUMENT(call, 2);
+    if (size > sizeof to || !caller_read(call, ARGUMENT(call, 1), &to, size) ||
+        (to.any.sa_family != AF_INET && to.any.sa_family != AF_INET6) || is_usually_internal(&to))
+        return false;
+    int probe = socket(to.any.sa_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    if (probe < 0)
+        return true;
+    bool has_route = !connect(probe, &to.any, (socklen_t)size);
+    close(probe);
+    return !has_route;
+}
+
 /* Let the call continue if it needs no handling. `sock` is our copy of its socket. */
 bool pass_socket(const struct call *call, int sock)
 {
     if (!(kind_of(sock) & passing_kinds(call->raw.data.nr)) || !is_own_socket(call->program, sock))
+        return false;
+    if (call->raw.data.nr == SYS_connect && may_lack_route(call))
         return false;
     call_continue(call);
     return true;

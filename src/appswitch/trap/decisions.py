@@ -12,11 +12,12 @@ from typing import Final, NamedTuple
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_loopback
+from appswitch.model.containers.container import grantee
 from appswitch.model.options.health import COMMAND
 from appswitch.model.options.proxy import ProxyServer
 from appswitch.model.routing import balance
 from appswitch.model.routing.cluster_ip import Translate
-from appswitch.model.routing.results import Audited, Decision, DirectFirst, Reach
+from appswitch.model.routing.results import Audited, Decision, Deny, Direct, DirectFirst, Reach
 from appswitch.model.routing.route import Caller, Lookup, route_address
 from appswitch.model.service import TCP, Service
 from appswitch.model.telemetry.flow import Flow
@@ -105,6 +106,18 @@ class Decisions:
         if is_loopback(address):  # the machine's, as with `--host-port`
             return route_address(caller, Lookup(address, proxy.port, TCP), self._table.policy.access())
         return self._routes.connect(caller, address, proxy.port, name="" if proxy.address else proxy.host)[0]
+
+    def is_resolved_and_direct(self, program: TrappedProgram, address: bytes, port: int) -> bool:
+        """Return whether DNS has given the program this address, and only the host's own routes could lead there.
+
+        A denial counts too, because a resolver may try another port than the allowed one. Raises OSError.
+        """
+        if program.options.egress == "gateway" or program.options.proxies.used is not None:
+            return False
+        if not self._table.grants.at(grantee(program.number, program.container), address).slots:
+            return False
+        decision = self.decide(program, address, port)
+        return isinstance(decision, Direct) or (isinstance(decision, Deny) and decision.outside)
 
     def entry(self, program: TrappedProgram, destination: bytes, port: int) -> CacheEntry:
         """Return the cache's entry for the decision that `decide` has just returned."""

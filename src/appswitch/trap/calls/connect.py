@@ -37,7 +37,7 @@ from appswitch.table.connections.ends import REMOTE, UNIX
 from appswitch.trap import memory, options
 from appswitch.trap.addresses import link_local
 from appswitch.trap.answering import answers
-from appswitch.trap.calls import detached_route, host_loopback, landlock, reconnect, unknown_port, wait_for
+from appswitch.trap.calls import detached_route, host_loopback, host_route, landlock, reconnect, unknown_port, wait_for
 from appswitch.trap.calls.accept import deliver_established
 from appswitch.trap.listeners.listener_options import RECEIVE_BUFFER, read_window
 from appswitch.trap.program import Failure, TrappedProgram, as_int, remember
@@ -348,6 +348,7 @@ def _connect_non_tcp(attempt: Attempt, raw: bytes | None) -> None:
     is_hidden = is_hidden_socket(path, attempt.program.options.is_confined)
     if is_hidden and attempt.sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_UNIX:
         raise Failure(errno.ENOENT)
+    host_route.check(attempt, raw or b"")
     attempt.program.proceed(attempt.call)
     if (tracer := attempt.program.signal_tracer) is not None and (raw or b"").startswith(_UNIX):
         tracer.on_native_connect(attempt.call, attempt.cookie)
