@@ -2,7 +2,7 @@
 #include "launcher.h"
 #include <stdarg.h>
 
-enum { MAX_PLAIN_LENGTH = 256 };
+enum { MAX_PLAIN_LENGTH = 256, MAX_SIZE = 4 << 20 };
 
 /* Return whether a string needs no escaping in JSON or in Python's messages (text/diagnostics.py). */
 bool is_plain(const char *text)
@@ -25,6 +25,30 @@ ssize_t read_file(const char *path, char *buffer, size_t capacity)
         size += (size_t)more;
     close(fd);
     return more ? -1 : (ssize_t)size;
+}
+
+/* Return the text of a regular file with a final zero byte, and its status from the same descriptor, or NULL. */
+char *read_regular(const char *path, struct stat *status)
+{
+    if (stat(path, status) || !S_ISREG(status->st_mode)) /* opening a pipe or a device has effects */
+        return NULL;
+    int fd = open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    if (fd < 0)
+        return NULL;
+    char *text = NULL;
+    if (!fstat(fd, status) && S_ISREG(status->st_mode) && status->st_size <= MAX_SIZE)
+        text = calloc((size_t)status->st_size + 1, 1);
+    if (text && read(fd, text, (size_t)status->st_size) != status->st_size)
+        text = NULL;
+    close(fd);
+    return text;
+}
+
+/* Return the path of the file that the C library reads, as launch/nsswitch.py does. */
+const char *nsswitch_path(void)
+{
+    struct stat found;
+    return lstat("/etc/nsswitch.conf", &found) ? "/usr/etc/nsswitch.conf" : "/etc/nsswitch.conf";
 }
 
 /* Write a file. With O_CREAT it becomes world-readable, whatever the umask is. */

@@ -21,7 +21,7 @@
 enum { LISTENER, DEVICE, ACCEPTORS, DIAGS = ACCEPTORS + 3, DNS = DIAGS + 3, ROUTE = DNS + 3, HANDED_OVER };
 /* A sandbox has three more. */
 enum { RESTRICTED = HANDED_OVER, LAYOUT, INOTIFY, HANDED_OVER_BY_SANDBOX };
-/* The maximum size of the arguments, and of /etc/hosts, that the switch accepts. */
+/* The maximum size of the arguments, of /etc/hosts and of nsswitch.conf that the switch accepts. */
 enum { MAX_TEXT = 32 << 10 };
 
 struct bytes {
@@ -42,7 +42,7 @@ struct veth_recipe {
 };
 
 struct recipe {
-    struct bytes warnings, netlink, hosts, filter;
+    struct bytes warnings, netlink, hosts, nsswitch, filter; /* `nsswitch` is empty if the host's file works */
 };
 
 struct namespaces {
@@ -59,6 +59,14 @@ struct root_files {
     } all[128];
 };
 
+/* /etc/passwd and /etc/group with the caller's entries. `added` is empty if the host's file has them. */
+struct accounts {
+    struct account_file {
+        const char *path;
+        struct bytes text, added;
+    } users, groups;
+};
+
 /* The process that builds a sandbox's file system, the socket to it, and the path of the working folder. */
 struct builder {
     pid_t pid;
@@ -72,6 +80,7 @@ struct launch {
     struct recipe recipe;
     struct namespaces namespaces;
     struct root_files root_files;
+    struct accounts accounts;
     struct builder builder;
     const char *device_kind;
     int ifindex, fds[HANDED_OVER_BY_SANDBOX];
@@ -93,6 +102,9 @@ bool build_namespaces(struct launch *launch);
 
 /* root_files.c */
 bool read_root_files(struct root_files *files);
+
+/* accounts.c */
+bool read_accounts(struct accounts *accounts);
 
 /* device.c */
 bool open_device(struct launch *launch);
@@ -124,5 +136,7 @@ _Noreturn void exec_python(char **argv);
 /* files.c */
 bool is_plain(const char *text);
 ssize_t read_file(const char *path, char *buffer, size_t capacity);
+char *read_regular(const char *path, struct stat *status);
+const char *nsswitch_path(void);
 bool write_file(const char *path, int flags, struct bytes text);
 __attribute__((format(printf, 2, 3))) _Noreturn void fail(int code, const char *format, ...);

@@ -53,7 +53,8 @@ static void run(char **argv)
     if (geteuid() && !read_root_files(&launch.root_files))
         return;
     bool is_sandbox = launch.sandbox.size;
-    if (is_sandbox && !start_builder(&launch, argv, path))
+    if (is_sandbox ? !start_builder(&launch, argv, path)
+                   : !read_accounts(&launch.accounts)) /* a builder does that too */
         return;
     if (!prepare_namespaces(&launch) || !enter_namespaces(&launch)) {
         if (is_sandbox)

@@ -108,18 +108,41 @@ static bool mount_over(const char *target, const char *source)
            !syscall(CALL_MOVE_MOUNT, tree, "", AT_FDCWD, target, FROM_DESCRIPTOR) && !close(tree);
 }
 
-/* Mount the program's own /etc/hosts and /etc/resolv.conf, as launch/host_files.py does. */
-static bool mount_host_files(const char *run_dir, struct bytes hosts_text)
+/* Write a file into the program's private directory, with the name of `target` and a suffix. Return its path. */
+static const char *write_own_file(const char *run_dir, const char *target, const char *suffix, struct bytes text)
 {
-    char staging[PATH_MAX], hosts[PATH_MAX], resolv_conf[PATH_MAX];
+    static char path[PATH_MAX];
+    snprintf(path, sizeof path, "%s/stats%s%s", run_dir, strrchr(target, '/'), suffix);
+    return write_file(path, O_CREAT, text) ? path : NULL;
+}
+
+static bool mount_own_file(const char *run_dir, const char *target, struct bytes text)
+{
+    const char *path = write_own_file(run_dir, target, "", text);
+    return path && mount_over(target, path);
+}
+
+static bool mount_account_file(const char *run_dir, const struct account_file *file)
+{
+    return !file->added.size || (write_own_file(run_dir, file->path, "-added", file->added) &&
+                                 mount_own_file(run_dir, file->path, file->text));
+}
+
+/* Mount the program's own files of /etc, as launch/host_files.py does. */
+static bool mount_host_files(const struct launch *launch)
+{
+    char staging[PATH_MAX], resolv_conf[PATH_MAX];
+    const char *run_dir = launch->control.run_dir;
+    const struct recipe *recipe = &launch->recipe;
     struct stat found;
     snprintf(staging, sizeof staging, "%s/stats", run_dir);
-    snprintf(hosts, sizeof hosts, "%s/stats/hosts", run_dir);
     snprintf(resolv_conf, sizeof resolv_conf, "%s/resolv.conf", run_dir);
     return !mount("none", staging, "tmpfs", MS_NOSUID | MS_NODEV, "mode=755,size=0") &&
-           write_file(hosts, O_CREAT, hosts_text) &&
            (lstat("/etc/resolv.conf", &found) || mount_over("/etc/resolv.conf", resolv_conf)) &&
-           mount_over("/etc/hosts", hosts);
+           mount_own_file(run_dir, "/etc/hosts", recipe->hosts) &&
+           (!recipe->nsswitch.size || mount_own_file(run_dir, nsswitch_path(), recipe->nsswitch)) &&
+           mount_account_file(run_dir, &launch->accounts.users) &&
+           mount_account_file(run_dir, &launch->accounts.groups);
 }
 
 /* Mount the user's copies of root's files, as launch/root_files.py does. */
@@ -160,6 +183,6 @@ bool build_namespaces(struct launch *launch)
 {
     return unshare_with_host_settings() && has_ipv6() && open_device(launch) && set_sysctls() &&
            ask_for_recipe(launch) && configure_network(launch->recipe.netlink) && open_sockets(launch->fds) &&
-           open_restricted_socket(launch) && mount_host_files(launch->control.run_dir, launch->recipe.hosts) &&
+           open_restricted_socket(launch) && mount_host_files(launch) &&
            mount_root_files(launch->control.run_dir, &launch->root_files) && mount_interfaces(launch->control.run_dir);
 }

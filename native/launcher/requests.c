@@ -165,21 +165,24 @@ bool ask_for_veth(struct launch *launch, int namespace_fd, struct veth_recipe *r
     return exchange(launch->control.sock, NULL, 0, CHECK_SECONDS) && split_reply(parts, COUNT(parts));
 }
 
-/* Registers the program. Its hostname and /etc/hosts may differ from those of the switch. */
+/* Registers the program. Its hostname and its files in /etc may differ from those of the switch. */
 bool ask_for_recipe(struct launch *launch)
 {
-    static char hosts[MAX_TEXT];
+    static char hosts[MAX_TEXT], nsswitch[MAX_TEXT];
     struct utsname system;
     ssize_t size = read_file("/etc/hosts", hosts, sizeof hosts);
-    if (size < 0 || uname(&system) || !is_plain(system.nodename))
+    ssize_t nsswitch_size = access(nsswitch_path(), R_OK) ? 0 : read_file(nsswitch_path(), nsswitch, sizeof nsswitch);
+    if (size < 0 || nsswitch_size < 0 || uname(&system) || !is_plain(system.nodename))
         return false;
     start_request("launch");
     add_arguments(launch);
     add(",\"ifindex\":%d,\"nodename\":\"%s\",\"hosts\":\"", launch->ifindex, system.nodename);
     add_bytes(hosts, (size_t)size);
+    add("\",\"nsswitch\":\"");
+    add_bytes(nsswitch, (size_t)nsswitch_size);
     add("\"");
     struct recipe *recipe = &launch->recipe;
-    struct bytes *parts[] = {&recipe->warnings, &recipe->netlink, &recipe->hosts, &recipe->filter};
+    struct bytes *parts[] = {&recipe->warnings, &recipe->netlink, &recipe->hosts, &recipe->nsswitch, &recipe->filter};
     if (!exchange(launch->control.sock, NULL, 0, REPLY_SECONDS) || !split_reply(parts, COUNT(parts)))
         return false;
     size_t length = recipe->filter.size / sizeof(struct sock_filter);

@@ -7,7 +7,6 @@
 #define KEYWORD "include"
 #define BLANKS " \t\r"
 
-enum { MAX_SIZE = 4 << 20 };
 /* The permission bits for which each program refuses a file of root's. */
 enum { SSH_REFUSES = 022, POSTGRESQL_REFUSES = 037 };
 
@@ -47,23 +46,6 @@ static bool visit_arguments(struct root_files *files, const char *at, const char
             return false;
     }
     return true;
-}
-
-/* Return the text of a regular file with a final zero byte, and its status from the same descriptor, or NULL. */
-static char *read_regular(const char *path, struct stat *status)
-{
-    if (stat(path, status) || !S_ISREG(status->st_mode)) /* opening a pipe or a device has effects */
-        return NULL;
-    int fd = open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
-    if (fd < 0)
-        return NULL;
-    char *text = NULL;
-    if (!fstat(fd, status) && S_ISREG(status->st_mode) && status->st_size <= MAX_SIZE)
-        text = calloc((size_t)status->st_size + 1, 1);
-    if (text && read(fd, text, (size_t)status->st_size) != status->st_size)
-        text = NULL;
-    close(fd);
-    return text;
 }
 
 /* Record a file. `text` becomes its text, or stays unchanged if it is unreadable or already recorded. */

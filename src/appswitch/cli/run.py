@@ -256,6 +256,8 @@ def _confine_for_kernel(
     from appswitch.features.kernel.launch import network_files, preparation
 
     environment.update(network_files.ENVIRONMENT | environment)
+    if user is not None:
+        plan = plan._replace(ids=(user.uid, [user.gid, *user.groups]))
     return stack.enter_context(preparation.confined(plan, user.uid if user else 0))
 
 

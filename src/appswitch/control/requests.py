@@ -238,6 +238,7 @@ class Launch(CheckLaunch, op="launch"):
     ifindex: PositiveInt32  # of the device in the program's network namespace
     nodename: str  # as in uname(2)
     hosts: str  # the text of /etc/hosts
+    nsswitch: str = ""  # the text of nsswitch.conf
 
 
 class DescribeVeth(ControlRequest, op="launch-veth"):

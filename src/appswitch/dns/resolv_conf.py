@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import socket
+import time
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from appswitch.launch import host_files, nsswitch
 from appswitch.linux import libc
 from appswitch.linux.sockets.sockopt import DNS_PORT
 
 HOST_PATH = "/etc/resolv.conf"
+#: systemd-resolved names its own DNS server and its search domains here.
+RESOLVED_PATH = "/run/systemd/resolve/stub-resolv.conf"
+#: That server's address as in resolv.conf, and with its port as in /proc/net/udp.
+_RESOLVED_ADDRESS, _RESOLVED_SOCKET = b"127.0.0.53", b": 3500007F:0035 "
+#: Seconds for which the choice between the two files is kept.
+_CHOICE_LIFETIME = 2.0
 MAX_SERVERS = 3  # MAXNS of <resolv.h>
 
 Server = tuple[int, tuple[Any, ...]]
@@ -106,16 +115,34 @@ def compose(host: ResolvConf, nameserver: str, domain: str, hostname: str) -> st
     return "\n".join([f"nameserver {nameserver}", f"search {domains}", *host.options]) + "\n"
 
 
+def effective_path() -> str:
+    """Return the file that describes how the host's own programs resolve names.
+
+    If they ask systemd-resolved, /etc/resolv.conf may be empty, missing or outdated without anyone noticing.
+    """
+    if not os.path.exists(RESOLVED_PATH) or not nsswitch.asks_resolved(nsswitch.read()):
+        return HOST_PATH
+    if _RESOLVED_ADDRESS in host_files.read(HOST_PATH).split():
+        return HOST_PATH
+    return RESOLVED_PATH if _RESOLVED_SOCKET in host_files.read("/proc/net/udp") else HOST_PATH
+
+
 class ResolvConfWatcher:
-    """A resolv.conf that is reread when it changes. While the file is missing, its last contents apply."""
+    """A resolv.conf that is reread when it changes. While the file is missing, its last contents apply.
+
+    HOST_PATH stands for `effective_path`.
+    """
 
     def __init__(self, path: str = HOST_PATH) -> None:
         self._path = path
+        self._choose_at = 0.0 if path == HOST_PATH else math.inf
         self._version: tuple[int, int, int, int] | None = None
         self._contents = parse("")
 
     def current(self) -> ResolvConf:
         """Return the current contents. It is the same object until the file changes."""
+        if (now := time.monotonic()) >= self._choose_at:
+            self._path, self._choose_at = effective_path(), now + _CHOICE_LIFETIME
         with suppress(OSError):
             status = os.stat(self._path)
             version = (status.st_dev, status.st_ino, status.st_mtime_ns, status.st_size)

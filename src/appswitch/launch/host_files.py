@@ -1,7 +1,8 @@
-"""Overrides /etc/resolv.conf and /etc/hosts for a program, with bind mounts in its own mount namespace.
+"""Overrides files of /etc for a program, with bind mounts in its own mount namespace.
 
-The first points to the switch's resolver. The second maps the hostname to the program's virtual IP. The kernel removes
-such a mount when the host replaces the file beneath it (rename(2)), so the switch then calls `renew`.
+Its resolv.conf points to the switch's resolver, and its hosts file maps the hostname to its virtual IP. On a host that
+relies on lookup daemons, it also gets its own nsswitch.conf (`nsswitch.py`), passwd and group (`accounts.py`). The
+kernel removes such a mount when the host replaces the file beneath it (rename(2)), so the switch then calls `renew`.
 """
 
 from __future__ import annotations
@@ -9,10 +10,16 @@ from __future__ import annotations
 import errno
 import os
 
+from appswitch.launch import accounts, nsswitch
+from appswitch.linux import libc
 from appswitch.linux.isolation import mounts, namespace
 
 RESOLV_CONF, HOSTS = "/etc/resolv.conf", "/etc/hosts"
-_OWN_HOSTS = "/hosts"
+#: The files that a program may have its own version of. Each has the same name in the private directory.
+OVERRIDDEN = (RESOLV_CONF, HOSTS, nsswitch.PATH, accounts.PASSWD, accounts.GROUP)
+#: Beside a program's passwd and group, a file with this suffix has only the added lines.
+_ADDED = "-added"
+_MAX_ADDED_SIZE = 16 << 20
 
 FileIds = dict[str, tuple[int, int] | None]
 
@@ -54,38 +61,67 @@ def _is_same_host(name: bytes, other: bytes) -> bool:
 
 
 def install(resolv_conf: str, private_dir: str, hostname: str, address: str) -> None:
-    """Mount over both files in this process's mount namespace, if the host has them.
+    """Mount over resolv.conf, hosts and if need be nsswitch.conf in this mount namespace, if the host has them.
 
     `private_dir` is a directory that the program does not need. A tmpfs for its own files is mounted over it.
     """
-    host_ids = file_ids()
+    host_ids, sources = file_ids(), {RESOLV_CONF: resolv_conf}
+    texts = {HOSTS: hosts(read(HOSTS), hostname, address)}
+    if (composed := nsswitch.for_programs(original := nsswitch.read())) != original:
+        texts[nsswitch.path()] = composed
     try:
         namespace.mount_tmpfs(private_dir)
-        _write(private_dir + _OWN_HOSTS, hosts(read_hosts(), hostname, address))
-    except OSError:  # without space for the file, the hostname resolves as on the host
-        host_ids[HOSTS] = None
-    _mount_overrides(resolv_conf, private_dir, host_ids)
+        for target, text in texts.items():
+            _write(_own_path(private_dir, target), text)
+            sources[target] = _own_path(private_dir, target)
+    except OSError:  # without space for the files, the host's apply
+        pass
+    _mount_overrides(sources, host_ids)
 
 
-def renew(resolv_conf: str, private_dir: str, text: bytes, host_ids: FileIds, owner: int) -> None:
+def add_accounts(private_dir: str, lines: dict[str, bytes]) -> None:
+    """Mount files with the `accounts.missing_lines` in this mount namespace, after `install`. Raises OSError."""
+    for target, added in lines.items():
+        own_path = _own_path(private_dir, target)
+        _write(own_path + _ADDED, added)
+        _write(own_path, accounts.extended(read(target), added))
+        mounts.mount_over(target, own_path)
+
+
+def renew(resolv_conf: str, private_dir: str, texts: dict[str, bytes], host_ids: FileIds, owner: int) -> None:
     """Restore the mounts of a running program, whose mount namespace this process has entered.
 
-    `text` is its new /etc/hosts and `owner` its user. Only files that match `host_ids` are mounted over, so that the
-    program's own mounts stay in place.
+    `texts` has its new files by path, but without added accounts, and `owner` is its user. Only files that match
+    `host_ids` are mounted over, so that the program's own mounts stay in place.
     """
-    if os.path.exists(private_dir + _OWN_HOSTS):  # otherwise this namespace does not descend from `install`
-        _write(private_dir + _OWN_HOSTS, text, owner)
-        _mount_overrides(resolv_conf, private_dir, host_ids)
+    if not os.path.exists(_own_path(private_dir, HOSTS)):  # this namespace does not descend from `install`
+        return
+    _mount_overrides({RESOLV_CONF: resolv_conf}, host_ids)
+    for target, text in texts.items():
+        if not os.path.exists(own_path := _own_path(private_dir, target)):
+            continue
+        if target in (accounts.PASSWD, accounts.GROUP):
+            with libc.closing_fd(_open_own(own_path + _ADDED, owner)) as fd:
+                text = accounts.extended(text, os.read(fd, _MAX_ADDED_SIZE))
+        _write(own_path, text, owner)
+        _mount_overrides({target: own_path}, host_ids)
 
 
 def set_owner(private_dir: str, owner: int) -> None:
-    """Give the program's hosts file to its user, for a program that drops root after `install`. Raises OSError."""
-    os.chown(private_dir + _OWN_HOSTS, owner, -1)
+    """Give the program's hosts file to its user, for a program that drops root after `install`. Raises OSError.
+
+    The other files stay root's, and are not renewed: setuid programs work there, and trust them.
+    """
+    os.chown(_own_path(private_dir, HOSTS), owner, -1)
+
+
+def _own_path(private_dir: str, target: str) -> str:
+    return f"{private_dir}/{os.path.basename(target)}"
 
 
 def file_ids() -> FileIds:
-    """Return the device and inode that each of the two files has now, or None for a missing one."""
-    return {path: _file_id(path) for path in (RESOLV_CONF, HOSTS)}
+    """Return the device and inode that each of the host's files has now, or None for a missing one."""
+    return {path: _file_id(path) for path in (*OVERRIDDEN, nsswitch.VENDOR_PATH)}
 
 
 def _file_id(path: str) -> tuple[int, int] | None:
@@ -96,31 +132,35 @@ def _file_id(path: str) -> tuple[int, int] | None:
     return status.st_dev, status.st_ino
 
 
-def _mount_overrides(resolv_conf: str, private_dir: str, host_ids: FileIds) -> None:
-    for target, source in ((RESOLV_CONF, resolv_conf), (HOSTS, private_dir + _OWN_HOSTS)):
+def _mount_overrides(sources: dict[str, str], host_ids: FileIds) -> None:
+    for target, source in sources.items():
         if host_ids[target] is not None and _file_id(target) == host_ids[target]:
             mounts.mount_over(target, source)
 
 
-def read_hosts() -> bytes:
-    """Return the contents of /etc/hosts, or nothing if it cannot be read."""
+def read(path: str) -> bytes:
+    """Return the contents of one of the host's files, or nothing if it cannot be read."""
     try:
-        with open(HOSTS, "rb") as file:
+        with open(path, "rb") as file:
             return file.read()
     except OSError:
         return b""
 
 
 def _write(path: str, text: bytes, owner: int | None = None) -> None:
-    """Create the file, or overwrite it in place. It is padded with newlines and never shrinks, as it may have readers.
-
-    Raises PermissionError if `owner` is given and does not own it, because a program can put a link to any file there.
-    """
-    fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK | (os.O_CREAT if owner is None else 0), 0o644)
-    try:
-        if owner not in (None, os.fstat(fd).st_uid):
-            raise PermissionError(errno.EPERM, f"{path} is not the program's own file")
+    """Create the file, or overwrite `owner`'s. It is padded with newlines and never shrinks, as it may have readers."""
+    with libc.closing_fd(_open_own(path, owner)) as fd:
         os.write(fd, text + b"\n" * (os.fstat(fd).st_size - len(text)))
         os.fchmod(fd, 0o644)
-    finally:
+
+
+def _open_own(path: str, owner: int | None) -> int:
+    """Open a file of the private directory, or create it if no `owner` is given.
+
+    Raises PermissionError if `owner` does not own it, because a program can put a link to any file there.
+    """
+    fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK | (os.O_CREAT if owner is None else 0), 0o644)
+    if owner not in (None, os.fstat(fd).st_uid):
         os.close(fd)
+        raise PermissionError(errno.EPERM, f"{path} is not the program's own file")
+    return fd

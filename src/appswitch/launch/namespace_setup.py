@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from appswitch.launch import engine_devices, host_files, root_files
+from appswitch.launch import accounts, engine_devices, host_files, root_files
 from appswitch.launch.engine_devices import AddressWithPrefix
 from appswitch.linux import libc
 from appswitch.linux.isolation import namespace
@@ -69,6 +69,7 @@ class NamespacePlan(NamedTuple):
     sandbox: bool = False  # the filter also keeps the program away from other processes
     allow_renames: bool = False  # its Landlock layers let files move between folders, and so forbid mounts
     hostname_address: str = ""  # the instance address of its own hostname, or "" if that resolves to its virtual IP
+    ids: tuple[int, Sequence[int]] | None = None  # its user and groups, if this process takes them only later
 
 
 class ProgramNamespace(NamedTuple):
@@ -101,6 +102,7 @@ def build(plan: NamespacePlan) -> ProgramNamespace:
         raise SetupError(errno.EADDRINUSE, reason)
     host_values = [(name, namespace.sysctl(name)) for name in _INHERITED_SYSCTLS]
     copies = root_files.read() if plan.user else {}
+    account_lines = accounts.missing_lines(*(plan.ids or accounts.own_ids()), is_sandbox=plan.sandbox)
     try:
         namespace.enter(user=plan.user)
     except namespace.NamespaceError as error:
@@ -117,6 +119,8 @@ def build(plan: NamespacePlan) -> ProgramNamespace:
         host_files.install(plan.resolv_conf, plan.private_dir, os.uname().nodename, own_address)
     if plan.private_dir:
         root_files.install(copies, plan.private_dir)
+        with suppress(OSError):  # most programs work without their user's name
+            host_files.add_accounts(plan.private_dir, account_lines)
     return program_namespace
 
 

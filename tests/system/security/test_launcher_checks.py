@@ -185,6 +185,6 @@ def test_malformed_replies_under_sanitizers(run_dir: Path) -> None:
         wire.encode_parts(bytes(4), bytes((64 << 10) + 1)),
     ):
         assert ask_mock(program, run_dir, [reply]) == ["launch-check"]
-    recipes = [wire.encode_parts(b"", b"", b"", code) for code in (b"", bytes(7), bytes(8 * 4097))]
-    for reply in (*malformed, *recipes, wire.encode_parts(b"", bytes(99), b"", bytes(8))[:-1]):
+    recipes = [wire.encode_parts(b"", b"", b"", b"", code) for code in (b"", bytes(7), bytes(8 * 4097))]
+    for reply in (*malformed, *recipes, wire.encode_parts(b"", bytes(99), b"", b"", bytes(8))[:-1]):
         assert len(ask_mock(program, run_dir, [wire.encode_parts(bytes(4), b""), reply])) == 2

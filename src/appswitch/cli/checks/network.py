@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import os
 import random
-import re
 import socket
 import struct
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message, name_sources
 from appswitch.cli.output import Row
 from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
@@ -26,25 +24,20 @@ from appswitch.switch.settings.spec import ClusterSpec, SwitchSpec
 
 #: The timeout of a probe in seconds, and the maximum number of cluster members that are probed, in parallel.
 PROBE_TIMEOUT, MAX_PROBED_MEMBERS = 3, 64
-_NSSWITCH = Path("/etc/nsswitch.conf")
 #: A DNS query for the root's name servers (RFC 1035, 4.1). Any reply counts as success.
 _QUERY = struct.pack("!6HxHH", 1, 0x100, 1, 0, 0, 0, 2, 1)
 
 
 def resolver(facts: HostFacts) -> Iterator[Finding]:
     """Check that programs resolve names by DNS, and that the upstream DNS servers answer."""
-    with suppress(FileNotFoundError):
-        sources = re.search(r"^\s*hosts:([^#\n]*)", _NSSWITCH.read_text(errors="replace"), re.MULTILINE)
-        if sources and "dns" not in sources[1].split():
-            fix = f"add dns to hosts in {_NSSWITCH}"
-            yield Finding(PROBLEM, "programs do not use DNS, so names do not resolve", fix)
+    yield from name_sources.findings()
     yield _forwarding(facts)
-    text = ""
+    path, text = resolv_conf.effective_path(), ""
     try:
-        text = Path(resolv_conf.HOST_PATH).read_text(errors="replace")
+        text = Path(path).read_text(errors="replace")
     except OSError as error:
         fix = "add a DNS server to that file"
-        yield Finding(NOTE, f"{resolv_conf.HOST_PATH} cannot be read ({error.strerror})", fix)
+        yield Finding(NOTE, f"{path} cannot be read ({error.strerror})", fix)
     configured = facts.settings.upstreams if facts.settings else ()
     for family, address in [*map(resolv_conf.parse_server, configured)] or resolv_conf.parse(text).servers:
         try:
@@ -56,7 +49,7 @@ def resolver(facts: HostFacts) -> Iterator[Finding]:
             yield Finding(OK, f"the DNS server {address[0]} answers")
         except OSError as error:
             problem = f"the DNS server {address[0]}, for outside names, does not answer ({error.strerror or error})"
-            yield Finding(NOTE, problem, f"correct {'the setting resolver' if configured else resolv_conf.HOST_PATH}")
+            yield Finding(NOTE, problem, f"correct {'the setting resolver' if configured else path}")
 
 
 def _forwarding(facts: HostFacts) -> Finding:

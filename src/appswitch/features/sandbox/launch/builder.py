@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 
 from appswitch.features.sandbox.launch.enter import Sandbox
+from appswitch.launch import accounts
 from appswitch.launch.execution import EXIT_FAILURE
 from appswitch.linux import libc
 from appswitch.linux.process import inherited
@@ -35,7 +36,10 @@ def main(arguments: list[str]) -> int:
         values = command_line.parse(NEEDED_OPTIONS, arguments[6:])
         assert values is not None
         sandbox = Sandbox(SandboxRequest(values), inherited.environment(), program, run_dir, fds)
+        account_lines = accounts.missing_lines(*accounts.own_ids(), is_sandbox=True)
         libc.call("setns", launcher, _CLONE_NEWUSER | _CLONE_NEWNS)
+        if account_lines:
+            _add_accounts(f"{run_dir}/stats", account_lines)
         for warning in sandbox.mount():
             os.write(2, diagnostics.line(diagnostics.warning(warning)))
         with open(channel, "wb") as reply:
@@ -45,6 +49,12 @@ def main(arguments: list[str]) -> int:
     except (SandboxError, command_line.UsageError, OSError) as error:
         return _fail(str(error))
     return 0
+
+
+def _add_accounts(private_dir: str, lines: dict[str, bytes]) -> None:
+    from appswitch.launch import host_files  # imported late, because most users are in /etc/passwd
+
+    host_files.add_accounts(private_dir, lines)
 
 
 def _fail(message: str) -> int:

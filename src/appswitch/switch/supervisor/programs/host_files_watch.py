@@ -1,4 +1,4 @@
-"""Mounts each program's /etc/hosts and /etc/resolv.conf again (launch.host_files) when the host replaces its own.
+"""Mounts each program's own files of /etc again (launch.host_files) when the host replaces its own.
 
 Network managers replace /etc/resolv.conf with rename(2), which removes the mounts on it. inotify(7) reports that, and a
 forked process then enters the programs' mount namespaces one by one.
@@ -14,7 +14,7 @@ import socket
 from collections.abc import Iterable
 from functools import partial
 
-from appswitch.launch import host_files
+from appswitch.launch import accounts, host_files, nsswitch
 from appswitch.linux.events import inotify
 from appswitch.model.address import unpack
 from appswitch.switch.processes import Exit
@@ -45,7 +45,7 @@ class HostFiles:
         self._remount_in_child()
 
     def _on_change(self, _: int) -> None:
-        wanted = {os.path.basename(path).encode() for path in (host_files.RESOLV_CONF, host_files.HOSTS)}
+        wanted = {os.path.basename(path).encode() for path in host_files.OVERRIDDEN}
         if inotify.concerns(self._fd, wanted):
             self._remount_in_child()
 
@@ -74,12 +74,14 @@ class HostFiles:
 
 
 def _remount(entries: Iterable[ProgramEntry], resolv_conf: str, scratch_dir: str) -> None:
-    text = host_files.read_hosts()
+    text = host_files.read(host_files.HOSTS)
+    texts = {path: host_files.read(path) for path in (accounts.PASSWD, accounts.GROUP)}
+    texts[nsswitch.path()] = nsswitch.for_programs(nsswitch.read())
     file_ids = host_files.file_ids()
     hostname = socket.gethostname()
 
     def renew(entry: ProgramEntry) -> None:
         hosts = host_files.hosts(text, entry.hostname or hostname, entry.own_address or unpack(entry.identity.vip))
-        host_files.renew(resolv_conf, scratch_dir, hosts, file_ids, entry.identity.uid)
+        host_files.renew(resolv_conf, scratch_dir, {host_files.HOSTS: hosts, **texts}, file_ids, entry.identity.uid)
 
     mount_namespaces.run_in_each(entries, renew)

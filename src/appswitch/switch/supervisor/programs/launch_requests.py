@@ -13,7 +13,7 @@ from functools import cache
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import CheckLaunch, DescribeVeth, Launch, RegisterProgram
-from appswitch.launch import filter, host_files, landlock_filter, launcher, namespace_setup
+from appswitch.launch import filter, host_files, landlock_filter, launcher, namespace_setup, nsswitch
 from appswitch.linux import features
 from appswitch.linux.network import device
 from appswitch.model.address import unpack
@@ -61,6 +61,8 @@ class LaunchRequests:
         hosts, hostname = _bytes(request.hosts), _text(request.nodename)
         if len(hostname) > _HOST_NAME_MAX or not hostname.isascii():
             raise SwitchError(_MALFORMED)
+        sources = _bytes(request.nsswitch)
+        own_sources = nsswitch.for_programs(sources)
         entry, warnings = self._programs.admit(client, registration)
         client.is_launcher = True
         address = unpack(entry.identity.vip)
@@ -78,6 +80,7 @@ class LaunchRequests:
             b"".join(diagnostics.line(diagnostics.warning(sentence)) for sentence in warnings),
             namespace_setup.netlink_requests(plan, request.ifindex),
             host_files.hosts(hosts, hostname, address),
+            b"" if own_sources == sources else own_sources,
             _filter(debuggers=entry.options.allows_signal_tracer, sandbox=entry.options.sandbox),
         )
 
