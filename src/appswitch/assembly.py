@@ -2,6 +2,7 @@
 
 from appswitch.features.apps.supervisor.extension import Applications
 from appswitch.features.apps.worker.forwarded_listeners import ForwardedListeners
+from appswitch.features.apps.worker.listener_reports import ListenerReports
 from appswitch.features.apps.worker.localhost_routing import OpenedPorts
 from appswitch.features.apps.worker.program_links import ProgramLinks
 from appswitch.features.containers.relay.extension import ContainerRelay
@@ -36,7 +37,7 @@ def _supervisor(context: SupervisorContext, programs: ProgramControl) -> list[Su
 FEATURES = Features(
     supervisor=_supervisor,
     relay=ContainerRelay,
-    worker=(ContainerNetworks, ForwardedListeners, KernelCalls, OpenedPorts, ProgramLinks),
+    worker=(ContainerNetworks, ListenerReports, ForwardedListeners, KernelCalls, OpenedPorts, ProgramLinks),
     load_cluster_security=secure.load_cluster_security,
     host_identity=secure.CertifiedIdentity,
     policy_security=secure.SignedPolicies,

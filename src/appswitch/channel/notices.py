@@ -1,7 +1,8 @@
 """The datagrams in which a switch sends a *notice*, one sentence about a part, to the runner of `appswitch app`.
 
 The runner listens at an abstract Unix address, which the switch can derive. Anybody can send there, so the runner
-accepts only root and its own user.
+accepts only root and its own user. A datagram without a pid says only that a part's listeners may have changed.
+Released runners ignore it.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Iterator
 
 _CREDENTIALS = struct.Struct("iII")  # struct ucred
 _MAX_SIZE, _MAX_BATCH = 2048, 64
+_CHANGE = b"changed"
 
 
 def _address(run_dir: str, uid: int, copy_digest: str) -> str:
@@ -30,6 +32,12 @@ def send(run_dir: str, uid: int, copy_digest: str, pid: int, text: str) -> None:
         sock.sendto(f"{pid} {text}".encode(), _address(run_dir, uid, copy_digest))
 
 
+def send_change(run_dir: str, uid: int, copy_digest: str) -> None:
+    """Tell the runner that a part's listeners may have changed. Raises OSError if it cannot take that."""
+    with _new_socket() as sock:
+        sock.sendto(_CHANGE, _address(run_dir, uid, copy_digest))
+
+
 def listen(run_dir: str, copy_digest: str) -> socket.socket:
     """Return the runner's socket. Raises OSError."""
     with _new_socket() as sock:
@@ -39,7 +47,7 @@ def listen(run_dir: str, copy_digest: str) -> socket.socket:
 
 
 def receive(sock: socket.socket) -> Iterator[tuple[int, str]]:
-    """Yield the pid and the text of the notices that have arrived."""
+    """Yield the pid and the text of the notices that have arrived. Both are empty for a `send_change`."""
     for _ in range(_MAX_BATCH):
         try:
             # The credentials fill the buffer, so no descriptor can be received.
@@ -48,5 +56,9 @@ def receive(sock: socket.socket) -> Iterator[tuple[int, str]]:
             return
         senders = [_CREDENTIALS.unpack(value)[1] for _, kind, value in ancillary if kind == socket.SCM_CREDENTIALS]
         pid, _, text = data.partition(b" ")
-        if senders in ([0], [os.geteuid()]) and pid.isdigit():
+        if senders not in ([0], [os.geteuid()]):
+            continue
+        if pid.isdigit():
             yield int(pid), text.decode(errors="replace")
+        elif data == _CHANGE:
+            yield 0, ""

@@ -199,6 +199,26 @@ def test_runner_restarts_its_parts(new_switch, installation, appswitch_command, 
     shop.app("down")
 
 
+@unprivileged
+def test_a_moved_installation_serves_the_api_and_restarts_parts(
+    new_switch, up, installation, appswitch_command, folder_on
+):
+    """A reinstall with another Python puts the package elsewhere."""
+    switch = up(new_switch())
+    shop = folder_on(switch, "shop", '[web]\nrun = "SERVE 8000"')
+    use(switch, installation.command)
+    shop.app("up", "-d")
+    use(switch, appswitch_command)
+    installation.move()
+    ask_api(switch)
+    shop.app("restart")
+    assert_unaffected(switch)
+    switch.up("--upgrade", "--keep-settings")
+    shop.app("restart")
+    assert shop.ask("8000") == ["shop/web#1"]
+    shop.app("down")
+
+
 def server_state(shop):
     """Return what the server's process has inherited. It opens no further files once it listens."""
     wait_until(shop.switch.services, shop.switch.describe)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 
-from appswitch.cli.app import focus, inside, sandbox, start, stop, units, view
+from appswitch.cli.app import attach, focus, inside, sandbox, start, stop, units, view
 from appswitch.cli.app.output import OutputClosed
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, Values
@@ -89,6 +89,18 @@ _LOGS = Subcommand(
         Option("--tail", "N", "print only the last N lines of each part", short="-n"),
     ),
     examples=("", "-f api", "-n 20 web worker"),
+)
+_ATTACH = Subcommand(
+    "attach",
+    "[PART]",
+    "type to a part, such as one that waits in a debugger",
+    attach.attach,
+    "Show a running part's last lines and its prompt, and pass it the lines that you type.",
+    (),
+    examples=("", "api"),
+    details="""
+Without PART, it chooses the parts that wait at a debugger's prompt, or else all parts. Ctrl-C or Ctrl-D detaches, and
+stops nothing. Piped input works too. It does not work inside a sandbox.""",
 )
 _PS = Subcommand(
     "ps",
@@ -184,6 +196,7 @@ COMMAND = ParentCommand(
         _DOWN,
         _RESTART,
         _LOGS,
+        _ATTACH,
         _PS,
         _FOCUS,
         _RUN,

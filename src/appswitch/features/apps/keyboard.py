@@ -1,4 +1,4 @@
-"""Reads the lines that the user types while `appswitch app up` runs in the foreground of a terminal.
+"""Reads the lines that the user types while `appswitch app up` or `attach` runs in the foreground of a terminal.
 
 The terminal's mode is never changed, so it echoes and edits lines, and turns Ctrl-C and Ctrl-Z into signals.
 """
@@ -21,10 +21,15 @@ class Keyboard:
 
     def __init__(self, on_line: Callable[[bytes], None]) -> None:
         self._on_line = on_line
+        #: Whether Ctrl-D was typed. It is never passed on, because file watchers exit at the end of their input.
+        self.has_ended = False
         self.fd: int | None = None
         with suppress(OSError):
-            os.tcgetpgrp(0)
-            self.fd = os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK)  # stdin's own flags are shared with the shell
+            self.fd = self._open()
+
+    def _open(self) -> int:
+        os.tcgetpgrp(0)
+        return os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK)  # stdin's own flags are shared with the shell
 
     @property
     def is_ours(self) -> bool:
@@ -36,7 +41,7 @@ class Keyboard:
             return False
 
     def read(self) -> None:
-        """Pass on a line, if there is one. Ctrl-D is ignored, because file watchers exit at the end of their input."""
+        """Pass on a line, if there is one."""
         if self.fd is None or not self.is_ours:
             return
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTIN])  # the job may just have left the foreground
@@ -48,8 +53,41 @@ class Keyboard:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         if line:
             self._on_line(line)
+        else:
+            self.has_ended = True
 
     def close(self) -> None:
         if self.fd is not None:
             os.close(self.fd)
             self.fd = None
+
+
+class PipedInput(Keyboard):
+    """Reads a stdin that is no terminal, until its end. `on_line` may get several lines at once."""
+
+    def __init__(self, on_line: Callable[[bytes], None]) -> None:
+        super().__init__(on_line)
+        self.has_ended = self.fd is None
+        self._is_in_line = False
+
+    def _open(self) -> int:
+        return os.dup(0)
+
+    @property
+    def is_ours(self) -> bool:
+        return True
+
+    def read(self) -> None:
+        assert self.fd is not None
+        try:
+            data = os.read(self.fd, _MAX_LINE)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        if data or self._is_in_line:
+            self._on_line(data or b"\n")
+        self._is_in_line = not data.endswith(b"\n")
+        if not data:
+            self.has_ended = True
+            self.close()

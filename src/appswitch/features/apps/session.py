@@ -16,7 +16,7 @@ from appswitch.features.apps.keyboard import POLL_INTERVAL, Keyboard
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.runner.clients import MAX_MESSAGE
 from appswitch.features.apps.state import CopyRecord, StateDir
-from appswitch.features.apps.status import InstanceStatus
+from appswitch.features.apps.status import InstanceStatus, Prompt
 
 _RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
 
@@ -38,6 +38,7 @@ class Session:
         self._sent = self._answered = 0
         self._results: list[object] = []
         self.rows: list[InstanceStatus] = []
+        self.prompts: list[Prompt] = []
         self.file = self.warning = ""
         self.survivors: list[int] = []
         self.is_distributed = self.is_kept = self.is_ending = self.has_ended = self.is_closed = False
@@ -110,6 +111,7 @@ class Session:
             self.file, self.survivors, self._answered = event["file"], event["survivors"], event["answered"]
             self.is_distributed, self.warning = event["distributed"], event["warning"]
             self.is_kept, self.is_ending, self.has_ended = event["kept"], event["ending"], event["ended"]
+            self.prompts = [Prompt(*fields) for fields in event.get("prompts", ())]
             self.takes_input = event.get("input", False)
             self.sandbox_digest = event.get("sandbox", "")
 

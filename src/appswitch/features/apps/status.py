@@ -49,6 +49,15 @@ class InstanceStatus(NamedTuple):
         return self.state in (READY, DONE, EXITED)
 
 
+class Prompt(NamedTuple):
+    """A debugger's prompt at which the instance `name` of the part `key` has been waiting since `time`."""
+
+    key: str
+    name: str
+    text: str
+    time: float
+
+
 def unsettled(rows: Iterable[InstanceStatus], keys: Collection[str]) -> list[InstanceStatus]:
     """Return the instances of these parts that may still become ready."""
     transitional = (WAITING, STARTING, RESTARTING, STOPPING)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import signal
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from appswitch.features.apps import status
-from appswitch.features.apps.file.document import ALWAYS, LISTEN, ON_FAILURE, ONCE
+from appswitch.features.apps.file.document import ALWAYS, LISTEN, ON_FAILURE, ONCE, format_names
 from appswitch.features.apps.plan import Part
 
 #: Seconds. The restart delay doubles up to the maximum.
@@ -15,17 +17,27 @@ _MAX_RESTART_DELAY = 30.0
 STABLE_AFTER = 10.0
 
 
-def after_exit(part: Part, code: int, *, was_ready: bool, was_stopped: bool) -> tuple[str, str]:
+class LeftBehind(NamedTuple):
+    """The names of the processes that outlive a part's command, and whether they serve a port."""
+
+    names: Sequence[str] = ()
+    is_server: bool = False
+
+
+def after_exit(part: Part, code: int, left: LeftBehind, *, was_ready: bool, was_stopped: bool) -> tuple[str, str]:
     """Return an instance's state and detail after an exit. `was_stopped` is true if `appswitch stop` ended it."""
     if was_stopped:
         return status.STOPPED, "by appswitch stop"
     if part.kind == ONCE and code == 0:
-        return status.DONE, ""
+        advice = "to keep a server, make it a part that runs in the foreground"
+        return status.DONE, f"{_left_text(left)}: {advice}" if left.names else ""
     detail = f"exit code {code}" if code >= 0 else f"killed by {_signal_name(-code)}"
     exited_early = code == 0 and not was_ready and (part.ready == LISTEN or bool(part.health))
-    if exited_early:
+    if left.names:
+        detail += f"; {_left_text(left)}: run it in the foreground, without `&` or an option such as --daemonize"
+    elif exited_early:
         detail += " before it was ready; a server must stay in the foreground, and a step that ends uses `once`"
-    has_failed = code != 0 or exited_early
+    has_failed = code != 0 or exited_early or left.is_server
     if part.restart == ALWAYS or (part.restart == ON_FAILURE and has_failed):
         return status.RESTARTING, detail
     return (status.FAILED, detail) if has_failed else (status.EXITED, detail)
@@ -33,6 +45,10 @@ def after_exit(part: Part, code: int, *, was_ready: bool, was_stopped: bool) -> 
 
 def restart_delay(failures: int) -> float:
     return min(_MIN_RESTART_DELAY * 2.0 ** min(failures - 1, 16), _MAX_RESTART_DELAY)
+
+
+def _left_text(left: LeftBehind) -> str:
+    return f"it left {format_names(left.names)} in the background, which was stopped"
 
 
 def _signal_name(number: int) -> str:

@@ -18,7 +18,7 @@ from appswitch.features.apps.process_tree import ProcessTree
 from appswitch.features.apps.readiness import ObservedProgram
 from appswitch.features.apps.runner.polling import CpuActivity
 from appswitch.features.apps.runner.screen import COLUMNS, ROWS, Screen
-from appswitch.features.apps.runner.typed_input import MAX_PROMPT, is_prompt
+from appswitch.features.apps.runner.typed_input import MAX_PROMPT, InputCandidate, debugger_prompt, is_prompt
 from appswitch.features.apps.status import InstanceStatus
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
@@ -37,6 +37,7 @@ class PartProcess:
     `exit_code` is set when the process exits, and is negative for a signal. Output goes to a pseudo-terminal, because
     programs buffer it otherwise. With `open_stdin`, stdin stays open: file watchers such as esbuild's exit at EOF.
     It is a pipe, so that programs neither ask questions that nobody may see, nor change the user's terminal.
+    `on_change` is called when the process exits, and when it reaches a debugger's prompt.
     """
 
     def __init__(
@@ -48,9 +49,9 @@ class PartProcess:
         *,
         open_stdin: bool,
         on_lines: Callable[[list[str]], None],
-        on_exit: Callable[[], None],
+        on_change: Callable[[], None],
     ) -> None:
-        self._loop, self._on_lines, self._on_exit, self.env = loop, on_lines, on_exit, env
+        self._loop, self._on_lines, self._on_change, self.env = loop, on_lines, on_change, env
         self.screen, self._flush_timer = Screen(), Timer(loop, self._flush)
         with ExitStack() as undo:
             self._output_fd, writer = _open_terminal()
@@ -66,10 +67,14 @@ class PartProcess:
         self.key = process.key if (process := program_processes.find(self.pid)) else None
         self.tree = ProcessTree(self.pid, is_child=True)
         self.exit_code: int | None = None
+        self.exited_at = 0.0
         #: The program's number in the switch, once it is known.
         self.program: int | None = None
         #: The output since the last newline, and the time of the last output.
         self.unfinished, self.wrote_at = b"", 0.0
+        #: A debugger's prompt that has had no input yet, and its Unix time. Other threads may have written since.
+        self.prompt, self.prompted_at = "", 0.0
+        self._prompt_wrote_at = 0.0
         self._has_had_input = False
         os.set_blocking(self._output_fd, False)
         loop.watch(self._output_fd, select.EPOLLIN, lambda _: self._read())
@@ -79,10 +84,16 @@ class PartProcess:
     def takes_input(self) -> bool:
         return self._popen.stdin is not None and not self._popen.stdin.closed
 
+    def as_candidate(self, key: str) -> InputCandidate:
+        """Describe the process, which belongs to the part `key`, as a possible receiver of input."""
+        if self.prompt:
+            return InputCandidate(key, self.prompt.encode(), self._prompt_wrote_at)
+        return InputCandidate(key, self.unfinished, self.wrote_at)
+
     def write_input(self, data: bytes) -> bool:
         """Write a line to stdin without blocking. Return False if the process has closed it, or lets it fill up."""
         assert self._popen.stdin is not None
-        self._has_had_input = True
+        self._has_had_input, self.prompt = True, ""
         try:
             os.set_blocking(fd := self._popen.stdin.fileno(), False)
             return os.write(fd, data) == len(data)
@@ -91,7 +102,7 @@ class PartProcess:
 
     def leave_prompt(self) -> None:
         """Close stdin if the process may be at a breakpoint, where it would not finish a graceful stop."""
-        if self._popen.stdin is not None and (self._has_had_input or is_prompt(self.unfinished)):
+        if self._popen.stdin is not None and (self._has_had_input or self.prompt or is_prompt(self.unfinished)):
             self._popen.stdin.close()
 
     def close(self) -> None:
@@ -108,9 +119,10 @@ class PartProcess:
     def _on_pidfd(self, _: int) -> None:
         if status := os.waitid(os.P_PIDFD, self._pidfd, os.WEXITED | os.WNOWAIT | os.WNOHANG):
             self.exit_code = status.si_status if status.si_code == os.CLD_EXITED else -status.si_status
+            self.exited_at = time.monotonic()
             self._loop.forget(self._pidfd)
             self._drain()
-            self._on_exit()
+            self._on_change()
 
     def _read(self) -> bool:
         """Read and report some output. Return whether there was any."""
@@ -124,14 +136,18 @@ class PartProcess:
             self._loop.forget(self._output_fd)
         self.unfinished = (self.unfinished + data)[-MAX_PROMPT:].rpartition(b"\n")[2]
         self.wrote_at = time.monotonic()
+        prompt = debugger_prompt(self.unfinished) if data and self.takes_input else ""
         lines = self.screen.feed(data)
         if lines or self.screen.is_animating or not self.screen.has_unreported_text:
             self._flush_timer.cancel()
         if self.screen.has_unreported_text and not self._flush_timer.pending:
-            is_awaited = self._has_had_input and is_prompt(self.unfinished)
+            is_awaited = prompt or (self._has_had_input and is_prompt(self.unfinished))
             self._flush_timer.start(_PROMPT_DELAY if is_awaited else _FLUSH_DELAY)
         if lines:
             self._on_lines(lines)
+        if prompt:
+            self.prompt, self.prompted_at, self._prompt_wrote_at = prompt, time.time(), self.wrote_at
+            self._on_change()
         return bool(data)
 
     def _drain(self) -> None:
@@ -174,13 +190,16 @@ class PartInstance:
         part, child = self.part, self.child or stopping
         ports = [*part.opens, *(port for port, is_open in self.opened.items() if is_open)]
         urls = [link_url(part.host, port) for port in dict.fromkeys(ports)] if self.child else []
+        detail = self.detail
+        if self.child and self.child.prompt:
+            detail = f"at the prompt {self.child.prompt.strip()}: use `appswitch app attach {part.key}`"
         return InstanceStatus(
             key=part.key,
             name=self.name,
             label=part.label,
             needs=part.needs,
             state=status.STOPPING if stopping and self.state == status.STOPPED else self.state,
-            detail=self.detail,
+            detail=detail,
             pid=child.pid if child else None,
             process=child.key if child else None,
             namespace=child.tree.namespace if child else 0,

@@ -64,7 +64,7 @@ class Markers:
         arguments = run_arguments(self._run_dir, [*identity_options(name, self._copy_digest), MANAGED_OPTION], _COMMAND)
         try:
             self.running[name] = PartProcess(
-                self._loop, arguments, "/", env, open_stdin=True, on_lines=warn, on_exit=self._on_exit
+                self._loop, arguments, "/", env, open_stdin=True, on_lines=warn, on_change=self._on_exit
             )
         except OSError as error:
             self._failed.add(name)

@@ -10,8 +10,14 @@ from appswitch.control.paths import RunDir
 from appswitch.linux.events.event_loop import EventLoop
 
 
-def watch(loop: EventLoop, run_dir: RunDir, copy_digest: str, on_notice: Callable[[int, str], None]) -> None:
-    """Call `on_notice` with the pid of a part's process and a sentence, for as long as the loop runs."""
+def watch(
+    loop: EventLoop,
+    run_dir: RunDir,
+    copy_digest: str,
+    on_notice: Callable[[int, str], None],
+    on_change: Callable[[], None],
+) -> None:
+    """Call `on_notice` with the pid of a part's process and a sentence, and `on_change` when a part may listen anew."""
     try:
         sock = notices.listen(run_dir.path, copy_digest)
     except OSError:
@@ -19,6 +25,9 @@ def watch(loop: EventLoop, run_dir: RunDir, copy_digest: str, on_notice: Callabl
 
     def receive(_: int) -> None:
         for pid, text in notices.receive(sock):
-            on_notice(pid, text)
+            if pid:
+                on_notice(pid, text)
+            else:
+                on_change()
 
     loop.watch(sock.fileno(), select.EPOLLIN, receive)

@@ -1,7 +1,8 @@
-"""Decides how often starting parts are observed, and when one that does not listen counts as ready."""
+"""Decides how often the switch is asked about the parts, and when one that does not listen counts as ready."""
 
 from __future__ import annotations
 
+import math
 from typing import NamedTuple
 
 #: A part that might never listen is ready after _IDLE_TIME seconds without CPU use, or at most _MAX_BUSY_TIME.
@@ -11,11 +12,50 @@ _MAX_BUSY_TIME = 15.0
 SAMPLE_INTERVAL = 0.25
 #: Up to this many clock ticks in one sample count as no use.
 _IDLE_TICKS = 1
+#: Seconds after a part's start for which its ports are watched.
+PORT_WATCH_TIME = 30.0
+#: Seconds between polls in that time, and after it for a Procfile's servers, if the switch reports no listeners.
+_EARLY_PORT_INTERVAL, _LATE_PORT_INTERVAL = 1.0, 3.0
+#: The minimum seconds between polls that reports of listeners cause.
+_REPORT_INTERVAL = 0.25
 
 
 def poll_interval(elapsed: float) -> float:
     """Return the seconds until the next poll of the switch: about a tenth of the time since the last change."""
     return min(max(elapsed / 10, 0.015), 0.5)
+
+
+class PortWatch:
+    """Decides when to look for the ports of parts that are ready.
+
+    A switch reports new listeners, and is then asked only after a report. It is polled until the first one has arrived,
+    because released switches send none, and none reaches a runner in another network namespace.
+    """
+
+    def __init__(self) -> None:
+        self._has_reports = False
+        self._owed_polls = 0
+        self._polled_at = 0.0
+
+    def on_report(self, *, is_wanted: bool) -> float:
+        """Note a report, which `is_wanted` if any part's ports are watched. Return the time of the poll for it."""
+        self._has_reports = True
+        if not is_wanted:
+            return math.inf
+        self._owed_polls = 2  # a switch that is adopting the part may list its listeners only at the second
+        return self._polled_at + _REPORT_INTERVAL
+
+    def on_poll(self, now: float) -> None:
+        self._owed_polls, self._polled_at = max(0, self._owed_polls - 1), now
+
+    def poll_again(self) -> None:
+        self._owed_polls = max(1, self._owed_polls)
+
+    def must_poll(self, *, is_wanted: bool) -> bool:
+        return self._owed_polls > 0 if self._has_reports else is_wanted
+
+    def interval(self, *, has_recent_start: bool) -> float:
+        return _EARLY_PORT_INTERVAL if has_recent_start or self._has_reports else _LATE_PORT_INTERVAL
 
 
 class CpuActivity(NamedTuple):

@@ -1,7 +1,7 @@
 """Keeps the parts of one running application (the entries of its app.toml) in the requested state.
 
 `apply` and `stop` record what is wanted. `reconcile`, which `server.py` calls after events, then starts and stops
-processes, and polls the switch to learn which parts are ready. A *marker* is an idle program that holds a name, to tell
+processes, and asks the switch to learn which parts are ready. A *marker* is an idle program that holds a name, to tell
 other hosts that a part is ready. A *distributed* application runs only some of its parts on this host.
 """
 
@@ -24,12 +24,11 @@ from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import MANAGED_OPTION, Invocation, Plan, needed
 from appswitch.features.apps.process_tree import STEP_INTERVAL, STOP_TIMEOUT
 from appswitch.features.apps.readiness import Observation, ObservedProgram
-from appswitch.features.apps.runner import dependencies, exits, notices, polling, warnings
+from appswitch.features.apps.runner import daemons, dependencies, exits, notices, polling, warnings
 from appswitch.features.apps.runner.instance import PartInstance, PartProcess
 from appswitch.features.apps.runner.markers import Markers
 from appswitch.features.apps.runner.stopper import Stopper, StopRequest
-from appswitch.features.apps.runner.typed_input import InputCandidate
-from appswitch.features.apps.status import InstanceStatus
+from appswitch.features.apps.status import InstanceStatus, Prompt
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import program_processes
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
@@ -38,10 +37,6 @@ from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 _MAX_LAUNCHING = 16
 #: Seconds after a start until a part that is not ready is reported.
 _SLOW_START_TIME = 5.0
-#: Seconds after a start for which its ports are watched.
-_PORT_WATCH_TIME = 30.0
-#: Seconds between polls after that time, which go on for a Procfile's servers.
-_LATE_PORT_INTERVAL = 3.0
 _UPGRADE_ADVICE = "run `appswitch up --upgrade`, and restart this part"
 _FILES_PER_INSTANCE = 5
 #: The number of the switch's notices that a failure report repeats.
@@ -64,13 +59,14 @@ class Runner:
         self._observation = Observation()
         self._changed_at = 0.0
         self._observe_at = 0.0
+        self._port_watch = polling.PortWatch()
         self._waits_for_switch = False
         self._is_switch_down = False
         self._warned: set[object] = set()
         self._input_receiver: PartInstance | None = None
         #: True if `reconcile` must be called now, regardless of its deadline.
         self.is_dirty = False
-        notices.watch(loop, run_dir, plan.digest, self._on_notice)
+        notices.watch(loop, run_dir, plan.digest, self._on_notice, self._on_listener_report)
 
     # requests ---------------------------------------------------------------------------------------
 
@@ -130,7 +126,7 @@ class Runner:
     def pass_input(self, keys: Collection[str] | None, data: bytes) -> None:
         """Give a typed line to one process of the parts in `keys`, or of all parts if it is None."""
         ranks = {
-            instance: InputCandidate(instance.part.key, child.unfinished, child.wrote_at).rank
+            instance: child.as_candidate(instance.part.key).rank
             for instance in self._all_instances()
             if (child := instance.child) and child.takes_input and (keys is None or instance.part.key in keys)
         }
@@ -155,6 +151,13 @@ class Runner:
         stopping = {stop.name: child for child, stop in self.stopper.stops.items()}
         return [instance.status(stopping.get(instance.name)) for instance in self._all_instances()]
 
+    def prompts(self) -> list[Prompt]:
+        return [
+            Prompt(instance.part.key, instance.name, child.prompt, child.prompted_at)
+            for instance in self._all_instances()
+            if (child := instance.child) and child.prompt
+        ]
+
     @property
     def is_active(self) -> bool:
         pending = any(inst.child or inst.state in (status.WAITING, status.RESTARTING) for inst in self._all_instances())
@@ -166,16 +169,19 @@ class Runner:
         """Handle exits, and start or stop what is due. Return the seconds until the next call is due, if any is."""
         self.is_dirty = False
         exited = [inst for inst in self._all_instances() if inst.child and inst.child.exit_code is not None]
-        if exited or (self._must_observe() and time.monotonic() >= self._observe_at):
+        left = {instance: self._left_behind(instance) for instance in exited}
+        ended = {instance: names for instance, names in left.items() if names is not None}
+        if ended or (self._must_observe() and time.monotonic() >= self._observe_at):
             self._observe()
-        for instance in exited:
-            self._after_exit(instance)
+        for instance, names in ended.items():
+            self._after_exit(instance, names)
         self.stopper.step(self.plan.graph)
         self._start_due()
         self._markers.update(self._wanted_markers(), self._environment)
         deadlines = [inst.restart_at for inst in self._all_instances() if inst.state == status.RESTARTING]
         deadlines += [self._observe_at] if self._must_observe() else []
         deadlines += [time.monotonic() + STEP_INTERVAL] if self.stopper.stops else []
+        deadlines += [time.monotonic() + daemons.CHECK_INTERVAL] if len(ended) < len(exited) else []
         return max(0.0, min(deadlines) - time.monotonic()) if deadlines else None
 
     def _all_instances(self) -> list[PartInstance]:
@@ -187,15 +193,22 @@ class Runner:
         self._observe_at = min(self._observe_at, self._changed_at + polling.poll_interval(0))
 
     def _must_observe(self) -> bool:
+        return self._is_starting() or self._port_watch.must_poll(is_wanted=self._wants_ports())
+
+    def _is_starting(self) -> bool:
+        return self._waits_for_switch or any(inst.state == status.STARTING for inst in self._all_instances())
+
+    def _wants_ports(self) -> bool:
         instances = self._all_instances()
         return self._has_recent_start() or any(inst.child and servers.opens_ports(inst.part) for inst in instances)
 
     def _has_recent_start(self) -> bool:
-        now = time.monotonic()
-        return self._waits_for_switch or any(
-            inst.child and (inst.state == status.STARTING or now - inst.child.started_at < _PORT_WATCH_TIME)
-            for inst in self._all_instances()
-        )
+        since = time.monotonic() - polling.PORT_WATCH_TIME
+        return any(inst.child and inst.child.started_at > since for inst in self._all_instances())
+
+    def _on_listener_report(self) -> None:
+        self._observe_at = min(self._observe_at, self._port_watch.on_report(is_wanted=self._wants_ports()))
+        self.is_dirty = True
 
     def _observe(self) -> None:
         """Poll the switch, update the instances from its answer, and schedule the next poll."""
@@ -204,12 +217,13 @@ class Runner:
         except SwitchError as error:  # the switch may be restarting
             self._observation = Observation(self._observation.cluster)
             self._is_switch_down = True
-            self._observe_at = time.monotonic() + polling.poll_interval(_PORT_WATCH_TIME)
+            self._observe_at = time.monotonic() + polling.poll_interval(polling.PORT_WATCH_TIME)
             for instance in self._all_instances():
                 if instance.state == status.STARTING:
                     instance.detail = f"waiting for the switch ({error})"
             return
         self._is_switch_down = False
+        self._port_watch.on_poll(time.monotonic())
         programs = {program.pid: program for program in self._observation.own_programs(self.plan.digest)}
         for instance in self._all_instances():
             if (child := instance.child) and (program := programs.get(child.pid)):
@@ -220,10 +234,9 @@ class Runner:
                 if child.exit_code is None:
                     self._update_readiness(instance, child, program)
         self._warn_of_shared_ports()
-        is_urgent = self._waits_for_switch or any(inst.state == status.STARTING for inst in self._all_instances())
         now = time.monotonic()
-        interval = 1.0 if self._has_recent_start() else _LATE_PORT_INTERVAL
-        self._observe_at = now + (polling.poll_interval(now - self._changed_at) if is_urgent else interval)
+        interval = self._port_watch.interval(has_recent_start=self._has_recent_start())
+        self._observe_at = now + (polling.poll_interval(now - self._changed_at) if self._is_starting() else interval)
 
     def _update_readiness(self, instance: PartInstance, child: PartProcess, program: ObservedProgram) -> None:
         """Open an instance's new ports, and mark it ready or report what it is waiting for."""
@@ -241,10 +254,9 @@ class Runner:
                 where = f"port {', '.join(map(str, ports))}"
             self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
             self._warn_of_udp(instance, program)
-            for warning in program.port_warnings or ():
+            about_links = servers.wrong_link_warning(part, instance.opened), warnings.unusable_link(part)
+            for warning in filter(None, (*(program.port_warnings or ()), *about_links)):
                 self._report(part.key, instance.name, f"warning: {warning}")
-            if wrong_link := servers.wrong_link_warning(part, instance.opened):
-                self._report(part.key, instance.name, f"warning: {wrong_link}")
             return
         instance.detail = f"waiting for it {pending}"
         if not instance.slow_start_reported and time.monotonic() - child.started_at > _SLOW_START_TIME:
@@ -281,7 +293,8 @@ class Runner:
                 text = f"warning: port {port} is not open to browsers, because {cause}: {advice}"
                 self._report(part.key, instance.name, text)
             except SwitchError:
-                return  # retried at the next poll
+                self._port_watch.poll_again()
+                return
             else:
                 instance.opened[port] = True
                 if instance.state == status.READY:
@@ -369,7 +382,7 @@ class Runner:
                 launch.env,
                 open_stdin=part.kind != ONCE,
                 on_lines=partial(self._on_lines, instance),
-                on_exit=self._mark_dirty,
+                on_change=self._mark_dirty,
             )
         except OSError as error:
             detail = f"it cannot be started in {launch.folder}: {error.strerror}"
@@ -387,14 +400,26 @@ class Runner:
             return warnings.changed_variables(sandbox.passed(old), sandbox.passed(new))
         return warnings.changed_variables(old, new)
 
-    def _after_exit(self, instance: PartInstance) -> None:
+    def _left_behind(self, instance: PartInstance) -> list[str] | None:
+        """Return the names of the processes that outlive a successful command, or None while they may still exit."""
+        child = instance.child
+        assert child is not None
+        if child.exit_code != 0:
+            return []
+        self.stopper.pin([child])
+        names = daemons.names(child.tree.members(program_processes.scan()))
+        return None if names and time.monotonic() < child.exited_at + daemons.GRACE_PERIOD else names
+
+    def _after_exit(self, instance: PartInstance, left_names: list[str]) -> None:
         part = instance.part
         child = instance.child
         assert child is not None
         assert child.exit_code is not None
         was_ready = instance.state == status.READY
         was_stopped = child.program in self._observation.stopped
-        state, detail = exits.after_exit(part, child.exit_code, was_ready=was_ready, was_stopped=was_stopped)
+        ports = self._ports_of(instance.observed, "tcp") if left_names and instance.observed else []
+        left = exits.LeftBehind(left_names, is_server=any(port < FIRST_EPHEMERAL_PORT for port in ports))
+        state, detail = exits.after_exit(part, child.exit_code, left, was_ready=was_ready, was_stopped=was_stopped)
         instance.child = None
         self.stopper.stops[child] = StopRequest(part.key, instance.name, part.needs, STOP_TIMEOUT, is_cleanup=True)
         if was_ready and time.monotonic() - child.started_at >= exits.STABLE_AFTER:

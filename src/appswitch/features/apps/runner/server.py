@@ -239,6 +239,7 @@ class _Server:
             "ending": self._is_ending or (self._is_started and not self._has_work()),
             "ended": ended,
             "input": True,
+            "prompts": runner.prompts(),
             "sandbox": runner.plan.sandbox_digest,
             "survivors": runner.stopper.survivors[:],
         }

@@ -57,8 +57,11 @@ class Stopper:
                 self._finish(child)
 
     def _start(self, children: list[PartProcess]) -> None:
-        """Mark these stops as started, and pin the namespaces that are not known yet."""
         self._in_progress.update(children)
+        self.pin(children)
+
+    def pin(self, children: list[PartProcess]) -> None:
+        """Pin the namespaces that are not known yet, by which the processes of these parts are found."""
         if unpinned := {child.pid: child.tree for child in children if not child.tree.namespace}:
             with suppress(SwitchError):  # most processes can still be found by session and parent
                 programs = observe(self._run_dir, self._copy_digest).own_programs(self._copy_digest)

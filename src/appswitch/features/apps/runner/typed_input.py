@@ -1,4 +1,4 @@
-"""Decides which process gets a line that is typed into `appswitch app up`. This module does no I/O.
+"""Decides which process gets a line that is typed into `appswitch app up` or `attach`. This module does no I/O.
 
 Each process has a pipe of its own. With a shared one, watchers such as esbuild would take a debugger's commands.
 """
@@ -13,6 +13,10 @@ from appswitch.features.apps import logs
 #: The bytes of an unfinished line that are kept to recognize a prompt.
 MAX_PROMPT = 512
 _PROMPT_END = re.compile(r"[>?]\Z|[>?:)\]*] +\Z")
+#: The prompts of pdb and its variants, byebug, rdbg, irb, pry, `node inspect`, Delve, gdb and lldb.
+_DEBUGGER_PROMPT = re.compile(
+    r"(?:\(+(?:Pdb\+*|byebug|rdbg(?::\w+)?|dlv|gdb|lldb)\)+|ipdb>|debug>|(?:irb|(?:\[\d+\] )?pry)\(.*\)[:\d]*>) \Z"
+)
 
 
 class InputCandidate(NamedTuple):
@@ -31,4 +35,14 @@ class InputCandidate(NamedTuple):
 
 def is_prompt(unfinished: bytes) -> bool:
     """Return whether an unfinished line asks for input, as `(Pdb) ` does and a progress bar does not."""
-    return bool(_PROMPT_END.search(logs.COLOR.sub("", logs.clean(unfinished.decode(errors="replace")))))
+    return bool(_PROMPT_END.search(_plain(unfinished)))
+
+
+def debugger_prompt(unfinished: bytes) -> str:
+    """Return the debugger's prompt with which an unfinished line ends, or ""."""
+    match = _DEBUGGER_PROMPT.search(_plain(unfinished)) if unfinished else None
+    return match[0] if match else ""
+
+
+def _plain(unfinished: bytes) -> str:
+    return logs.COLOR.sub("", logs.clean(unfinished.decode(errors="replace")))

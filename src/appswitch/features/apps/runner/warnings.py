@@ -1,11 +1,14 @@
-"""Finds what the runner warns of: variables that have changed since a part started, and ports that parts share."""
+"""Finds what the runner warns of: changed variables, ports that parts share, and links that cannot work."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
 
+from appswitch.features.apps.plan import Part
 from appswitch.features.apps.readiness import Observation
+from appswitch.model.apps.link_names import link_host
+from appswitch.model.routing.links import links_in
 
 #: Matches the variables that differ between the terminals and commands of one user.
 _SESSION_VARIABLE = re.compile(
@@ -18,6 +21,16 @@ def changed_variables(old: Mapping[str, str], new: Mapping[str, str]) -> list[st
     """Return the names of the variables that differ, except those that only describe a terminal."""
     changed = (name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
     return sorted(name for name in changed if not _SESSION_VARIABLE.fullmatch(name))
+
+
+def unusable_link(part: Part) -> str | None:
+    """Return a warning if a part is given another's link, although the worker does not see its connects."""
+    if "--generator=kernel" not in part.options:
+        return None
+    hosts = (host for host in links_in([*part.command, *part.env.values()]) if host != link_host(part.host))
+    if (host := next(hosts, None)) is None:
+        return None
+    return f"with the kernel generator, {host} is its own localhost: use the application's name, or another generator"
 
 
 def shared_ports(observation: Observation) -> set[tuple[int, tuple[str, ...]]]:

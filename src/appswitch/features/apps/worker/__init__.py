@@ -8,4 +8,5 @@ marks the connections that the focus has routed, so that the supervisor can make
 `link_delivery` hands them over. `waiting_clients` has what both extensions need to peek at a client and to refuse it.
 
 `forwarded_listeners` is a third extension. With `run --forward`, it holds listen() until the machine's port is open.
+`listener_reports` is the last one. It tells a runner when one of its parts listens.
 """
