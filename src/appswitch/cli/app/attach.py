@@ -47,7 +47,7 @@ def attach(values: Values, args: list[str]) -> int:
         printer = Printer((row.name for row in session.rows if row.key in keys), 1)
         with (
             suppress(KeyboardInterrupt),
-            handling_signals(signal.default_int_handler, [signal.SIGINT]),
+            handling_signals(_interrupt, [signal.SIGINT]),
             closing(_open_input(session)) as session.keyboard,
         ):
             hint = "; Ctrl-C detaches, and stops nothing" if os.isatty(0) else ""
@@ -57,6 +57,10 @@ def attach(values: Values, args: list[str]) -> int:
     if session.is_closed or not _running(session, keys):
         return print_stderr(f"{format_names(keys)} no longer {'runs' if len(keys) == 1 else 'run'}")
     return print_stderr(f"detached: {record.name} keeps running")
+
+
+def _interrupt(_signum: int, _frame: object) -> None:
+    raise KeyboardInterrupt
 
 
 def _select(session: Session, name: str, args: Sequence[str]) -> list[str]:

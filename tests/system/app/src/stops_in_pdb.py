@@ -18,6 +18,6 @@ def interrupt():
 threading.Thread(target=interrupt, daemon=True).start()
 wait_for("gate")
 answer = 41
-breakpoint()  # noqa: T100
+breakpoint()
 print("went on with", answer)
 time.sleep(600)
