@@ -39,9 +39,9 @@ class Browser:
         self.driver = webdriver.Chrome(options, service)
         self.set_size()
 
-    def set_size(self) -> None:
-        """Give the current tab the size of the pictures."""
-        size = {"width": 1360, "height": 780, "deviceScaleFactor": 1, "mobile": False}
+    def set_size(self, width: int = 1360, height: int = 780) -> None:
+        """Set the size of the current tab. The default is that of the pictures."""
+        size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
         self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
 
     def close(self) -> None:

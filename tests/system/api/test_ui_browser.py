@@ -34,6 +34,7 @@ def browser(chromium: Browser) -> Iterator[Browser]:
     chromium.errors()
     yield chromium
     chromium.driver.get("about:blank")
+    chromium.set_size()
 
 
 @pytest.fixture
@@ -236,8 +237,9 @@ def test_trouble_outside_names_and_the_table_of_flows(browser: Browser) -> None:
         browser.press("PAY 443")
         assert browser.texts("#flow-rows td:nth-child(3)") == ["pay.example (192.0.2.7)"]
 
-        api.documents["flows"] = [flow | {"destination": "<em>pay</em>", "port": 443}]
-        browser.wait("#flow-rows", "<em>pay</em>")
+        api.documents["flows"] = [flow | {"destination": "<em>pay</em>", "port": 443}] * 3
+        assert "3 times" in browser.wait("#flow-rows tr", "<em>pay</em>")
+        assert len(browser.texts("#flow-rows tr")) == 1
         assert browser.errors() == []
 
 
@@ -295,11 +297,66 @@ def test_copies_have_frames_with_links_and_the_page_says_that_it_loads(browser: 
                 .map((text) => text.getAttribute("href") ?? text.textContent);
         })"""
         assert browser.value(inside) == [
-            ["a-blog-with-a-long-name", *published[parts[-1]], parts[-1]],
-            ["fix.shop", "http://fix-shop.localhost:5173", "fix.shop/db", "fix.shop/seed", "fix.shop/web"],
-            ["shop", "http://shop.localhost:5173", "pay.shop/api", "shop/db", "shop/web"],
+            ["a-blog-with-a-long-name", *published[parts[-1]], "web"],
+            ["fix.shop", "http://fix-shop.localhost:5173", "db", "seed", "web"],
+            ["shop", "http://shop.localhost:5173", "pay/api", "db", "web"],
         ]
         assert browser.errors() == []
+
+
+COPIES = ("shop", "fix-login-redirect.shop")
+PARTS = ("web", "worker", "beat", "redis")
+#: The frames' headings that an arrow's line passes through.
+CROSSED = """[...document.querySelectorAll(".frame text")].filter((text) => {
+    const { left, right, top, bottom } = text.getBoundingClientRect();
+    return [...document.querySelectorAll(".arrow path")].some((path) =>
+        Array.from({ length: 200 }, (_, step) => path.getPointAtLength((path.getTotalLength() * step) / 200))
+            .map((point) => point.matrixTransform(path.getScreenCTM()))
+            .some(({ x, y }) => left < x && x < right && top < y && y < bottom));
+}).map((text) => text.textContent)"""
+
+
+def two_copies(calls: list[tuple[str, str]]) -> LargeCluster:
+    api = LargeCluster()
+    row, link = api.documents["services"][0], api.documents["traffic"]["links"][0]
+    api.documents["status"] = {"cluster": None}
+    api.documents["services"] = [
+        row
+        | {"name": copy, "part": part, "tags": [f"app.file={copy}"]}
+        | {"published": [f"http://{copy.replace('.', '-')}.localhost:8000"] * (part == "web")}
+        for copy in COPIES
+        for part in PARTS
+    ]
+    api.documents["traffic"]["links"] = [link | {"client": client, "service": service} for client, service in calls]
+    return api
+
+
+@pytest.mark.parametrize("is_visited", [False, True])
+def test_two_copies_fill_the_window_while_the_flows_are_open(browser: Browser, is_visited: bool) -> None:
+    calls = [(f"{copy}/{part}", f"{copy}/redis") for copy in COPIES for part in PARTS[:-1]]
+    calls += [("127.0.0.1", f"{copy}/web") for copy in COPIES if is_visited]
+    browser.set_size(1366, 800)
+    with served(two_copies(calls)) as link:
+        browser.driver.get(link)
+        browser.wait(".frame .title", COPIES[1])
+        browser.press("f")
+        browser.wait("#flow-count", "0 of the last")
+        check_readable(browser)
+        content, window = (browser.value(f"{name}.getBoundingClientRect()") for name in ("view", "map"))
+        assert window["top"] < content["top"] < content["bottom"] < window["bottom"]
+        assert content["width"] > 2 / 3 * window["width"]
+        assert len(browser.texts(".box .caption")) == len(browser.texts(".box"))
+        assert browser.value(CROSSED) == []
+
+
+def test_no_arrow_crosses_a_frames_name_or_link(browser: Browser) -> None:
+    names = [f"{copy}/{part}" for copy in COPIES for part in PARTS] + ["127.0.0.1", "192.0.2.7", "mail"]
+    for seed in (0, 4, 16, 18):
+        draw = random.Random(seed)
+        with served(two_copies([tuple(draw.sample(names, 2)) for _ in range(4 + seed % 10)])) as link:
+            browser.driver.get(link)
+            browser.wait(".frame .title", COPIES[1])
+            assert browser.value(CROSSED) == [], seed
 
 
 def test_each_part_of_an_application_has_a_box(page: Browser, shop: Shop) -> None:
@@ -307,6 +364,6 @@ def test_each_part_of_an_application_has_a_box(page: Browser, shop: Shop) -> Non
     db("l = listen(5432)")
     api("s = call('127.0.0.1', 5432)")
     page.wait(".arrow", "blog/api → blog/db")
-    assert {"blog/api", "blog/db"} == {name for name in page.texts(NAMES) if name.startswith("blog")}
+    assert page.texts('.box[data-key^="node blog"] .name') == ["api", "db"]
     api.close()
     db.close()

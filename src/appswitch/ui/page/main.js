@@ -64,6 +64,7 @@ function renderTable() {
 function toggleTable() {
   byId("flows").hidden = !byId("flows").hidden;
   byId("show-flows").setAttribute("aria-pressed", !byId("flows").hidden);
+  render();
   fit();
   readTable();
 }

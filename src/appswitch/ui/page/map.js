@@ -1,9 +1,9 @@
-// Draws boxes, arrows and the frames of applications. They keep their places until one is added or removed.
+// Draws boxes, arrows and the frames of applications. They keep their places until they or the window change.
 
 import { byId, svg, update } from "./dom.js";
 import { layOut } from "./layout.js";
 import { health, refused, unique } from "./model.js";
-import { aspect, fits, setContent } from "./viewport.js";
+import { fits, fitting, setContent, windowSize } from "./viewport.js";
 import { count, joined, number, rate, shorten } from "./words.js";
 
 /** More boxes than this show only their names, and so do those that would not fit. */
@@ -22,6 +22,7 @@ export function draw({ boxes, arrows, frames }, selected) {
     boxes.map((box) => [box.key, box.width]),
     arrows.map((arrow) => arrow.key),
     frames.map((frame) => [frame.key, frame.heading, frame.boxes.length]),
+    windowSize(),
   ]);
   if (next !== shape) {
     [shape, layout] = [next, arrange(boxes, arrows, frames, boxes.length > CAPTIONS)];
@@ -36,7 +37,7 @@ export function draw({ boxes, arrows, frames }, selected) {
 
 function arrange(boxes, arrows, frames, compact) {
   setSizes(boxes, compact);
-  const found = layOut(boxes, arrows, frames, aspect());
+  const found = layOut(boxes, arrows, frames, fitting);
   return compact || fits(found) ? { ...found, compact } : arrange(boxes, arrows, frames, true);
 }
 
@@ -62,7 +63,15 @@ function describe(box) {
   const states = box.members.map((node) => health(node.instances)).filter(({ text }) => text);
   const trouble = box.kind === "group" ? states.length && `${states.length} not up` : states[0]?.text;
   const color = states.length === box.members.length ? states[0].color : states.length ? "amber" : "";
-  return { label: `${trouble ? "! " : ""}${shorten(box.kind === "group" ? box.name : box.members[0].label, 30)}`, caption: joined(caption(box), trouble), color };
+  return { label: `${trouble ? "! " : ""}${shorten(box.kind === "group" ? box.name : labelInFrame(box.members[0]), 30)}`, caption: joined(caption(box), trouble), color };
+}
+
+/** The frame has the copy's name, so `shop/web` is `web` there, and the included `pay.shop/api` is `pay/api`. */
+function labelInFrame({ label, copy }) {
+  const [name, ...part] = label.split("/");
+  if (!copy || !part.length) return label;
+  if (name === copy) return part.join("/");
+  return name.endsWith(`.${copy}`) ? [name.slice(0, -copy.length - 1), ...part].join("/") : label;
 }
 
 function caption({ kind, members }) {

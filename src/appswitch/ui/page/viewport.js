@@ -10,9 +10,10 @@ let content = { width: 0, height: 0 };
 let view = { x: 0, y: 0, scale: 1 };
 let moved = false;
 
-export const aspect = () => map.clientWidth / Math.max(1, map.clientHeight);
+export const windowSize = () => [map.clientWidth, map.clientHeight];
 
-const fitting = ({ width, height }) =>
+/** The scale at which content of this size fills the window. */
+export const fitting = ({ width, height }) =>
   Math.min((map.clientWidth - 2 * MARGIN.x) / width, (map.clientHeight - 2 * MARGIN.y) / height);
 export const fits = (size) => fitting(size) >= READABLE;
 
