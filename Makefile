@@ -32,7 +32,7 @@ KERNELS_ARGS ?=
 RELEASE ?= 1
 # The name that `make image` gives the DaemonSet's image, also in the manifest.
 IMAGE ?= localhost/appswitch:latest
-PYTHONS ?= python3.11 python3.12 python3.13 python3.14
+PYTHONS ?= python3.11 python3.12 python3.13 python3.14 python3.14t
 # How many programs `make differential` generates, and the first seed. DIFF_PROGRAM replays one that a failure printed.
 DIFF_EXAMPLES ?= 10000
 DIFF_SEED ?= 1

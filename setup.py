@@ -1,16 +1,17 @@
-"""The compiled core, for wheels; all else is in pyproject.toml. Where it cannot be built, AppSwitch comes without."""
+"""The compiled parts, for wheels; all else is in pyproject.toml. AppSwitch comes without any that cannot be built."""
 
 import os
 import shutil
 import sys
 from pathlib import Path
 
-from setuptools import Extension, setup
+from setuptools import Distribution, Extension, setup
 from setuptools.command.build_py import build_py
 
 sys.path[:0] = [os.path.abspath("src"), os.path.abspath("tools")]
 import build_bpf  # noqa: E402
 import build_core  # noqa: E402
+import build_launcher  # noqa: E402
 import build_runtime  # noqa: E402
 
 
@@ -21,7 +22,14 @@ class BuildWithRuntime(build_py):
         super().run()
         if not self.editable_mode:
             build_runtime.build(Path(self.build_lib))
+            build_launcher.build_into(Path(self.build_lib))
             build_bpf.build(Path(self.build_lib))
+
+
+class BinaryDistribution(Distribution):
+    def has_ext_modules(self) -> bool:
+        """Even without the core, a wheel has programs for one processor."""
+        return True
 
 
 core = Extension(
@@ -35,8 +43,9 @@ core = Extension(
 # Units, completion and man pages: `make packages` puts them into the sdist.
 data = [(str(path.parent.relative_to("data")), [str(path)]) for path in Path("data").rglob("*") if path.is_file()]
 setup(
-    ext_modules=[core],
+    distclass=BinaryDistribution,
+    ext_modules=[] if build_core.core.IS_FREE_THREADED else [core],
     data_files=data,
     cmdclass={"build_py": BuildWithRuntime},
-    options={"bdist_wheel": {"py_limited_api": "cp311"}},
+    options={} if build_core.core.IS_FREE_THREADED else {"bdist_wheel": {"py_limited_api": "cp311"}},
 )

@@ -38,7 +38,9 @@ def build(target: Path, sources: Iterable[Path] = SOURCES, flags: Iterable[str] 
 def main() -> None:
     if core.unavailable_reason() is None:
         return
-    if not shutil.which(COMPILER[0]) or not Path(_HEADERS, "Python.h").exists():
+    if core.IS_FREE_THREADED:
+        problem = "it does not support a free-threaded Python"
+    elif not shutil.which(COMPILER[0]) or not Path(_HEADERS, "Python.h").exists():
         problem = "that takes a C compiler and Python's headers (gcc, python3-dev)"
     else:
         try:

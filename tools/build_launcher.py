@@ -1,22 +1,20 @@
 """Builds the compiled launcher into this virtual environment, and makes it the interpreter of `appswitch` there.
 
 Without a C compiler it prints a warning and succeeds: Python then starts all programs.
-With a path as its argument, it only builds the launcher there, or fails.
+With a path as its argument, it only builds the launcher there, or fails. setup.py calls `build_into` for wheels.
 """
 
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-import appswitch
 from appswitch.launch import launcher
 
 _FLAGS = ("-std=gnu11", "-Os", "-static", "-s", "-fstack-protector-strong", "-Wall", "-Wextra", "-Wconversion")
-#: The kernel reads at most this many bytes of a script's shebang line.
-_MAX_LINE = 255
 
 
 def build(target: Path, flags: Iterable[str] = _FLAGS) -> None:
@@ -28,30 +26,33 @@ def build(target: Path, flags: Iterable[str] = _FLAGS) -> None:
     new.replace(target)
 
 
+def build_into(package_root: Path) -> None:
+    """Add the launcher to a wheel's files, or print a warning."""
+    target = package_root / launcher.PACKAGED
+    target.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        build(target)
+    except (OSError, subprocess.CalledProcessError):
+        shutil.rmtree(target.parent)
+        _warn("that takes gcc and libc6-dev")
+
+
 def install(script: Path) -> None:
-    """Put the launcher in the shebang line. Raises OSError or CalledProcessError on failure, leaving Python there."""
-    program = script.with_name(launcher.NAME)
-    body = launcher.script_body(str(Path(appswitch.__file__).parents[1])).encode()
-    first = script.read_bytes().partition(b"\n")[0]
-    python = first.removeprefix(b"#!")
+    """Put the launcher in the first line. Raises OSError, ValueError or CalledProcessError, leaving Python there."""
+    program, python = script.with_name(launcher.NAME), launcher.python_of(script)
+    body = launcher.script_body(str(launcher.SITE)).encode()
     if launcher.of_script(script):
         if launcher.is_current(program):
             return
-        python = python.partition(b" ")[2]
-        _replace(script, b"#!%b\n%b" % (python, body))
-    line = b"#!%b %b" % (bytes(program), python)
-    if len(line) > _MAX_LINE or len(line.split()) != 2 or python == b"/bin/sh":  # pip uses /bin/sh for such paths
-        raise OSError(f"the path of {script.parent} is too long for a script's first line, or contains a space")
+        launcher.replace_file(script, b"#!%b\n%b" % (python, body))
+    line = launcher.first_line(program, python)
     if not launcher.is_current(program):
         build(program)
-    _replace(script, b"%b\n%b" % (line, body))
+    launcher.replace_file(script, line + body)
 
 
-def _replace(script: Path, text: bytes) -> None:
-    new = script.with_suffix(".new")
-    new.write_bytes(text)
-    new.chmod(0o755)
-    new.replace(script)
+def _warn(problem: object) -> None:
+    print(f"The compiled launcher is not built ({problem}). Programs start without it, but later.", file=sys.stderr)
 
 
 def main() -> None:
@@ -60,9 +61,10 @@ def main() -> None:
         return
     try:
         install(Path(sys.executable).with_name("appswitch"))
-    except (OSError, subprocess.CalledProcessError) as error:
-        problem = error if isinstance(error, OSError) else "the compiler failed; it needs libc6-dev"
-        print(f"The compiled launcher is not built ({problem}). Programs start without it, but later.", file=sys.stderr)
+    except (OSError, ValueError) as error:
+        _warn(error)
+    except subprocess.CalledProcessError:
+        _warn("the compiler failed; it needs libc6-dev")
 
 
 if __name__ == "__main__":

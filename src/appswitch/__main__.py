@@ -17,6 +17,7 @@ def main() -> int:
         from appswitch.features.sandbox.launch import builder
 
         os._exit(builder.main(sys.argv[2:]))  # the launcher would wait for the interpreter's shutdown
+    _adopt_launcher(sys.argv[0])
     is_run_command = sys.argv[1:2] == ["run"]
     if not is_run_command and sys.argv[0].rpartition("/")[2] == "appswitch":
         try:  # if the compiled launcher executed Python, `ps` would show Python's name
@@ -33,6 +34,23 @@ def main() -> int:
     from appswitch.cli.main import main
 
     return main(on_loaded)
+
+
+def _adopt_launcher(script: str) -> None:
+    """Let later commands start by the compiled launcher, if a wheel has brought one that the script does not use."""
+    import os
+
+    if os.path.basename(script) != "appswitch" or not os.path.isdir(f"{os.path.dirname(__file__)}/launch/bin"):
+        return
+    try:
+        with open(script, "rb") as file:
+            first_line = file.readline()
+    except OSError:
+        return
+    if b"/appswitch-launcher " not in first_line and not first_line.startswith(b"#!/bin/sh"):
+        from appswitch.launch import wheel_script
+
+        wheel_script.adopt(script)
 
 
 if __name__ == "__main__":

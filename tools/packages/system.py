@@ -25,6 +25,7 @@ _COMPILED = (
     "trap/_core.abi3.so",
     "features/containers/bin/appswitch-runc",
     "features/containers/bin/appswitch-init",
+    launcher.PACKAGED.removeprefix("appswitch/"),
 )
 _LAUNCHER = f"usr/libexec/appswitch/{launcher.NAME}"
 _COMMAND = """#!/{launcher} /usr/bin/python3 -sP
@@ -116,7 +117,8 @@ def _lay_out(wheel: Path, root: Path, site: Path, command: str) -> None:
         shutil.copy(page, documents)
     write(root / "usr/bin/appswitch", command, 0o755)
     write(root / "usr/libexec/appswitch/hook", Path("packaging/hook.sh").read_text(), 0o755)
-    run(sys.executable, "tools/build_launcher.py", root / _LAUNCHER)
+    (site / launcher.PACKAGED).rename(root / _LAUNCHER)
+    (site / launcher.PACKAGED).parent.rmdir()
     write(root / "etc/appswitch/appswitch.toml", Path("packaging/appswitch.toml").read_text())
 
 

@@ -1,7 +1,7 @@
 """Locates the compiled launcher (native/launcher/), and checks that its build matches this code.
 
 The launcher handles the common cases of `appswitch run` in C. It is the interpreter of the `appswitch` script, whose
-first line is `#!LAUNCHER PYTHON`.
+first line is `#!LAUNCHER PYTHON`. In a wheel's installation, `wheel_script.py` writes that line.
 """
 
 from __future__ import annotations
@@ -15,6 +15,11 @@ from appswitch.linux import features
 from appswitch.linux.isolation import apparmor
 
 NAME = "appswitch-launcher"
+#: The directory that contains the package, and the path of a wheel's launcher in it.
+SITE = Path(__file__).parents[2]
+PACKAGED = f"appswitch/launch/bin/{NAME}"
+#: The kernel reads at most this many bytes of a script's first line.
+_MAX_LINE = 255
 #: The launcher's sources, which exist only in a checkout.
 SOURCES = Path(__file__).parents[3] / "native/launcher"
 #: Increment the number when the launcher's requests or their replies change.
@@ -54,6 +59,36 @@ def script_body(site: str) -> str:
     return _SCRIPT_BODY.format(site=site)
 
 
+def python_of(script: Path) -> bytes:
+    """Return the interpreter and its option from a script's first line, without any launcher. Raises OSError."""
+    words = script.read_bytes().partition(b"\n")[0].removeprefix(b"#!")
+    return words.partition(b" ")[2] if of_script(script) else words
+
+
+def first_line(program: Path, python: bytes) -> bytes:
+    """Return the line that makes `program` a script's interpreter. Raises ValueError if there can be none."""
+    line, (executable, _, option) = b"#!%b %b" % (bytes(program), python), python.partition(b" ")
+    has_space = len(bytes(program).split()) > 1 or b" " in option or option[:1] not in (b"", b"-")
+    # Installers use /bin/sh for paths that are long or have spaces, and in environments that can be moved.
+    if len(line) > _MAX_LINE or has_space or executable == b"/bin/sh":
+        raise ValueError("the installation's path is too long for a script's first line, has a space, or is not fixed")
+    return line + b"\n"
+
+
+def replace_file(path: Path, text: bytes) -> None:
+    """Replace a file atomically, and keep its mode. Raises OSError."""
+    new = path.with_name(f".{path.name}.{os.getpid()}")
+    try:
+        with new.open("xb") as file:
+            file.write(text)
+            file.flush()
+            os.fchmod(file.fileno(), path.stat().st_mode & 0o777)
+            os.fsync(file.fileno())
+        new.replace(path)
+    finally:
+        new.unlink(missing_ok=True)
+
+
 def of_script(script: Path) -> Path | None:
     """Return the launcher that a script's first line names, or None."""
     try:
@@ -72,6 +107,13 @@ def why_not() -> str | None:
     """Return why the launcher is not used and how to fix that, or None if it is used."""
     if os.environ.get(features.ENVIRONMENT):
         return f"{features.ENVIRONMENT} is set"
-    if (program := installed()) is None:
-        return "it is not installed: it comes with the deb, the rpm, and `make venv` where there is a C compiler"
-    return None if is_current(program) else "it was built from other sources: run `make venv`"
+    if (program := installed()) is not None:
+        return None if is_current(program) else "it was built from other sources: run `make venv`"
+    if not (SITE / PACKAGED).exists():
+        return "it is not installed: install a C compiler (gcc, libc6-dev), then reinstall AppSwitch"
+    script = Path(apparmor.command_path())
+    try:
+        first_line(SITE / PACKAGED, python_of(script))
+    except (OSError, ValueError) as error:
+        return f"{error}: install AppSwitch in another folder"
+    return f"{script} does not use it yet: run `appswitch version` once as that file's owner, with write access"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import importlib
+import sys
 import zlib
 from pathlib import Path
 
@@ -12,6 +13,8 @@ from appswitch.linux import features
 MODULE = "appswitch.trap._core"
 #: The core's C sources. They exist only in a checkout.
 SOURCES = Path(__file__).parents[3] / "native/core"
+#: Such a Python lacks the stable ABI that the core is written for.
+IS_FREE_THREADED = "t" in sys.abiflags
 
 
 def checksum() -> int:
@@ -24,6 +27,8 @@ def unavailable_reason() -> str | None:
     """Return None if the core is loaded, and otherwise the reason and the remedy."""
     if features.left_out(features.CORE):
         return f"{features.ENVIRONMENT} names {features.CORE}"
+    if IS_FREE_THREADED:
+        return "it does not support a free-threaded Python: reinstall AppSwitch with an ordinary one"
     try:
         built_from = importlib.import_module(MODULE).SOURCES
         if (SOURCES / "names.h").exists() and built_from != checksum():

@@ -40,10 +40,17 @@ def test_nothing_is_missing(kind: str) -> None:
     wanted += [f"man1/appswitch-{name}.1" for name in COMMANDS]
     wanted += ["system/appswitch.service", "user/appswitch.service", "completions/appswitch", "/_appswitch", "h.fish"]
     wanted += ["calls.h", "runc.c"] if kind == "tar.gz" else ["_core.abi3.so", "appswitch-runc", "appswitch-init"]
+    wanted += ["launcher/main.c", "build_launcher.py"] if kind == "tar.gz" else ["appswitch-launcher"]
     hooks = [path.stem for path in (CHECKOUT / "native/bpf").glob("*.c")]
     wanted += [f"bpf/{name}.c" if kind == "tar.gz" else f"kernel/bin/{name}.bpf" for name in hooks]
     found = listing(kind)
     assert [name for name in wanted if name not in found] == []
+
+
+@pytest.mark.parametrize("kind", ["deb", "rpm"])
+def test_a_system_package_has_its_launcher_only_in_libexec(kind: str) -> None:
+    assert "libexec/appswitch/appswitch-launcher" in listing(kind)
+    assert "launch/bin" not in listing(kind)
 
 
 def test_lintian_finds_no_errors() -> None:

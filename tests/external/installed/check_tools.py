@@ -135,6 +135,16 @@ def test_it_is_complete_and_knows_its_version(home: Home) -> None:
 
 
 @as_user
+def test_the_launcher_starts_programs_and_sandboxes(switch: Switch, home: Home) -> None:
+    assert json.loads(home("appswitch version -o json"))["launcher"] == {"compiled": True, "reason": None}
+    before = switch.ask("status")["launched"]
+    switch.check(["true"], status=0)
+    inside = switch.check([home.command, "version"], options=["--sandbox"], env={"HOME": str(home.path)}, status=0)
+    assert inside.stdout == f"appswitch {__version__}\n"
+    assert switch.ask("status")["launched"] == before + 2
+
+
+@as_user
 def test_the_readme(follow: Follow) -> None:
     follow(readme_without_git())
 
@@ -188,4 +198,5 @@ def test_the_last_release_is_upgraded_in_the_same_clone(tool: str, public: Path)
         status = switch.ask("status")
         assert (status["version"], status["core"]["compiled"]) == (__version__, True)
         switch.check(CURL, status=0)
+        assert switch.ask("status")["launched"] == 1
     home.check_files()
