@@ -130,6 +130,7 @@ void finish_sandbox(const struct launch *launch);
 
 /* program.c */
 bool find_program(const char *name, char path[PATH_MAX]);
+bool may_need_privileges(const char *path);
 _Noreturn void exec_program(char *path, char **command);
 _Noreturn void exec_python(char **argv);
 

@@ -50,7 +50,7 @@ static void run(char **argv)
         return;
     if (launch.control.uid && access(path, R_OK)) /* only root's switch can inspect an unreadable program */
         return;
-    if (geteuid() && !read_root_files(&launch.root_files))
+    if (geteuid() && (may_need_privileges(path) || !read_root_files(&launch.root_files)))
         return;
     bool is_sandbox = launch.sandbox.size;
     if (is_sandbox ? !start_builder(&launch, argv, path)

@@ -24,6 +24,22 @@ bool find_program(const char *name, char path[PATH_MAX])
     return false;
 }
 
+static const char *base_name(const char *path) { return strrchr(path, '/') ? strrchr(path, '/') + 1 : path; }
+
+/* Return whether launch/privileged_programs.py may have a warning for this program. */
+bool may_need_privileges(const char *path)
+{
+    static const char *const names[] = {"snap",     "snap-confine", "podman", "sudo",  "sudo-rs",
+                                        "sudoedit", "su",           "doas",   "pkexec"};
+    char real[PATH_MAX];
+    if (!realpath(path, real))
+        return false;
+    for (size_t at = 0; at < COUNT(names); at++)
+        if (!strcmp(base_name(path), names[at]) || !strcmp(base_name(real), names[at]))
+            return true;
+    return false;
+}
+
 /* Execute the program. `command` points into main()'s argv, so the entry before it may be overwritten. */
 void exec_program(char *path, char **command)
 {

@@ -20,6 +20,7 @@ from appswitch.launch import confine
 _CHECKS = (
     *(host.kernel, host.generators, host.permissions, host.switch, end_to_end.run, host.disk, host.policy),
     *(host.containers, network.resolver, network.addresses, network.ports, network.tunnel, network.firewall),
+    host.programs,
 )
 
 
@@ -74,7 +75,7 @@ COMMAND = Command(
     f"""
 It runs a test program that makes a connection. If no switch is up, it starts a temporary one and removes it again.
 It also checks the settings, the kernel, trap generators, permissions, disk space, the policy, container runtimes,
-addresses and ports.
+addresses, ports, the sources in nsswitch.conf, and commands that need privileges, such as snaps.
 A problem stops something from working; a note is for your information.
 
 It sends one query to each of the host's DNS servers. In a cluster it tests up to {network.MAX_PROBED_MEMBERS} members

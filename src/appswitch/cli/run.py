@@ -21,7 +21,7 @@ from appswitch.control import capabilities, client, restricted, wire
 from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
-from appswitch.launch import confine, execution
+from appswitch.launch import confine, execution, privileged_programs
 from appswitch.launch.namespace_setup import NamespacePlan, source4
 from appswitch.model.capabilities import EGRESS_REPORT
 from appswitch.model.options import run_arguments
@@ -92,6 +92,8 @@ def main(values: Values) -> int:
                     warn(warning)
                 environment = sandbox.environment
                 path = sandbox.find_program(argv[0])
+            if os.geteuid() != 0 and (advice := privileged_programs.advice_for_command(path, argv[1:], os.environ)):
+                warn(advice)
             if runner is not None:
                 runner.start(environment)
             execution.exec_program(path, argv, environment)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -18,7 +19,7 @@ from appswitch.features.containers import install
 from appswitch.features.containers.engines import containerd
 from appswitch.features.containers.engines.settings import ENGINES, installed
 from appswitch.features.kernel import hooks
-from appswitch.launch import namespace_setup, outer_listener
+from appswitch.launch import namespace_setup, outer_listener, privileged_programs
 from appswitch.linux import features, libc
 from appswitch.linux.host import probe
 from appswitch.linux.isolation import control_groups, program_cgroup
@@ -31,6 +32,7 @@ from appswitch.trap import core
 
 _MIB = 1 << 20
 _MIN_FREE_BYTES = 32 * _MIB
+_MAX_NAMED = 12
 
 
 def kernel(facts: HostFacts) -> Iterator[Finding]:
@@ -63,6 +65,25 @@ def permissions(facts: HostFacts) -> Iterator[Finding]:
         yield from_message(NOTE, denial)
     if warning := logout_warning(facts.run_dir.path):
         yield from_message(NOTE, warning)
+
+
+def programs(facts: HostFacts) -> Iterator[Finding]:
+    """Name the commands on PATH that cannot work in this user's programs: snaps, sudo and rootless Podman."""
+    if facts.uid == 0:
+        return
+    names = {"sudo", "podman"}
+    for folder in os.get_exec_path():
+        if folder.rstrip("/").endswith("/snap/bin") and os.path.isdir(folder):
+            names.update(os.listdir(folder))
+    affected: dict[str, list[str]] = {}
+    for name in sorted(names):
+        if (path := shutil.which(name)) and (advice := privileged_programs.advice_for_command(path, (), os.environ)):
+            affected.setdefault(advice, []).append(name)
+    for advice, commands in affected.items():
+        finding = from_message(NOTE, advice)
+        more = f" and {len(commands) - _MAX_NAMED} more" if len(commands) > _MAX_NAMED else ""
+        named = f" ({', '.join(commands[:_MAX_NAMED])}{more})" if advice == privileged_programs.SNAP else ""
+        yield finding._replace(text=finding.text + named)
 
 
 def switch(facts: HostFacts) -> Iterator[Finding]:

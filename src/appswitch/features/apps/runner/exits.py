@@ -9,6 +9,7 @@ from typing import NamedTuple
 from appswitch.features.apps import status
 from appswitch.features.apps.file.document import ALWAYS, LISTEN, ON_FAILURE, ONCE, format_names
 from appswitch.features.apps.plan import Part
+from appswitch.launch import privileged_programs
 
 #: Seconds. The restart delay doubles up to the maximum.
 _MIN_RESTART_DELAY = 0.25
@@ -41,6 +42,11 @@ def after_exit(part: Part, code: int, left: LeftBehind, *, was_ready: bool, was_
     if part.restart == ALWAYS or (part.restart == ON_FAILURE and has_failed):
         return status.RESTARTING, detail
     return (status.FAILED, detail) if has_failed else (status.EXITED, detail)
+
+
+def privilege_hints(last_lines: Sequence[str], uid: int) -> list[str]:
+    """Explain the failure of a snap, sudo or rootless Podman in a part. They work in root's parts."""
+    return privileged_programs.advice_for_output(last_lines) if uid != 0 else []
 
 
 def restart_delay(failures: int) -> float:

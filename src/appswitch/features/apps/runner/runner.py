@@ -7,6 +7,7 @@ other hosts that a part is ready. A *distributed* application runs only some of 
 
 from __future__ import annotations
 
+import os
 import resource
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -427,7 +428,7 @@ class Runner:
         text = f"{state}: {detail}" if detail else state
         if state in (status.FAILED, status.RESTARTING):
             instance.last_lines = child.screen.last_lines()
-            instance.hints = tuple(instance.notices)
+            instance.hints = (*instance.notices, *exits.privilege_hints(instance.last_lines, os.geteuid()))
             instance.failures += 1
         if state == status.RESTARTING:
             delay = exits.restart_delay(instance.failures)
