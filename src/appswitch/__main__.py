@@ -17,6 +17,10 @@ def main() -> int:
         from appswitch.features.sandbox.launch import builder
 
         os._exit(builder.main(sys.argv[2:]))  # the launcher would wait for the interpreter's shutdown
+    if "t" in sys.abiflags:  # a free-threaded Python warns that lmdb needs the GIL, which AppSwitch works with anyway
+        import warnings
+
+        warnings.filterwarnings("ignore", "The global interpreter lock", RuntimeWarning)
     _adopt_launcher(sys.argv[0])
     is_run_command = sys.argv[1:2] == ["run"]
     if not is_run_command and sys.argv[0].rpartition("/")[2] == "appswitch":

@@ -37,7 +37,7 @@ def install(prefix: Path) -> str:
 @pytest.mark.slow
 @pytest.mark.same_without_core
 def test_each_place_names_the_cause(own_host, folder_on):
-    env = {"PATH": install(own_host.base / "commands")}
+    env = {"PATH": install(own_host.base / "commands"), "APPSWITCH_RESOLVER": "127.0.0.1"}
     for command, advice in (("tool", SNAP), ("sudo", SUDO), ("podman", PODMAN)):
         assert own_host.check([command], env=env, status=3).stderr.startswith(f"appswitch: warning: {advice}\n")
 

@@ -82,6 +82,7 @@ def test_resolvers_that_start_again_are_not_asked_past_the_switch(
                 listener.listen()
                 path = f"/var/run/{name}" if name.startswith("nscd") else f"/run/{name}"
                 found[name] = program.errno(f"socket(AF_UNIX).connect('{path}')")
+                assert program.errno(f"socket(AF_UNIX).connect('/run/{name}')") == found[name]
         assert list(found.values()) == ["ENOENT", "ENOENT", None]
         program.close()
     finally:

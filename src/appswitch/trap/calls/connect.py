@@ -56,7 +56,7 @@ _INET6 = int(AF_INET6)
 _UNSPEC = bytes(2)
 _UNIX = AF_UNIX.to_bytes(2, "little")
 #: The sockets of nscd(8) and nss-resolve(8), where glibc would ask a host resolver that does not know our names.
-_HOST_RESOLVER_SOCKETS = (b"/var/run/nscd/socket", b"/run/systemd/resolve/io.systemd.Resolve")
+_HOST_RESOLVER_SOCKETS = (b"/var/run/nscd/socket", b"/run/nscd/socket", b"/run/systemd/resolve/io.systemd.Resolve")
 #: Those through which a lookup would leave despite an allow list. nss-mdns asks avahi-daemon(8).
 _LEAKING_SOCKETS = (b"/nscd/socket", b"/systemd/resolve/io.systemd.Resolve", b"/avahi-daemon/socket")
 #: Errors that come from a native socket's own state. EINVAL means that it was shut down during a connect().
