@@ -18,7 +18,7 @@ HOST = parse("nameserver 192.0.2.1\nnameserver 192.0.2.2\n")
 ONE = parse("nameserver 192.0.2.1\n")
 THREE = parse("nameserver 192.0.2.1\nnameserver 192.0.2.2\nnameserver 192.0.2.3\n")
 ROTATING = parse("nameserver 192.0.2.1\nnameserver 192.0.2.2\noptions rotate\n")
-PATIENCE = 5 * TIMEOUT_FRACTION
+TIMEOUT = 5 * TIMEOUT_FRACTION
 
 
 def query(name: str = "host.test", ident: int = 7) -> bytes:
@@ -73,9 +73,9 @@ def test_the_configured_attempts_are_spread_over_one_timeout() -> None:
             times.append(now)
         else:
             assert delivered(effects) == [("c", m.SERVFAIL)]
-            assert now == pytest.approx(PATIENCE)
+            assert now == pytest.approx(TIMEOUT)
     assert sent == [("192.0.2.1", False), ("192.0.2.2", False)] * 2
-    assert times == pytest.approx([0, PATIENCE / 5, 2 * PATIENCE / 5, 3 * PATIENCE / 5])
+    assert times == pytest.approx([0, TIMEOUT / 5, 2 * TIMEOUT / 5, 3 * TIMEOUT / 5])
 
 
 def test_rotate_begins_with_another_server_each_time() -> None:
@@ -150,13 +150,13 @@ def test_a_slow_first_server_decides_and_stays_first(second: Behaviour) -> None:
 def test_a_later_answer_counts_as_soon_as_the_servers_before_it_have_failed() -> None:
     assert Network().look_up("a.test", (2.0, m.SERVFAIL), FOUND) == (1, 2.0)
     assert Network().look_up("a.test", (3.0, m.REFUSED), (2.0, m.NOERROR), FOUND) == (1, 3.0)
-    assert Network().look_up("a.test", None, (2.0, m.NOERROR), FOUND) == (1, PATIENCE)
+    assert Network().look_up("a.test", None, (2.0, m.NOERROR), FOUND) == (1, TIMEOUT)
 
 
 @pytest.mark.parametrize("second", [FOUND, MISSING])
 def test_a_name_that_times_out_hides_no_other(second: Behaviour) -> None:
     network = Network()
-    assert network.look_up("broken.test", None, FOUND) == (1, PATIENCE)
+    assert network.look_up("broken.test", None, FOUND) == (1, TIMEOUT)
     assert network.look_up("internal.test", (0.1, m.NOERROR), second) == (0, 0.1)
     assert network.look_up("slow.test", (2.0, m.NOERROR), second) == (0, 2.0)
 
@@ -164,7 +164,7 @@ def test_a_name_that_times_out_hides_no_other(second: Behaviour) -> None:
 def test_a_dead_first_server_delays_only_the_first_lookups() -> None:
     network = Network()
     waits = [network.look_up(f"{n}.test", None, FOUND)[1] for n in range(MAX_MISSES + 2)]
-    assert waits == [PATIENCE, *[SHORT_WAIT] * (MAX_MISSES - 1), 0.01, 0.01]
+    assert waits == [TIMEOUT, *[SHORT_WAIT] * (MAX_MISSES - 1), 0.01, 0.01]
     network.settle()
     network.now += 3600
     assert network.look_up("later.test", None, FOUND) == (1, 0.01)
@@ -268,7 +268,7 @@ class AnyCourse(RuleBasedStateMachine):
                 assert effect.message[:2] == raw[:2]
                 assert effect.message[12 : len(raw)] == raw[12:]
                 assert effect.message[2] & 0x80
-                assert self.now - since <= 2 * PATIENCE + 0.001  # twice: UDP, then TCP
+                assert self.now - since <= 2 * TIMEOUT + 0.001  # twice: UDP, then TCP
 
     @rule(
         name=st.sampled_from(["a.test", "A.test", "b.test", "c.test"]),
@@ -315,7 +315,7 @@ class AnyCourse(RuleBasedStateMachine):
         assert set(self.core._attempts) == set(self.attempts)
 
     def teardown(self) -> None:
-        self.wait(2 * PATIENCE + 1)
+        self.wait(2 * TIMEOUT + 1)
         assert not self.waiting
         assert not self.attempts
 

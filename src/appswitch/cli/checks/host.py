@@ -72,7 +72,7 @@ def programs(facts: HostFacts) -> Iterator[Finding]:
     if facts.uid == 0:
         return
     names = {"sudo", "podman"}
-    for folder in os.get_exec_path():
+    for folder in os.environ.get("PATH", "").split(os.pathsep):
         if folder.rstrip("/").endswith("/snap/bin") and os.path.isdir(folder):
             names.update(os.listdir(folder))
     affected: dict[str, list[str]] = {}
