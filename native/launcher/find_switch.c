@@ -44,6 +44,18 @@ static const char *run_dir_option(char **argument)
     return NULL;
 }
 
+/* Without XDG_RUNTIME_DIR, the login session's switch is used unless there is one in /tmp. */
+static bool only_session_has_switch(void)
+{
+    char path[64];
+    struct stat found;
+    snprintf(path, sizeof path, "/tmp/appswitch-%u/control.sock", geteuid());
+    if (!stat(path, &found))
+        return false;
+    snprintf(path, sizeof path, "/run/user/%u/appswitch/control.sock", geteuid());
+    return !stat(path, &found) && found.st_uid == geteuid();
+}
+
 static enum outcome connect_to_own(struct connection *control)
 {
     char run_dir[PATH_MAX];
@@ -51,6 +63,8 @@ static enum outcome connect_to_own(struct connection *control)
     const char *session = getenv("XDG_RUNTIME_DIR");
     if (session && *session == '/' && !stat(session, &found) && found.st_uid == geteuid())
         snprintf(run_dir, sizeof run_dir, "%s/appswitch", session);
+    else if (only_session_has_switch())
+        snprintf(run_dir, sizeof run_dir, "/run/user/%u/appswitch", geteuid());
     else
         snprintf(run_dir, sizeof run_dir, "/tmp/appswitch-%u", geteuid());
     return connect_to(control, run_dir);

@@ -15,6 +15,8 @@ Files that outlive a switch:
     reservations.json        0.4.0   RESERVATIONS_FILE   features/secure/files/reservation_file.py
     unserved programs        0.2.0                       switch/unserved_programs.py
     an application's state   0.3.0                       features/apps/state.py
+    a copy's origin          after 0.4.0                 features/apps/state.py
+    links to state homes     after 0.4.0                 control/state_homes.py
     an application's sandbox after 0.4.0   SANDBOX_FILE  features/apps/sandbox/store.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from appswitch.cli.ask import ask
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, end_to_end, from_message, host, network
+from appswitch.cli.checks.unreachable import unreachable
 from appswitch.cli.main import disable_features
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
 from appswitch.cli.output import report
@@ -21,6 +22,7 @@ _CHECKS = (
     *(host.kernel, host.generators, host.permissions, host.switch, end_to_end.run, host.disk, host.policy),
     *(host.containers, network.resolver, network.addresses, network.ports, network.tunnel, network.firewall),
     host.programs,
+    unreachable,
 )
 
 

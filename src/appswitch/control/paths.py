@@ -65,9 +65,17 @@ class RunDir:
     def __str__(self) -> str:
         return self.path
 
+    def is_same(self, other: RunDir) -> bool:
+        """Return whether both paths lead to one place, which need not exist."""
+        return os.path.realpath(self.path) == os.path.realpath(other.path)
+
 
 def user_run_dir(environ: Mapping[str, str], uid: int) -> RunDir:
-    """Return the default run directory of this user's own switch."""
+    """Return the default run directory of this user's own switch. find_switch.c has the same rules.
+
+    A shell without XDG_RUNTIME_DIR, such as that of cron or `su`, uses the switch of the user's login session if it has
+    none of its own. It starts none there, because a logout would remove it.
+    """
     if uid == 0:
         return RunDir(SYSTEM_RUN_DIR)
     runtime_dir = environ.get("XDG_RUNTIME_DIR", "")
@@ -76,7 +84,20 @@ def user_run_dir(environ: Mapping[str, str], uid: int) -> RunDir:
             return RunDir(f"{runtime_dir}/appswitch")
     except OSError:
         pass
-    return RunDir(f"/tmp/appswitch-{uid}")
+    fallback, session, _ = default_run_dirs(uid)
+    return session if not os.path.exists(fallback.control) and _has_own_socket(session, uid) else fallback
+
+
+def default_run_dirs(uid: int) -> list[RunDir]:
+    """Return the usual places of the switches that a user gets without naming one, in any environment."""
+    return [RunDir(f"/tmp/appswitch-{uid}"), RunDir(f"/run/user/{uid}/appswitch"), RunDir(SYSTEM_RUN_DIR)]
+
+
+def _has_own_socket(run_dir: RunDir, uid: int) -> bool:
+    try:
+        return os.stat(run_dir.control).st_uid == uid
+    except OSError:
+        return False
 
 
 def user_state(environ: Mapping[str, str]) -> str:

@@ -83,7 +83,7 @@ def test_two_folders_never_share_a_name(folder, roots_host):
     for words, status in ((["up", "-d"], 1), (["run", "--", "true"], 125), (["restart"], 1)):
         assert f"is in use by {first.path}/app.toml: give this copy" in second.app(*words, status=status).stderr
     elsewhere = {"XDG_STATE_HOME": str(second.path)}
-    assert "in use by another folder's" in second.app("up", "-d", status=1, env=elsewhere).stderr
+    assert f"is in use by {first.path}/app.toml" in second.app("up", "-d", status=1, env=elsewhere).stderr
     as_root = roots_host.control("app", "up", "-d", "--file", str(second.path), status=1)
     assert "in use by user" in as_root.stderr
     assert "is not running" in second.app("down").stderr

@@ -399,7 +399,7 @@ def test_logs_are_bounded_and_a_stalled_reader_blocks_nothing(folder, own_host):
     wait_until(lambda: shop.events("listening"), lambda: "the end of the flood")
     stalled.send_signal(signal.SIGCONT)
     stalled.wait_output(" lines were not shown")
-    sizes = [path.stat().st_size for path in own_host.work.glob(".local/state/appswitch/apps/*/flood/logs/*")]
+    sizes = [path.stat().st_size for path in own_host.work.glob(".local/state/appswitch/apps/*/flood/logs/api*")]
     assert len(sizes) == 2
     assert max(sizes) <= MAX_LOG_SIZE
     assert "api | last\n" in shop.app("logs", "--tail", "2").stdout

@@ -3,6 +3,7 @@
 import json
 import os
 import shlex
+import shutil
 import sys
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from appswitch.cli import options
 from appswitch.cli.app import COMMAND
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.options import UsageError
+from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.plan import Plan
 
@@ -65,6 +67,7 @@ def project(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(made.base / "state"))
     monkeypatch.setenv("TOKEN", SECRET)
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    monkeypatch.setattr(state_homes, "_of_account", list)
     return made
 
 
@@ -218,9 +221,11 @@ def test_the_confinement_is_the_folders(project, monkeypatch):
 @pytest.mark.parametrize("text", ["", "[]", '{"version": 2}'])
 def test_damaged_settings_start_nothing(project, text):
     project.up("--sandbox")
-    [file] = project.base.glob("state/appswitch/sandboxes/*")
-    file.write_text(text)
-    assert str(file) in project.refusal()
+    files = list(project.base.glob("state/appswitch/sandboxes/*"))
+    for file in files:
+        file.write_text(text)
+    refusal = project.refusal()
+    assert all(str(file) in refusal for file in files)
 
 
 def test_a_proxy_and_its_password(project):
@@ -248,3 +253,55 @@ def test_mistaken_options(project, monkeypatch):
     assert "from which AppSwitch runs" in project.refusal("--sandbox")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     assert "ordinary user" in project.refusal("--sandbox")
+
+
+def move(project, monkeypatch, name):
+    (project.base / name).parent.mkdir(exist_ok=True)
+    project.path = project.path.rename(project.base / name)
+    monkeypatch.chdir(project.path)
+
+
+def test_the_sandbox_follows_a_moved_folder_with_its_paths(project, monkeypatch):
+    project.write("private/key", SECRET)
+    project.write("mine.txt", "c.example\n")
+    project.up("--sandbox --hide private --egress-allow @mine.txt")
+    move(project, monkeypatch, "store")
+    plan = project.up()
+    assert (plan.sandbox.folder, plan.sandbox.hide) == (str(project.path), (str(project.path / "private"),))
+    project.write("mine.txt", "c.example\nd.example\n")
+    assert "by egress-allow d.example:" in project.refusal()
+    assert project.up("--no-sandbox").sandbox is None
+    assert project.up().sandbox is None
+
+
+def test_a_moved_folder_loses_access_to_the_one_that_it_has_left(project, monkeypatch):
+    move(project, monkeypatch, "top/shop")
+    assert project.up("--sandbox --write ..").sandbox.write == (str(project.base / "top"),)
+    move(project, monkeypatch, "other/shop")
+    assert project.up().sandbox.write == ()
+
+
+def test_a_folder_that_is_made_again_stays_confined_and_so_does_the_moved_one(project, monkeypatch):
+    project.up("--sandbox")
+    moved = project.path.rename(project.base / "moved")
+    shutil.copytree(moved, project.path)
+    monkeypatch.chdir(project.path)
+    assert app_copy.load_running(project.values("")).sandbox
+    move(project, monkeypatch, "moved-again")
+    assert project.up().sandbox
+    assert project.up(f"--file {moved}").sandbox.folder == str(moved)
+
+
+def test_a_new_folder_does_not_inherit_the_sandbox_of_a_removed_one(project):
+    project.up("--sandbox")
+    os.chdir(project.base)
+    shutil.rmtree(project.path)
+    project.path = project.base / "unrelated"  # it usually gets the same inode number
+    project.path.mkdir()
+    project.write("app.toml", '[web]\nrun = "serve"\n')
+    assert project.up("--file unrelated").sandbox is None
+
+
+def test_the_sandbox_cannot_write_the_state_of_another_shell(project, monkeypatch):
+    monkeypatch.setattr(state_homes, "known", lambda *_: [str(project.base / "state"), str(project.path / ".state")])
+    assert f"its own settings in {project.path}/.state" in project.refusal("--sandbox")

@@ -4,7 +4,8 @@ A part is one entry of that file. A copy is one running application, such as tha
 runner, a background process that starts and supervises its parts (`appswitch.features.apps.runner`).
 
 `command` dispatches the subcommands to `start`, `stop`, `view` and `units`. `copy` finds the copy that is meant,
-`request` asks its runner to start parts, and `output` prints their logs. `sandbox` applies `up --sandbox`, and
+and `switches` its switch. `placement` stops the copies that it replaces, and `old_switches` any unreachable switch in
+its way. `request` asks its runner to start parts, and `output` prints their logs. `sandbox` applies `up --sandbox`, and
 `inside` has the subcommands that work in that sandbox.
 """
 

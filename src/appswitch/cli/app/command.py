@@ -27,6 +27,7 @@ _HOST_PORTS = Option(
     many=True,
 )
 _READY_TIMEOUT = Option("--timeout", "TIME", "how long to wait for the parts to be ready (default: 5m)")
+_STOP_TIMEOUT = Option("--timeout", "TIME", "how long to wait for the parts to exit (default: 10s)")
 
 _UP = Subcommand(
     "up",
@@ -48,7 +49,8 @@ _UP = Subcommand(
         "Sandbox options": " ".join(option.name for option in sandbox.OPTIONS),
     },
     details="""
-Without -d, it shows the output until Ctrl-C. Run again, it restarts the parts that have changed.
+Without -d, it shows the output until Ctrl-C. Run again, it restarts the parts that have changed. It replaces the
+folder's copy if that was renamed, has lost its switch, or runs in a folder that was moved or removed.
 
 After --sandbox, all parts and every `app run` in that folder are confined as by `appswitch run --sandbox`. Each of
 its options is remembered until you give it again. `up` then refuses edits that would widen the sandbox. Inside,
@@ -62,8 +64,18 @@ _DOWN = Subcommand(
     "stop the application, or some of its parts",
     stop.down,
     "Stop these parts, or all parts, in the reverse order of their start.",
-    (Option("--timeout", "TIME", "how long to wait for the parts to exit (default: 10s)"),),
-    examples=("", "worker", "--as review.shop"),
+    (Option("--all", "", "stop all your copies of all applications", short="-a"), _STOP_TIMEOUT),
+    examples=("", "worker", "--as review.shop", "--all"),
+)
+_PRUNE = Subcommand(
+    "prune",
+    "",
+    "stop the copies whose folder is gone",
+    stop.prune,
+    "Stop all your copies whose folder was removed or moved, and delete the logs of those whose file is gone.",
+    (_STOP_TIMEOUT,),
+    examples=("",),
+    details="`appswitch app ps --all` marks these copies with (gone).",
 )
 _RESTART = Subcommand(
     "restart",
@@ -110,7 +122,7 @@ _PS = Subcommand(
     "List the parts of this folder's copy, with their states, ports and links.",
     (Option("--all", "", "list all your copies of all applications", short="-a"), OUTPUT),
     examples=("", "--all", "-o json"),
-    details="JSON: [{app, folder, part, name, state, detail, pid, ports, links, focused, localhost}].",
+    details="JSON: [{app, folder, folder_gone, part, name, state, detail, pid, ports, links, focused, localhost}].",
 )
 _FOCUS = Subcommand(
     "focus",
@@ -194,6 +206,7 @@ COMMAND = ParentCommand(
     (
         _UP,
         _DOWN,
+        _PRUNE,
         _RESTART,
         _LOGS,
         _ATTACH,

@@ -1,4 +1,4 @@
-"""Finds the application file, the copy and the switch that an `appswitch app` command refers to.
+"""Finds the application file and the copy that an `appswitch app` command refers to.
 
 A copy is one named, running instance of an application file. Its `StateDir` holds a record of its last known state. Its
 runner is the background process that supervises its parts, the file's entries.
@@ -9,26 +9,21 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Collection, Iterable
 from pathlib import Path
 
+from appswitch.cli.app import switches
 from appswitch.cli.app.sandbox import Confiner, opener_for
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import UsageError, Values
-from appswitch.cli.run import find_or_start_switch
-from appswitch.control import client, paths
+from appswitch.control import paths
 from appswitch.control.errors import SwitchError
-from appswitch.control.paths import RunDir
-from appswitch.control.requests import ReserveNames
-from appswitch.features.apps import session, state
+from appswitch.features.apps import discovery, reconcile, session
+from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.file import document, env_files, loader
-from appswitch.features.apps.host_ports import in_use
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.launch import confine
-from appswitch.model.apps.focus import MAX_REMEMBERED
-from appswitch.model.capabilities import EXCLUSIVE_PORTS, HOST_PORTS, SANDBOX
 from appswitch.model.identity import Refusal, check_name
 
 #: Matches the paths that mean something only to one command, such as those of a shell's `<(…)`.
@@ -57,25 +52,47 @@ def load_running(values: Values) -> Plan:
     file = _require_file(values)
     confiner = Confiner(values, file, _search_start(values))
     name = _chosen_name(values) or confiner.default_name()
-    live = [record.name for copy, record in known_copies(values) if record.file == str(file) and is_live(copy, record)]
-    if live and name not in live and not values.flag("--as"):
-        name = _single_name(live)
+    live = discovery.of_file(live_copies(values), file)
+    if live and not values.flag("--as"):
+        copy, record = _preferred(live, name)[0]
+        origin = discovery.origin_of(copy, record)
+        if not (origin.has_default_name and discovery.is_folder_gone(record, origin)):  # else it is named anew
+            name = record.name
     return _load(values, file, name, confiner)
 
 
 def _load(values: Values, file: Path, name: str, confiner: Confiner) -> Plan:
     """Load a plan and print its warnings. Without --env-file, a running copy keeps the files that it was given."""
-    known = ((copy, record) for copy, record in known_copies(values) if (record.file, record.name) == (str(file), name))
-    running = next((copy for copy, _ in known if copy.has_runner()), None)
+    running = _running_copy(values, file, name)
     notice = None if running or values.flag("--file") else loader.unused_file_message(file, _search_start(values))
     if notice:
         print_stderr(notice)
     files = chosen_env_files(values)
-    if files is None and running and (files := running.read_env_files()) is not None:
+    if files is None and (files := _env_files_of(running, file)) is not None:
         for path in files:
             if _INHERITED_FILE.match(str(path)) or not (os.path.exists(path) or env_files.is_optional(path)):
                 raise SwitchError(f"{name} was started with --env-file {path}, which is gone: give --env-file again")
     return confiner.load(name, environment(), loader.LoadOptions(files, warn, print_stderr))
+
+
+def kept_env_files(values: Values, plan: Plan) -> list[Path] | None:
+    """Return the files of --env-file that the plan has taken from a running copy, or None if it has taken none."""
+    return _env_files_of(_running_copy(values, Path(plan.file), plan.name), Path(plan.file))
+
+
+def _running_copy(values: Values, file: Path, name: str) -> Copy | None:
+    """Return the copy with a runner that `name` continues, which may have been renamed or moved."""
+    running = discovery.of_file([each for each in known_copies(values) if each[0].has_runner()], file)
+    renamed = [] if values.flag("--as") else [each for each in running if discovery.origin_of(*each).has_default_name]
+    return next((each for each in running if each[1].name == name), renamed[0] if renamed else None)
+
+
+def _env_files_of(running: Copy | None, file: Path) -> list[Path] | None:
+    """Return a copy's files of --env-file. Those in its folder have moved with that, to the folder of `file`."""
+    if running is None or (files := running[0].read_env_files()) is None:
+        return None
+    old = Path(running[1].file).parent
+    return [file.parent / path.relative_to(old) if path.is_relative_to(old) else path for path in files]
 
 
 def chosen_env_files(values: Values) -> list[Path] | None:
@@ -106,31 +123,56 @@ def create_folders(plan: Plan, keys: Iterable[str]) -> None:
             raise SwitchError(f"cannot create {part.folder} ({error.strerror}): change the dir of {part.key}") from None
 
 
-def find(values: Values) -> tuple[StateDir, CopyRecord]:
+def find(values: Values) -> Copy:
     """Find the selected copy for a command that starts nothing. This works even if the file is invalid or deleted."""
-    file, name, known = _find_file(values, or_ended=True), _chosen_name(values), known_copies(values)
+    return find_all(values)[0]
+
+
+def find_all(values: Values) -> list[Copy]:
+    """Like `find`, but add the copy's duplicates, which versions up to 0.4.0 may have started."""
+    file, name = _find_file(values, or_ended=True), _chosen_name(values)
+    known = sorted(known_copies(values), key=lambda each: -each[0].saved_at())
     if name is not None:
-        matches = [(copy, record) for copy, record in known if record.name == name]
-        for copy, record in matches:
-            if file is not None and record.file != str(file) and os.path.lexists(record.file):
-                raise SwitchError(f"{copy.name} is a copy of {record.file}: run this command there, or give --file")
+        matches = _named(known, name, file)
+    elif file is not None:
+        matches = discovery.of_file(known, file)
     else:
-        location = file or _search_start(values)
-        matches = [(copy, each) for copy, each in known if location in (Path(each.file), Path(each.file).parent)]
-    live = [(copy, record) for copy, record in matches if is_live(copy, record)]
-    candidates = live or matches
-    if len(candidates) == 1:
-        return candidates[0]
+        start = _search_start(values)
+        matches = [(copy, each) for copy, each in known if start in (Path(each.file), Path(each.file).parent)]
+    live = [each for each in matches if is_live(*each)]
+    if len({record.name for _, record in live or matches}) == 1:
+        return live or matches[:1]
     if name is not None and file is None:
         raise SwitchError(f"no application is called {name}: `appswitch app ps --all` lists those that run")
     file = _require_file(values)
     name = name or loader.default_name(file, opener_for(values, file))
-    for copy, record in candidates:
-        if record.name == name:
-            return copy, record
     if live:
-        _single_name([record.name for _, record in live])  # raises, because several are running
-    return StateDir(run_dirs(values)[0], name, os.environ), CopyRecord(name, str(file), ended=True)
+        return _preferred(live, name)
+    never_started = StateDir(switches.run_dirs(values)[0], name, paths.user_state(os.environ))
+    ended = (each for each in matches if each[1].name == name)
+    return [next(ended, (never_started, CopyRecord(name, str(file), ended=True)))]
+
+
+def _named(known: list[Copy], name: str, file: Path | None) -> list[Copy]:
+    """Return the copies of this name. Raises SwitchError if they belong to another file than the command's."""
+    matches = [(copy, record) for copy, record in known if record.name == name]
+    if file is None:
+        return matches
+    if own := discovery.of_file(matches, file):
+        return own
+    for copy, record in matches:
+        if os.path.lexists(record.file) and not discovery.is_folder_gone(record, discovery.origin_of(copy, record)):
+            raise SwitchError(f"{name} is a copy of {record.file}: run this command there, or give --file")
+    return matches
+
+
+def _preferred(live: list[Copy], default_name: str) -> list[Copy]:
+    """Return those of a file's copies that a command without --as means. Raises SwitchError if that is unclear."""
+    named = [each for each in live if each[1].name == default_name]
+    renamed = [each for each in live if each not in named and discovery.origin_of(*each).has_default_name]
+    if not named and not renamed and len(names := dict.fromkeys(record.name for _, record in live)) > 1:
+        raise SwitchError(f"several copies of this folder are running ({', '.join(names)}): choose one with --as NAME")
+    return [*named, *renamed] or live
 
 
 def current_record(copy: StateDir, saved: CopyRecord) -> CopyRecord:
@@ -142,8 +184,8 @@ def current_record(copy: StateDir, saved: CopyRecord) -> CopyRecord:
 
 
 def not_running_message(values: Values, record: CopyRecord) -> str:
-    """Return the "not running" message. It lists other copies, because this folder may have been moved or renamed."""
-    others = [other.name for copy, other in known_copies(values) if other.name != record.name and is_live(copy, other)]
+    """Return the "not running" message. It lists other copies, because the user may have meant one of those."""
+    others = [other.name for _, other in live_copies(values) if other.name != record.name]
     hint = f"; `appswitch app ps --all` lists {', '.join(others[:5])}" if others else ""
     return f"{record.name} is not running{hint}"
 
@@ -153,74 +195,33 @@ def is_live(copy: StateDir, record: CopyRecord) -> bool:
     return copy.has_runner() or (not record.ended and record.is_of_this_boot)
 
 
-def known_copies(values: Values) -> list[tuple[StateDir, CopyRecord]]:
-    return [copy for run_dir in run_dirs(values) for copy in state.copies(run_dir, os.environ)]
+def known_copies(values: Values) -> list[Copy]:
+    """Return the user's copies under the named switch, or else under all default switches, whether running or not."""
+    return discovery.copies(os.environ, switches.run_dirs(values), other_defaults=not switches.is_named(values))
 
 
-def run_dirs(values: Values) -> list[RunDir]:
-    """Return the run directories of all switches that may hold copies, starting with the one in use now."""
-    option, uid = values.one("--run-dir"), os.geteuid()
-    if named := paths.explicit_run_dir(option, os.environ):
-        return [named]
-    own, system_dir = paths.user_run_dir(os.environ, uid), RunDir(paths.SYSTEM_RUN_DIR)
-    if (connection := client.find(None, os.environ, uid)) is None:
-        return list(dict.fromkeys([own, system_dir]))
-    with connection:
-        return list(dict.fromkeys([connection.run_dir, own, system_dir]))
+def live_copies(values: Values) -> list[Copy]:
+    return [each for each in known_copies(values) if is_live(*each)]
 
 
-def ensure_switch(values: Values, plan: Plan) -> RunDir:
-    """Return the run directory for a copy, and start a switch if needed. A running copy keeps its switch."""
-    try:
-        confine.check_nested()
-    except confine.LaunchError:
-        raise SwitchError(
-            "this command runs under AppSwitch already, so it cannot start parts: run it outside"
-        ) from None
-    running = (copy for copy, record in known_copies(values) if record.digest == plan.digest and copy.has_runner())
-    option = next((copy.run_dir.path for copy in running), values.one("--run-dir"))
-    with find_or_start_switch(option) as switch:
-        needed = {"`appswitch app`": "apps"} | ({"host ports": HOST_PORTS} if in_use(plan) else {})
-        needed |= {"--sandbox": SANDBOX} if plan.sandbox else {}
-        client.require(switch.run_dir, needed)
-        if any(part.has_exclusive_ports for part in plan.parts.values()):
-            try:
-                client.require(switch.run_dir, {"exclusive ports": EXCLUSIVE_PORTS})
-            except client.Unsupported:
-                warn(
-                    "the running switch is too old for exclusive ports, so parts that take the same port share it: run "
-                    "`appswitch up --upgrade`, then restart the application"
-                )
-        _reserve_names(switch.run_dir)
-        return switch.run_dir
-
-
-def check_other_copies(values: Values, plan: Plan) -> None:
-    """Before a folder is confined, raise SwitchError if another copy runs in it."""
+def check_other_copies(values: Values, plan: Plan, replaced: Collection[StateDir]) -> None:
+    """Before a folder is confined, raise SwitchError if another copy runs in it, and will not be replaced."""
     folder = Path(plan.file).parent
-    for copy, record in known_copies(values):
-        if Path(record.file).is_relative_to(folder) and record.digest != plan.digest and is_live(copy, record):
+    leaving = {copy.path for copy in replaced}
+    for copy, record in live_copies(values):
+        record = _relocated(copy, record, folder)
+        if Path(record.file).is_relative_to(folder) and record.digest != plan.digest and copy.path not in leaving:
             raise SwitchError(
                 f"{record.name} runs from {record.file}, which the sandbox could rewrite: stop it first, with "
                 f"`appswitch app down --file {shlex.quote(record.file)} --as {record.name}`"
             )
 
 
-def _reserve_names(run_dir: RunDir) -> None:
-    """Send the names of earlier copies to the switch, or a new one would treat `fix.shop` as a subdomain of `shop`."""
-    records = [record for _, record in state.copies(run_dir, os.environ)]
-    labels = [*(record.name for record in records), *(row.label for record in records for row in record.parts)]
-    names = {label.partition("/")[0] for label in labels}  # "shop" of "shop/api"
-    if subdomains := sorted(name for name in names if "." in name):
-        with suppress(client.Unsupported, client.Refused):  # a switch up to 0.3.0 has no subdomains
-            client.request(run_dir, ReserveNames(names=subdomains[:MAX_REMEMBERED]))
-
-
-def _single_name(names: list[str]) -> str:
-    """Return the only name in the list. Raises SwitchError if there are several."""
-    if len(names) > 1:
-        raise SwitchError(f"several copies of this folder are running ({', '.join(names)}): choose one with --as NAME")
-    return names[0]
+def _relocated(copy: StateDir, record: CopyRecord, folder: Path) -> CopyRecord:
+    """Return a copy's record with the present path of its file, if its folder was moved to `folder`."""
+    file = folder / os.path.basename(record.file)
+    is_here = reconcile.is_same_folder(discovery.origin_of(copy, record).folder, discovery.origin_for(file).folder)
+    return record._replace(file=str(file)) if is_here else record
 
 
 def _chosen_name(values: Values) -> str | None:
@@ -256,20 +257,22 @@ def _find_file(values: Values, *, or_ended: bool = False) -> Path | None:
     if given is not None:
         return path
     name = _chosen_name(values)
+    relocated = ((copy, _relocated(copy, record, path.parent)) for copy, record in known_copies(values))
     known = [
         (copy, record)
-        for copy, record in known_copies(values)
-        if name in (None, record.name) and (record.file == str(path) or _stands_in_for(path, record, name))
+        for copy, record in relocated
+        if name in (None, record.name) and (record.file == str(path) or _stands_in_for(path, copy, record, name))
     ]
     records = [record for copy, record in known if is_live(copy, record)]
     files = {record.file for record in records or [record for _, record in known if or_ended]}
     return Path(files.pop()) if len(files) == 1 else path
 
 
-def _stands_in_for(path: Path, record: CopyRecord, name: str | None) -> bool:
+def _stands_in_for(path: Path, copy: StateDir, record: CopyRecord, name: str | None) -> bool:
     """Return whether a copy was started from another Procfile beside `path`, under `name` or the folder's own."""
     other = Path(record.file)
     if other.parent != path.parent or not loader.is_procfile(other) or not os.path.lexists(other):
         return False
     is_variant = loader.is_procfile(path) or other == loader.development_file(path.parent)
-    return is_variant and record.name == (name or loader.default_name(other))
+    has_name = record.name == (name or loader.default_name(other))
+    return is_variant and (has_name or discovery.origin_of(copy, record).has_default_name)

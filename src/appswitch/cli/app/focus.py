@@ -54,7 +54,7 @@ def warn_of_taken_ports(name: str, observed: readiness.Observation) -> None:
 def _named(values: Values, text: str) -> tuple[StateDir, CopyRecord]:
     """Find a running copy by its name or by its link's, from any folder. Raises SwitchError if there is none."""
     name = text.strip().lower().removeprefix("http://").partition(SUFFIX)[0]
-    live = [(copy, record) for copy, record in app_copy.known_copies(values) if app_copy.is_live(copy, record)]
+    live = app_copy.live_copies(values)
     matches = [each for each in live if each[1].name == name]
     matches = matches or [each for each in live if link_label(each[1].name) == name]
     if len(matches) == 1:

@@ -5,14 +5,13 @@ A part is one entry of the application file, and a copy is one running instance 
 
 from __future__ import annotations
 
-import os
 from contextlib import suppress
 
+from appswitch.cli.app import switches
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
-from appswitch.control.paths import RunDir
 from appswitch.control.requests import ForgetPorts
 from appswitch.features.apps.host_ports import RememberedPorts, added, in_use
 from appswitch.features.apps.plan import Plan
@@ -28,7 +27,7 @@ def chosen(values: Values, plan: Plan) -> HostPorts:
     if (ports := given(values)) is not None:
         return ports
     try:
-        return RememberedPorts(plan.file, os.environ).read()
+        return RememberedPorts(plan.file, switches.state_homes(values)).read()
     except SwitchError as error:
         warn(str(error))
         return ()
@@ -38,18 +37,18 @@ def apply(values: Values, plan: Plan) -> Plan:
     return added(plan, chosen(values, plan))
 
 
-def prepare_up(values: Values, plan: Plan, run_dir: RunDir) -> None:
+def prepare_up(values: Values, plan: Plan, copy: StateDir) -> None:
     """Remember the option and list the ports in use. Raises SwitchError.
 
     If the copy is down, it gives up the ports that the option names, and those of parts that its file no longer has.
     """
-    remembered, named = RememberedPorts(plan.file, os.environ), given(values)
+    remembered, named = RememberedPorts(plan.file, switches.state_homes(values)), given(values)
     if named is not None and plan.sandbox is None:  # a sandbox has its own, apart from the other worktrees
         remembered.write(named)
-    if not StateDir(run_dir, plan.name, os.environ).has_runner():
+    if not copy.has_runner():
         labels = [part.label for part in plan.parts.values()]
         with suppress(client.Unsupported):  # a switch up to 0.3.0 remembers no ports
-            client.request(run_dir, ForgetPorts(file=plan.digest, parts=labels, ports=list(named or ())))
+            client.request(copy.run_dir, ForgetPorts(file=plan.digest, parts=labels, ports=list(named or ())))
     if ports := in_use(plan):
         origin = ""
         with suppress(SwitchError):  # `chosen` has reported it

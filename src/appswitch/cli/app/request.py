@@ -18,9 +18,9 @@ from pathlib import Path
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.output import Printer
+from appswitch.cli.app.placement import Placement, name_in_use_error
 from appswitch.cli.main import print_stderr, warn
 from appswitch.control.errors import SwitchError
-from appswitch.control.paths import RunDir
 from appswitch.features.apps import diagnosis, readiness, state, status
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import Plan
@@ -29,6 +29,7 @@ from appswitch.features.apps.runner import server
 from appswitch.features.apps.session import Session, connect_or_lock
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.features.apps.status import InstanceStatus
+from appswitch.linux.process import procfs
 
 #: A signal repeated within this many seconds is not a second Ctrl-C: npm and timeout(1) forward a duplicate.
 REPEAT_DELAY = 0.25
@@ -64,7 +65,7 @@ class StartRequest:
 
     def __init__(
         self,
-        run_dir: RunDir,
+        placement: Placement,
         plan: Plan,
         keys: list[str],
         *,
@@ -79,7 +80,8 @@ class StartRequest:
         self._restart = list(restart)
         self._for_command = for_command
         self._env_files = env_files
-        self.state = StateDir(run_dir, plan.name, os.environ)
+        self._placement = placement
+        self.state = placement.state
         self.names = [name for key in keys for name in plan.parts[key].instance_names]
         self.errors = Printer(self.names, 2)
         self.has_joined = False  # whether a runner was already up
@@ -93,7 +95,7 @@ class StartRequest:
         follow: Sequence[str] | None = (),
         is_attached: bool = False,
     ) -> Session:
-        """Send the request to the copy's runner, spawning one if needed, and return the session with it.
+        """Stop the replaced copies, send the request to a runner, spawning one if needed, and return the session.
 
         `on_lines` receives the output of the parts in `follow`, or of all parts if that is None. Unless the command
         `is_attached`, a sandbox's runner stays when all parts have ended, so that they can be restarted from inside.
@@ -103,6 +105,9 @@ class StartRequest:
             if not self.is_quiet:
                 on_lines(key, lines)
 
+        if self._placement.replaced:  # nothing is stopped for a copy that cannot start
+            self._check_names(self._placement.without_replaced(self._ask_switch()), distributed=self._distributed)
+        self._placement.make_room()
         phase = Phase.CONNECTING
         while phase is not Phase.ACCEPTED:
             match phase:
@@ -114,6 +119,7 @@ class StartRequest:
                     phase = self._send(follow, linger=not is_attached)
                 case Phase.WAITING:
                     phase = self._wait_for_exit()
+        self._placement.close()
         return self.session
 
     def _connect(self, on_lines: Callable[[str, list[LogLine]], None]) -> Phase:
@@ -137,6 +143,7 @@ class StartRequest:
             session.send("hold")  # keeps the copy up while the command runs
             self.keys = [row.key for row in session.rows if row.state != status.STOPPED]
         else:
+            self._placement.save()
             app_copy.create_folders(self.plan, self.keys)
             if self._env_files is not None or not self.has_joined:
                 self.state.write_env_files(self._env_files)
@@ -163,7 +170,7 @@ class StartRequest:
             stop.stop_leftovers(self.state, record, None, STOP_TIMEOUT)
             observed = self._ask_switch()
         self._check_conflicts(observed, distributed=self._distributed)
-        state.prune(self.state.run_dir, os.environ)
+        state.prune(self.state.run_dir, self.state.home)
 
     def _check_runner(self) -> Phase:
         """Check that the existing runner can be used. If it is exiting, wait for that.
@@ -179,10 +186,7 @@ class StartRequest:
             session.close()
             return Phase.CONNECTING
         if session.file != self.plan.file:
-            raise SwitchError(
-                f"the name {self.plan.name} is in use by {session.file}: give this copy another name with --as NAME, "
-                "or stop that one"
-            )
+            raise name_in_use_error(self.plan.name, session.file)
         if not self._for_command and session.sandbox_digest != self.plan.sandbox_digest:
             print_stderr(f"stopping {self.plan.name} first, because its sandbox has changed")
             if self._env_files is None:  # the plan was loaded with these
@@ -196,13 +200,25 @@ class StartRequest:
             if lost := [row.key for row in rows if row.state == status.DISCONNECTED and row.key in self.keys]:
                 print_stderr(f"restarting the parts that have lost their switch: {', '.join(dict.fromkeys(lost))}")
                 self._restart += lost
+            if stale := self._parts_without_folder():
+                print_stderr(f"restarting the parts whose folder was removed and made again: {', '.join(stale)}")
+                self._restart += stale
         return Phase.SENDING
+
+    def _parts_without_folder(self) -> list[str]:
+        """Return the keys of the requested parts that run in an earlier folder at the path of their own."""
+        folders = {}
+        for row in self.session.rows:
+            with suppress(OSError):
+                if row.pid and row.key in self.keys:
+                    folders[row.key] = os.readlink(f"/proc/{row.pid}/cwd")
+        return [key for key, folder in folders.items() if folder == self.plan.parts[key].folder + procfs.DELETED]
 
     def _ask_switch(self) -> readiness.Observation:
         return readiness.observe(self.state.run_dir, self.plan.digest, readiness.names_of(self.plan))
 
-    def _check_conflicts(self, observed: readiness.Observation, *, distributed: bool) -> None:
-        """Raise SwitchError if the application's names are in use. Skip the parts that run without the runner."""
+    def _check_names(self, observed: readiness.Observation, *, distributed: bool) -> None:
+        """Raise SwitchError if the application's names are in use."""
         if problem := readiness.name_conflict(self.plan, observed):
             raise SwitchError(problem)
         if not distributed and (elsewhere := readiness.names_on_other_hosts(self.plan, observed)):
@@ -213,6 +229,10 @@ class StartRequest:
             raise SwitchError(
                 f"{name} already runs on {', '.join(hosts)}: {advice}, or give this copy another name with --as NAME"
             )
+
+    def _check_conflicts(self, observed: readiness.Observation, *, distributed: bool) -> None:
+        """Like `_check_names`, and skip the parts that run without the runner."""
+        self._check_names(observed, distributed=distributed)
         programs = observed.own_programs(self.plan.digest)
         unmanaged = {program.label: program.pid for program in programs if not program.managed}
         for key in [key for key in self.keys if self.plan.parts[key].label in unmanaged]:

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
-from appswitch.cli.app import host_ports
+from appswitch.cli.app import host_ports, switches
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import Option, UsageError, Values
 from appswitch.control import client
@@ -60,7 +60,7 @@ class Confiner:
         self._values = values
         self._file = file
         self._is_up = is_up
-        self._store = ConfinementStore(os.environ)
+        self._store = ConfinementStore(switches.state_homes(values))
         self._stored = self._find_stored(start)
         self._wanted = self._updated() if is_up else self._stored
         self._added: list[Permission] = []
@@ -125,7 +125,12 @@ class Confiner:
                 f"{confined} is in a sandbox, and {display_path(self._file)} is not its application: use the file of "
                 f"that folder, {advice if is_below else 'or change to the other folder'}"
             )
-        return self._store.read(folder) if self._store.confined_folder(folder) else None
+        if self._store.confined_folder(folder) is None:
+            return None
+        stored = self._store.read(folder)
+        if os.geteuid() != 0:  # root may have the user's HOME, but must not create files there
+            self._store.write(stored)  # a folder that was moved or made again has only one of its two files
+        return stored
 
     def _updated(self) -> Confinement | None:
         """Return the stored confinement, in which each option that is given has replaced its earlier values."""
@@ -204,14 +209,14 @@ class Confiner:
 
 def opener_for(values: Values, file: Path) -> Opener:
     """Return the function with which to open an application file whose plan is not needed. Raises SwitchError."""
-    store = ConfinementStore(os.environ)
+    store = ConfinementStore(switches.state_homes(values))
     folder = store.confined_folder(file.parent)
     return os.open if folder is None else _visible_files(values, store.read(folder).sandbox).opener()
 
 
 def _visible_files(values: Values, sandbox: SandboxSettings) -> files.VisibleFiles:
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, os.geteuid())
-    return files.VisibleFiles(sandbox, os.environ, run_dir.path)
+    return files.VisibleFiles(sandbox, os.environ, run_dir.path, switches.state_homes(values))
 
 
 def _given(values: Values, option: str) -> list[str] | None:

@@ -11,23 +11,23 @@ import signal
 import subprocess
 import time
 from contextlib import closing, suppress
+from pathlib import Path
 from urllib.parse import urlsplit
 
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import host_ports, plain_links, stop
 from appswitch.cli.app.output import Printer
+from appswitch.cli.app.placement import Placement
 from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.control.errors import SwitchError
-from appswitch.control.paths import RunDir
 from appswitch.features.apps import diagnosis, readiness, status
 from appswitch.features.apps.command import become, run_command
 from appswitch.features.apps.keyboard import Keyboard
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import APP_VARIABLE, Plan
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
-from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.model.apps.link_names import link_url
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
@@ -43,26 +43,38 @@ def up(values: Values, args: list[str]) -> int:
     timeout = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT)
     plan, confiner = app_copy.load_with_confiner(values, is_up=True)
     keys = plan.select(args, with_needs=not distributed)
+    placement = Placement(values, plan, "up")
+    keys = _with_replaced_parts(plan, keys, placement, distributed=distributed)
     request = StartRequest(
-        app_copy.ensure_switch(values, plan),
-        plan,
-        keys,
-        distributed=distributed,
-        env_files=app_copy.chosen_env_files(values),
+        placement, plan, keys, distributed=distributed, env_files=_env_files(values, plan, placement)
     )
     if confiner.is_new:
-        _check_unconfined_programs(values, plan, request.state.run_dir)
+        _check_unconfined_programs(values, plan, placement)
     confiner.save(plan.name)
-    host_ports.prepare_up(values, plan, request.state.run_dir)
+    host_ports.prepare_up(values, plan, placement.state)
     if values.flag("--detach"):
         return _start_detached(request, timeout)
     return _start_attached(request, all_parts=not args)
 
 
-def _check_unconfined_programs(values: Values, plan: Plan, run_dir: RunDir) -> None:
+def _with_replaced_parts(plan: Plan, keys: list[str], placement: Placement, *, distributed: bool) -> list[str]:
+    """Add the parts that run in a replaced copy, because naming some parts must not stop the others."""
+    wanted = [key for key in plan.parts if key in keys or key in placement.replaced_keys]
+    return plan.select(wanted, with_needs=not distributed) if wanted and placement.replaced_keys else keys
+
+
+def _env_files(values: Values, plan: Plan, placement: Placement) -> list[Path] | None:
+    """Return the files of --env-file. Without that option, a copy keeps those of the one that it replaces."""
+    chosen = app_copy.chosen_env_files(values)
+    return app_copy.kept_env_files(values, plan) if chosen is None and placement.replaced else chosen
+
+
+def _check_unconfined_programs(values: Values, plan: Plan, placement: Placement) -> None:
     """Raise SwitchError if a folder that is about to be confined has programs that would stay outside the sandbox."""
-    app_copy.check_other_copies(values, plan)
-    for program in readiness.observe(run_dir, plan.digest).own_programs(plan.digest):
+    app_copy.check_other_copies(values, plan, [copy for copy, _ in placement.replaced])
+    digests = {plan.digest, *(record.digest for _, record in placement.replaced)}
+    run_dir = placement.state.run_dir
+    for program in (each for digest in digests for each in readiness.observe(run_dir, digest).own_programs(digest)):
         if not program.managed:
             raise SwitchError(
                 f"{program.label} (pid {program.pid}) would stay outside the sandbox, because systemd, `app exec` or "
@@ -73,10 +85,9 @@ def _check_unconfined_programs(values: Values, plan: Plan, run_dir: RunDir) -> N
 def restart(values: Values, args: list[str]) -> int:
     """Reload the application file, and restart the named parts, or else those that were started on this host."""
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
-    selected, run_dir = plan.select(args), app_copy.ensure_switch(values, plan)
-    copy, record = StateDir(run_dir, plan.name, os.environ), CopyRecord(plan.name, plan.file)
-    if (saved := copy.read()) and saved.digest == plan.digest:
-        record = app_copy.current_record(copy, saved)
+    selected = plan.select(args)
+    placement = Placement(values, plan, "restart")
+    run_dir, record = placement.state.run_dir, placement.previous_record()
     started = {row.key for row in record.parts}
     running = {row.key for row in record.parts if row.state != status.STOPPED}
     if not args:
@@ -93,24 +104,22 @@ def restart(values: Values, args: list[str]) -> int:
                 )
             selected = [key for key in selected if key not in elsewhere]
     keys = plan.select(selected, with_needs=not record.distributed) if selected else []
-    request = StartRequest(
-        run_dir,
-        plan,
-        keys,
-        distributed=record.distributed,
-        restart=selected,
-        env_files=app_copy.chosen_env_files(values),
-    )
+    keys = _with_replaced_parts(plan, keys, placement, distributed=record.distributed)
+    env_files = _env_files(values, plan, placement)
+    request = StartRequest(placement, plan, keys, distributed=record.distributed, restart=selected, env_files=env_files)
     return _start_detached(request, timeout, outlive_foreground=False)
 
 
 def run(values: Values, command: list[str]) -> int:
     """Run a command inside the application. If the application is down, start it for the command's duration."""
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
-    run_dir = app_copy.ensure_switch(values, plan)
-    request = StartRequest(
-        run_dir, plan, plan.select([]), distributed=False, for_command=True, env_files=app_copy.chosen_env_files(values)
-    )
+    placement = Placement(values, plan, "run")
+    run_dir, keys, distributed = placement.state.run_dir, plan.select([]), False
+    if placement.replaced_keys:
+        distributed = placement.previous_record().distributed
+        keys = _with_replaced_parts(plan, [], placement, distributed=distributed) or keys
+    env_files = _env_files(values, plan, placement)
+    request = StartRequest(placement, plan, keys, distributed=distributed, for_command=True, env_files=env_files)
     launch = plan.launch(
         plan.options, _command_folder(plan), app_copy.environment(), plan.env | {APP_VARIABLE: plan.name}
     )
@@ -124,6 +133,8 @@ def run(values: Values, command: list[str]) -> int:
     ):
         become(argv, env)  # systemd already runs the application
     with closing(request.open(lambda _, lines: request.errors.lines(lines))) as session:
+        if placement.replaced_keys:  # the replaced copy would have outlasted this command
+            session.send("keep")
         if signum := request.wait_until_settled(timeout):
             request.release()
             return 128 + signum

@@ -1,4 +1,4 @@
-"""`appswitch app down`: stops the parts of an application, which are the entries of its file.
+"""`appswitch app down` and `prune`: stop the parts of an application, which are the entries of its file.
 
 Normally the application's runner, the process that supervises them, does that. If it has died, this module stops the
 leftover processes itself. A copy is one running application, and `keys` selects some of its parts, or all if None.
@@ -6,16 +6,19 @@ leftover processes itself. A copy is one running application, and `keys` selects
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 
 from appswitch.cli.app import copy as app_copy
+from appswitch.cli.app import switches
 from appswitch.cli.app.output import Printer
-from appswitch.cli.main import print_stderr, warn
-from appswitch.cli.options import Values
+from appswitch.cli.main import print_status, print_stderr, warn
+from appswitch.cli.options import UsageError, Values
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import access, diagnosis, leftovers, plan, readiness, status
+from appswitch.features.apps import access, diagnosis, discovery, leftovers, plan, readiness, state, status
+from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.session import Session, connect_or_lock
@@ -26,23 +29,72 @@ _MAX_TIMEOUT = 86400.0
 
 def down(values: Values, args: list[str]) -> int:
     timeout = values.seconds("--timeout", STOP_TIMEOUT, _MAX_TIMEOUT)
-    copy, record = app_copy.find(values)
-    access.check_caller(copy.run_dir)
-    record = app_copy.current_record(copy, record)
-    keys = select_parts(values, record, args) if args else None
-    is_ours = (stored := copy.read()) is None or stored.digest == record.digest
-    if not (is_ours and app_copy.is_live(copy, record)):
-        print_stderr(app_copy.not_running_message(values, record))
-    if is_ours:
-        if (survivors := _ask_runner(copy, record, keys, timeout)) is None:
-            survivors = stop_without_runner(copy, keys, timeout, record)
-    else:  # another folder's application has taken over the name
+    if values.flag("--all"):
+        if args:
+            raise UsageError("--all stops whole copies: leave out the parts' names")
+        return _stop_all(_all_copies(values, "--all"), timeout, "no application is running")
+    survivors = []
+    for copy, record in app_copy.find_all(values):
+        access.check_caller(copy.run_dir)
+        record = app_copy.current_record(copy, record)
+        keys = select_parts(values, record, args) if args else None
+        if not (_has_name(copy, record) and app_copy.is_live(copy, record)):
+            print_stderr(app_copy.not_running_message(values, record))
+        survivors += stop_copy(copy, record, keys, timeout)
+    return report_survivors(survivors)
+
+
+def prune(values: Values, _: list[str]) -> int:
+    """Stop the copies whose folder is gone, and remove the logs of those whose file is gone."""
+    timeout = values.seconds("--timeout", STOP_TIMEOUT, _MAX_TIMEOUT)
+    copies = _all_copies(values, "prune")
+    gone = [(copy, each) for copy, each in copies if discovery.is_folder_gone(each, discovery.origin_of(copy, each))]
+    exit_code = _stop_all(gone, timeout, "no running copy has lost its folder")
+    for run_dir, home in {(copy.run_dir, copy.home) for copy, _ in app_copy.known_copies(values)}:
+        state.prune(run_dir, home)
+    return exit_code
+
+
+def _all_copies(values: Values, subject: str) -> list[Copy]:
+    """Return the user's running copies. Raises SwitchError if the caller may not control all of them."""
+    for option in filter(values.flag, ("--file", "--as")):
+        raise UsageError(f"{subject} acts on the copies of all folders: leave {option} out")
+    copies = app_copy.live_copies(values)
+    for run_dir in {switches.run_dirs(values)[0], *(copy.run_dir for copy, _ in copies)}:
+        access.check_caller(run_dir)
+    return copies
+
+
+def _stop_all(copies: Sequence[Copy], timeout: float, message_if_none: str) -> int:
+    """Stop these copies, print their names, and return the exit code."""
+    if not copies:
+        return print_stderr(message_if_none)
+    survivors = []
+    for copy, record in copies:
+        survivors += (remaining := stop_copy(copy, record, None, timeout))
+        if not remaining:
+            print_status(f"stopped {record.name} ({os.path.dirname(record.file)})")
+    return report_survivors(survivors)
+
+
+def stop_copy(copy: StateDir, record: CopyRecord, keys: list[str] | None, timeout: float) -> list[int]:
+    """Stop the parts of a copy, with or without its runner. Return the PIDs that survived."""
+    if not _has_name(copy, record):
         survivors = stop_leftovers(copy, record, keys, timeout)
+    elif (answer := _ask_runner(copy, record, keys, timeout)) is not None:
+        survivors = answer
+    else:
+        survivors = stop_without_runner(copy, keys, timeout, record)
     with suppress(SwitchError):
         for program in readiness.observe(copy.run_dir, record.digest).own_programs(record.digest):
             if not program.managed and keys is None and diagnosis.is_part(program):
                 warn(f"{program.label} keeps running (pid {program.pid}): systemd or `appswitch app exec` started it")
-    return report_survivors(survivors)
+    return survivors
+
+
+def _has_name(copy: StateDir, record: CopyRecord) -> bool:
+    """Return False if another folder's application has taken over the copy's name, and so its directory."""
+    return (stored := copy.read()) is None or stored.digest == record.digest
 
 
 def select_parts(values: Values, record: CopyRecord, args: Sequence[str]) -> list[str]:
@@ -100,6 +152,8 @@ def stop_leftovers(copy: StateDir, record: CopyRecord, keys: Collection[str] | N
 
 def report_survivors(pids: Sequence[int]) -> int:
     """Print an error for any processes that could not be stopped, and return the exit code."""
-    if not pids:
-        return 0
-    return print_stderr(f"cannot end the processes {', '.join(map(str, pids))}: they are stuck, or another user's", 1)
+    return print_stderr(survivors_message(pids), 1) if pids else 0
+
+
+def survivors_message(pids: Sequence[int]) -> str:
+    return f"cannot end the processes {', '.join(map(str, pids))}: they are stuck, or another user's"

@@ -15,21 +15,20 @@ from contextlib import suppress
 from pathlib import Path
 
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import host_ports
+from appswitch.cli.app import host_ports, switches
 from appswitch.cli.autostart import own_command
 from appswitch.cli.main import print_status, print_stderr
 from appswitch.cli.options import UsageError, Values
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import readiness, systemd
+from appswitch.features.apps import discovery, readiness, systemd
 from appswitch.features.apps.command import become, run_command
 from appswitch.features.apps.file import procfile
 from appswitch.features.apps.file.document import EXTERNAL, ONCE
 from appswitch.features.apps.plan import Part, Plan, identity_options
 from appswitch.features.apps.readiness import Observation
 from appswitch.features.apps.runner import dependencies, polling
-from appswitch.features.apps.state import StateDir
 from appswitch.linux import storage
 from appswitch.model.options.host_ports import show as show_ports
 from appswitch.text.number import whole
@@ -98,7 +97,7 @@ def _unit_settings(values: Values) -> systemd.UnitSettings:
     user, uid = values.one("--user"), os.geteuid()
     if user is not None and not re.fullmatch(r"\w[\w.-]{0,254}", user, re.ASCII):
         raise UsageError(f"--user takes a user's name or number, not {user[:80]!r}")
-    is_system, run_dir = uid == 0 or user is not None, app_copy.run_dirs(values)[0]
+    is_system, run_dir = uid == 0 or user is not None, switches.run_dirs(values)[0]
     is_named = paths.explicit_run_dir(values.one("--run-dir"), os.environ) is not None
     if is_system and (run_dir.path == paths.SYSTEM_RUN_DIR or not is_named):
         switch, switch_has_unit = ["--switch", "system"], True
@@ -138,7 +137,7 @@ def exec_part(values: Values, args: list[str]) -> int:
     if number is None:
         raise UsageError("--instance takes a number from 1")
     _wait_for_system_switch(values)
-    run_dir = app_copy.ensure_switch(values, plan)
+    run_dir = switches.ensure(values, plan, app_copy.live_copies(values))
     if values.flag("--marker"):
         if part.marker is None:
             raise SwitchError(f"{part.key} no longer needs a marker: export the units again")
@@ -167,9 +166,8 @@ def _wait_for_system_switch(values: Values) -> None:
 
 def _unmet_needs(run_dir: RunDir, plan: Plan, part: Part, observed: Observation) -> list[Part]:
     """Return the dependencies of `part` that are not ready yet."""
-    copy = StateDir(run_dir, plan.name, os.environ)
-    record = copy.read()
-    rows = record.parts if record and record.digest == plan.digest and copy.has_runner() else ()
+    copies = discovery.copies(os.environ, [run_dir], other_defaults=False)
+    rows = next((record.parts for copy, record in copies if record.digest == plan.digest and copy.has_runner()), ())
     return [
         need
         for need in (plan.parts[key] for key in part.needs)

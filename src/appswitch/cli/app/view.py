@@ -18,10 +18,10 @@ from appswitch.cli.app import stop
 from appswitch.cli.app.focus import warn_of_taken_ports
 from appswitch.cli.app.output import Printer, has_color
 from appswitch.cli.app.tables import parts_table
-from appswitch.cli.main import print_result, print_stderr
+from appswitch.cli.main import print_result, print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.output import Row, report, terminal_width
-from appswitch.features.apps import listing, logs
+from appswitch.features.apps import discovery, listing, logs
 from appswitch.features.apps.file.document import EXTERNAL
 from appswitch.features.apps.session import Session
 from appswitch.features.apps.state import CopyRecord, StateDir
@@ -36,7 +36,7 @@ def ps(values: Values, _: list[str]) -> int:
     """List the parts of the selected copy, or with --all of every running copy."""
     columns = COLUMNS
     if values.flag("--all"):
-        copies = [(copy, record) for copy, record in app_copy.known_copies(values) if app_copy.is_live(copy, record)]
+        copies = app_copy.live_copies(values)
         columns = ["app", *columns[:-1], "folder"]
     else:
         copies = [app_copy.find(values)]
@@ -46,6 +46,11 @@ def ps(values: Values, _: list[str]) -> int:
             return print_stderr("no application is running")
         [(_copy, record)] = copies
         return print_stderr(app_copy.not_running_message(values, record))
+    if gone := dict.fromkeys(row["app"] for row in rows if row["folder_gone"]):
+        warn(
+            f"the folder of {', '.join(gone)} was removed or moved: `appswitch app prune` stops such copies, and "
+            "`appswitch app up` in the new folder replaces them"
+        )
     return report_parts(values, rows, columns)
 
 
@@ -53,7 +58,12 @@ def report_parts(values: Values, rows: list[Row], columns: list[str]) -> int:
     """Print the rows of `ps`."""
     if values.one("--output") == "json":
         return _report_columns(values, rows, [])
-    return _report_columns(values, [row | {"focus": _focus_cell(row)} for row in rows], columns)
+    return _report_columns(values, [row | _cells(row) for row in rows], columns)
+
+
+def _cells(row: Row) -> Row:
+    """Return the cells of the table that differ from the JSON row. The state has the mark, because it is never cut."""
+    return {"focus": _focus_cell(row), "state": row["state"] + (" (gone)" if row.get("folder_gone") else "")}
 
 
 def _focus_cell(row: Row) -> str:
@@ -72,7 +82,8 @@ def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
     record = app_copy.current_record(copy, saved)
     if observed := listing.observe(copy.run_dir, record):
         warn_of_taken_ports(record.name, observed)
-    return listing.rows(record, observed, has_runner=copy.has_runner())
+    is_gone = app_copy.is_live(copy, record) and discovery.is_folder_gone(record, discovery.origin_of(copy, record))
+    return listing.rows(record, observed, has_runner=copy.has_runner(), is_folder_gone=is_gone)
 
 
 def show_logs(values: Values, args: list[str]) -> int:

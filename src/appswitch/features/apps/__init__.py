@@ -9,7 +9,8 @@ make that program a part. A background process, the *runner*, starts it when `ru
 then asks the switch who listens (`supervisor/app_query.py`), and `readiness.py` decides from the answer which parts are
 ready.
 
-Later commands find the runner through its directory (`state.py`), and talk to it with `session.py`. If it was killed,
-`leftovers.py` stops its parts. `systemd.py` generates units that run the parts without a runner.
+Later commands find the runner's directory (`state.py`) with `discovery.py`, and talk to it with `session.py`. If it was
+killed, `leftovers.py` stops its parts. `reconcile.py` decides which copies `app up` keeps and replaces, under the lock
+of `folder_lock.py`. `systemd.py` generates units that run the parts without a runner.
 `sandbox/` confines a copy, and `access.py` keeps confined programs from controlling any.
 """

@@ -8,10 +8,9 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file import loader
 from appswitch.features.apps.file.document import EXTERNAL
@@ -48,12 +47,16 @@ def _in_options(options: Iterable[str]) -> HostPorts:
 
 
 class RememberedPorts:
-    """The host ports of the repository that has the application file `file`, or of its folder if there is none."""
+    """The host ports of the repository that has the application file `file`, or of its folder if there is none.
 
-    def __init__(self, file: str, environ: Mapping[str, str]) -> None:
+    They stay in the first of the state `homes` that has them.
+    """
+
+    def __init__(self, file: str, homes: Sequence[str]) -> None:
         self._repository = loader.repository(Path(file).parent)
         name = hashlib.sha256(os.fsencode(self._repository)).hexdigest()[:16]
-        self._path = Path(paths.user_state(environ), "host-ports", f"{name}.json")
+        self._paths = [Path(home, "host-ports", f"{name}.json") for home in homes]
+        self._path = next(filter(os.path.exists, self._paths), self._paths[0])
 
     def read(self) -> HostPorts:
         """Return the ports. Raises SwitchError if the file is damaged."""
@@ -74,7 +77,8 @@ class RememberedPorts:
                 file = storage.File(str(self._path), json.dumps(document).encode(), 0o600)
                 storage.write_all([file], suffix=f".{os.getpid()}")
             else:
-                self._path.unlink(missing_ok=True)
+                for path in filter(os.path.exists, self._paths):
+                    path.unlink(missing_ok=True)
         except OSError as error:
             raise SwitchError(
                 f"cannot remember the host ports in {self._path.parent} ({error.strerror}): fix that, or set "

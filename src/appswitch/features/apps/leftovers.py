@@ -16,7 +16,8 @@ from appswitch.features.apps.process_tree import STEP_INTERVAL, ProcessTree
 from appswitch.features.apps.readiness import ObservedProgram, observe
 from appswitch.features.apps.state import CopyRecord
 from appswitch.features.apps.status import ORPHANED, InstanceStatus
-from appswitch.linux.process import program_processes
+from appswitch.linux.process import own_processes, procfs, program_processes
+from appswitch.model.apps import app_tags
 
 #: Seconds to wait for the switch to notice that programs have exited.
 _REMOVAL_TIMEOUT = 3.0
@@ -64,6 +65,15 @@ def _find_running(run_dir: RunDir, record: CopyRecord) -> list[tuple[InstanceSta
     return list(running.values())
 
 
+def _stop_unreachable_runner(run_dir: RunDir, copy_digest: str, timeout: float) -> None:
+    """Stop a runner whose directory was removed, because it would restart the parts."""
+    with suppress(SwitchError):
+        programs = observe(run_dir, copy_digest).own_programs(copy_digest)
+        for parent in {procfs.parent(program.pid) for program in programs if program.managed}:
+            if parent and procfs.links(parent).get(2, "").endswith(procfs.DELETED):
+                own_processes.terminate(parent, [app_tags.RUNNER], timeout)
+
+
 def stop(
     run_dir: RunDir, record: CopyRecord, keys: Collection[str] | None, timeout: float, report: Callable[[str], None]
 ) -> list[int]:
@@ -71,6 +81,8 @@ def stop(
 
     `report` is called with the name of each instance that has stopped.
     """
+    if keys is None:
+        _stop_unreachable_runner(run_dir, record.digest, timeout)
     graph, survivors = {row.key: row.needs for row in record.parts}, []
     remaining = [(row, tree) for row, tree in _find_running(run_dir, record) if keys is None or row.key in keys]
     pids = {tree.root_pid for _, tree in remaining}

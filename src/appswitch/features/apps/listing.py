@@ -25,7 +25,9 @@ def observe(run_dir: RunDir, record: CopyRecord) -> Observation | None:
     return observed
 
 
-def rows(record: CopyRecord, observed: Observation | None, *, has_runner: bool) -> list[dict[str, Any]]:
+def rows(
+    record: CopyRecord, observed: Observation | None, *, has_runner: bool, is_folder_gone: bool = False
+) -> list[dict[str, Any]]:
     """Return a row for each instance of a copy's parts, with its ports if the switch has answered."""
     ports, localhost = {}, {}
     if observed:
@@ -36,6 +38,7 @@ def rows(record: CopyRecord, observed: Observation | None, *, has_runner: bool) 
         {
             "app": record.name,
             "folder": os.path.dirname(record.file),
+            "folder_gone": is_folder_gone,
             "part": row.name,
             "name": row.label,
             "state": row.state,

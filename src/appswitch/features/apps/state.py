@@ -12,7 +12,7 @@ import json
 import os
 import shutil
 import socket
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -21,9 +21,15 @@ from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.features.apps import plan
+from appswitch.features.apps.reconcile import Origin
 from appswitch.features.apps.status import InstanceStatus
 from appswitch.linux import libc, storage
+from appswitch.linux.folder_id import FolderId
 from appswitch.linux.process import procfs
+
+_RUNNER_LOG = "runner.log"
+#: Every version empties `logs` when it starts a runner, so this file never describes an earlier one.
+_ORIGIN = "logs/origin.json"
 
 
 class CopyRecord(NamedTuple):
@@ -46,11 +52,15 @@ class CopyRecord(NamedTuple):
 
 
 class StateDir:
-    def __init__(self, run_dir: RunDir, name: str, environ: Mapping[str, str]) -> None:
-        self.run_dir, self.name = run_dir, name
-        self.path = _base_dir(run_dir, environ) / name
+    """The directory of the copy `name` under a switch. `home` is the state home (`paths.user_state`) that has it."""
+
+    def __init__(self, run_dir: RunDir, name: str, home: str) -> None:
+        self.run_dir = run_dir
+        self.name = name
+        self.home = os.path.realpath(home)
+        self.path = _base_dir(run_dir, self.home) / name
         self.logs = self.path / "logs"
-        self.runner_log = self.path / "runner.log"
+        self.runner_log = self.path / _RUNNER_LOG
 
     def lock(self) -> int | None:
         """Take the runner's lock and return its descriptor, or None if it is held. Raises SwitchError on I/O errors."""
@@ -114,6 +124,22 @@ class StateDir:
         (self.path / "status.new").write_text(json.dumps(document))
         os.replace(self.path / "status.new", self.path / "status.json")
 
+    def saved_at(self) -> float:
+        """Return the time of the last `write`, or 0."""
+        try:
+            return (self.path / "status.json").stat().st_mtime
+        except OSError:
+            return 0.0
+
+    def write_origin(self, origin: Origin) -> None:
+        """Save what `read_origin` returns. Call this after `listen`. Raises SwitchError."""
+        try:
+            if origin != read_origin(self.path):
+                (self.path / "origin.new").write_text(json.dumps(origin._asdict()))
+                os.replace(self.path / "origin.new", self.path / _ORIGIN)
+        except OSError as error:
+            raise self.unusable_error(error) from None
+
     def read_env_files(self) -> list[Path] | None:
         """Return the files of --env-file with which the copy was started, or None if the option was not given."""
         try:
@@ -139,26 +165,45 @@ class StateDir:
             yield f"/proc/self/fd/{fd}/runner.sock"
 
 
-def copies(run_dir: RunDir, environ: Mapping[str, str]) -> list[tuple[StateDir, CopyRecord]]:
+def read_origin(path: Path) -> Origin | None:
+    """Return how the copy with the directory `path` was started, or None if a version up to 0.4.0 has done that."""
+    try:
+        document = json.loads((path / _ORIGIN).read_bytes())
+        origin = Origin(*(document[field] for field in Origin._fields))
+        return origin._replace(folder=FolderId(*document["folder"]))
+    except (OSError, ValueError, LookupError, TypeError):
+        return None
+
+
+def is_runner_log(path: Path) -> bool:
+    return path.match(f"apps/*/*/{_RUNNER_LOG}")
+
+
+def home_of(path: Path) -> str:
+    """Return the state home that has the directory of a copy."""
+    return str(path.parents[2])
+
+
+def copies(run_dir: RunDir, home: str) -> list[tuple[StateDir, CopyRecord]]:
     """Return this user's copies under a switch, whether running or not."""
     try:
-        states = [StateDir(run_dir, name, environ) for name in sorted(os.listdir(_base_dir(run_dir, environ)))]
+        states = [StateDir(run_dir, name, home) for name in sorted(os.listdir(_base_dir(run_dir, home)))]
     except OSError:
         return []
     return [(state, record) for state in states if (record := state.read())]
 
 
-def prune(run_dir: RunDir, environ: Mapping[str, str]) -> None:
+def prune(run_dir: RunDir, home: str) -> None:
     """Remove the logs of copies that have ended and whose file is gone, such as those of deleted worktrees."""
-    for state, record in copies(run_dir, environ):
+    for state, record in copies(run_dir, home):
         is_over = record.ended or not record.is_of_this_boot
         if is_over and not os.path.lexists(record.file) and (lock := state.lock()) is not None:
             shutil.rmtree(state.path, ignore_errors=True)
             os.close(lock)
 
 
-def _base_dir(run_dir: RunDir, environ: Mapping[str, str]) -> Path:
+def _base_dir(run_dir: RunDir, home: str) -> Path:
     """Return a directory unique to the host and switch: hosts may share a home, and a user may run several switches."""
     machine = procfs.read_text("/etc/machine-id").strip() or socket.gethostname()
     switch = hashlib.sha256(os.fsencode(f"{machine} {os.geteuid()} {os.path.realpath(run_dir.path)}")).hexdigest()
-    return Path(paths.user_state(environ)).absolute() / "apps" / switch[:12]
+    return Path(home, "apps", switch[:12])

@@ -1,4 +1,4 @@
-"""Reads the addresses, routes and multicast groups of a process's network namespace from /proc/PID/net (proc_net(5)).
+"""Reads a network namespace's addresses, routes, multicast groups and listeners from /proc/PID/net (proc_net(5)).
 
 Unlike netlink, these files need no socket in that namespace.
 """
@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import socket
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 #: Every device is a member of this group by itself.
 _ALL_HOSTS = socket.inet_aton("224.0.0.1")
+_TCP_LISTEN = "0A"
 
 
 def has_address(pid: int, address: str) -> bool:
@@ -50,6 +52,22 @@ def parse_memberships(text: str) -> set[tuple[str, bytes]]:
         elif device != "lo" and (group := int(line.split()[0], 16).to_bytes(4, sys.byteorder)) != _ALL_HOSTS:
             found.add((device, group))
     return found
+
+
+def tcp_listeners() -> dict[int, int]:
+    """Map the inode of each listening TCP socket in this process's network namespace to its port."""
+    ports: dict[int, int] = {}
+    for name in ("tcp", "tcp6"):
+        with suppress(FileNotFoundError):  # IPv6 is off
+            rows = map(str.split, _read("self", name).splitlines()[1:])
+            ports |= {int(row[9]): int(row[1].partition(":")[2], 16) for row in rows if row[3] == _TCP_LISTEN}
+    return ports
+
+
+def unix_paths() -> dict[int, str]:
+    """Map the inode of each bound Unix socket in this process's network namespace to its path. Raises OSError."""
+    rows = (line.split(maxsplit=7) for line in _read("self", "unix").splitlines()[1:])
+    return {int(row[6]): row[7] for row in rows if len(row) == 8 and row[6].isdecimal()}
 
 
 def _read(process: int | str, name: str) -> str:

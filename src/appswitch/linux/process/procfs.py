@@ -18,6 +18,8 @@ STAT_SIGIGNORE = 33
 STAT_SIGCATCH = 34
 STAT_ARG_START = 48
 STAT_ARG_END = 49
+#: What the kernel appends to a link in /proc whose file was removed.
+DELETED = " (deleted)"
 _PF_EXITING = 0x4
 _NO_LOGIN = 0xFFFFFFFF
 _MAX_MAP_SIZE = 256 << 10

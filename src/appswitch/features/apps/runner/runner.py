@@ -116,6 +116,11 @@ class Runner:
         start = [key for key in self._instances if key in restart or key in needs]
         self.apply(self.plan, start, restart, self._environment)
 
+    def reconnect(self) -> None:
+        """Restart the running parts under the switch that has replaced theirs."""
+        notices.watch(self._loop, self._run_dir, self.plan.digest, self._on_notice)
+        self.restart({instance.part.key for instance in self._all_instances() if instance.child})
+
     def stop(self, keys: Collection[str] | None, timeout: float) -> None:
         """Stop the parts in `keys`, or all parts if it is None."""
         for instance in self._all_instances():
@@ -342,6 +347,8 @@ class Runner:
         now = time.monotonic()
         self._waits_for_switch = False
         stopping_keys = {stop.key for stop in self.stopper.stops.values()}
+        # A removed part may have been renamed, so its successor must not meet it at its files or ports.
+        is_removing = any(stop.name and stop.key not in self.plan.parts for stop in self.stopper.stops.values())
         launching = sum(bool(inst.child and inst.child.program is None) for inst in self._all_instances())
         local: dict[str, list[InstanceStatus]] = {}
         for key, instances in self._instances.items():  # in dependency order
@@ -351,7 +358,7 @@ class Runner:
                 if instance.state not in (status.WAITING, status.BLOCKED):
                     continue
                 part = instance.part._replace(needs=[need for need in instance.part.needs if need in self.plan.parts])
-                if key in stopping_keys:
+                if key in stopping_keys or is_removing:
                     instance.state = status.WAITING
                 elif wait := dependencies.wait_for_needs(part, self.plan.parts, local, self._observation):
                     self._waits_for_switch |= wait.is_remote

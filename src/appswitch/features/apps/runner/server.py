@@ -8,6 +8,7 @@ The application stops when no command *holds* it any more. Requests are messages
     down     {keys, timeout}; if keys is null, all parts stop and the runner exits
     input    {text}; a typed line, one character for each byte, for one of the parts that the command follows
     allow    {targets, entries, remove}; in a sandbox, changes the allow lists with which these parts restart
+    reconnect   restarts the running parts, because a new switch has replaced theirs
     watch    {follow}; only subscribes to events
 Each command gets `lines` events, and a `status` event after every request and change. A confined program may only
 `watch`, and gets a `refused` event for any other request. `sandbox_requests.py` has the requests that
@@ -91,6 +92,7 @@ class _Server:
         listener.setblocking(False)
         Acceptor(self._loop, listener.fileno(), self._on_accept).start()
         self._sandboxed: dict[CommandConnection, SandboxRequests] = {}
+        self._sandbox_listeners: list[socket.socket] = []
         if plan.sandbox:
             self._listen_to_sandbox(plan.digest)
         self._handle_signals()
@@ -124,11 +126,13 @@ class _Server:
 
     def _listen_to_sandbox(self, copy_digest: str) -> None:
         try:
-            self._sandbox_listener = runner_socket.listen(self._state.run_dir.path, copy_digest)
+            listener = runner_socket.listen(self._state.run_dir.path, copy_digest)
         except OSError as error:
-            self._warning = f"`appswitch app` will not work inside the sandbox: {error.strerror}"
+            if not self._sandbox_listeners:  # otherwise an earlier one has the address
+                self._warning = f"`appswitch app` will not work inside the sandbox: {error.strerror}"
         else:
-            Acceptor(self._loop, self._sandbox_listener.fileno(), self._on_sandbox_accept).start()
+            self._sandbox_listeners.append(listener)
+            Acceptor(self._loop, listener.fileno(), self._on_sandbox_accept).start()
 
     def _handle_signals(self) -> None:
         """Shut down on termination signals. Also reset ignored and blocked signals, which parts must not inherit."""
@@ -192,6 +196,10 @@ class _Server:
             case {"op": "allow", "targets": targets, "entries": entries, "remove": remove} if runner.plan.sandbox:
                 with suppress(ValueError):  # the list would be too long
                     runner.replace_options(lists.changed(runner.plan, targets, entries, remove=remove))
+            case {"op": "reconnect"} if not self._is_ending:
+                if runner.plan.sandbox:  # the address depends on the run directory's inode
+                    self._listen_to_sandbox(runner.plan.digest)
+                runner.reconnect()
             case {"op": "hold"}:
                 client.holds = client.lingers = True
             case {"op": "keep"}:
@@ -240,6 +248,7 @@ class _Server:
             "ended": ended,
             "input": True,
             "prompts": runner.prompts(),
+            "reconnect": True,
             "sandbox": runner.plan.sandbox_digest,
             "survivors": runner.stopper.survivors[:],
         }

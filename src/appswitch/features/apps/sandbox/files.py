@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import product
 from pathlib import Path
 
-from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file.reading import Opener, display_path
 from appswitch.features.apps.sandbox.settings import SandboxSettings
@@ -21,9 +21,14 @@ from appswitch.text import command_line
 
 
 class VisibleFiles:
-    """Knows which of the host's files a sandbox would see. Raises SwitchError if the sandbox could not start."""
+    """Knows which of the host's files a sandbox would see. Raises SwitchError if the sandbox could not start.
 
-    def __init__(self, sandbox: SandboxSettings, environ: Mapping[str, str], run_dir: str) -> None:
+    `homes` has the real paths of the user's state homes.
+    """
+
+    def __init__(
+        self, sandbox: SandboxSettings, environ: Mapping[str, str], run_dir: str, homes: Sequence[str]
+    ) -> None:
         self._sandbox = sandbox
         _check_stored_paths(sandbox)
         values = command_line.parse(NEEDED_OPTIONS, sandbox.options(sandbox.folder))
@@ -32,7 +37,7 @@ class VisibleFiles:
             self._layout = Survey(SandboxRequest(values), dict(environ), "", run_dir, sandbox.folder).layout
         except SandboxError as error:
             raise SwitchError(str(error)) from None
-        _check_own_files(sandbox, environ)
+        _check_own_files(sandbox, homes)
 
     def opener(self, chosen: Iterable[str] = ()) -> Opener:
         """Return a function that opens only files that the sandbox can read, and raises SwitchError for others.
@@ -105,10 +110,9 @@ def _check_stored_paths(sandbox: SandboxSettings) -> None:
                 )
 
 
-def _check_own_files(sandbox: SandboxSettings, environ: Mapping[str, str]) -> None:
+def _check_own_files(sandbox: SandboxSettings, homes: Sequence[str]) -> None:
     """Raise SwitchError if the sandbox could change what confines it."""
-    state = os.path.realpath(paths.user_state(environ))
-    for folder in sandbox.writable:
+    for folder, state in product(sandbox.writable, homes):
         if contains(folder, state) or contains(state, folder):
             raise SwitchError(
                 f"the sandbox could write {folder}, and so change its own settings in {state}: use a project's folder, "

@@ -1,6 +1,7 @@
 """Stores the confinement of an application's folder in the user's state directory, where no sandbox can write.
 
-It belongs to the folder, because a confined program can change the file's name and the copy's.
+It belongs to the folder, because a confined program can change the file's name and the copy's. It is stored twice:
+under the folder's path, for a folder that is made again there, and under its identity, which follows a move.
 """
 
 from __future__ import annotations
@@ -9,15 +10,15 @@ import hashlib
 import json
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from appswitch import formats
-from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.sandbox.permissions import Permission
 from appswitch.features.apps.sandbox.settings import SandboxSettings
-from appswitch.linux import storage
+from appswitch.linux import folder_id, storage
 from appswitch.model.options import host_ports
 from appswitch.model.options.host_ports import HostPorts
 
@@ -40,58 +41,94 @@ class Confinement(NamedTuple):
         options = [f"{option}={value}" for option, value in values.items() if value]
         return [*options, "--egress-report"] if self.egress_report else options
 
+    def moved_to(self, folder: Path) -> Confinement:
+        """Return the confinement after its folder was moved. The paths inside that folder follow it.
+
+        Access to a folder that it has left ends, because another worktree may be at that path by now.
+        """
+        old = self.sandbox
+
+        def moved(path: str) -> str:
+            return str(folder / Path(path).relative_to(old.folder)) if Path(path).is_relative_to(old.folder) else path
+
+        def was_left(path: str) -> bool:
+            return Path(path) in Path(old.folder).parents and not folder.is_relative_to(path)
+
+        read, write = (tuple(moved(path) for path in paths if not was_left(path)) for paths in (old.read, old.write))
+        hide = tuple(map(moved, old.hide))
+        return self._replace(
+            sandbox=old._replace(folder=str(folder), read=read, write=write, hide=hide),
+            egress_allow=tuple(f"@{moved(each[1:])}" if each.startswith("@") else each for each in self.egress_allow),
+        )
+
 
 class ConfinementStore:
-    def __init__(self, environ: Mapping[str, str]) -> None:
-        self._directory = Path(paths.user_state(environ), "sandboxes")
+    """The confinements in all of a user's state `homes`. New ones go into the first. The methods raise SwitchError."""
+
+    def __init__(self, homes: Sequence[str]) -> None:
+        self._directories = [Path(home, "sandboxes") for home in homes]
 
     def confined_folder(self, path: Path) -> Path | None:
-        """Return the nearest confined folder at or above a real path. Raises SwitchError if that cannot be told."""
-        for folder in (path, *path.parents):
-            try:
-                self._file(folder).lstat()
-            except (FileNotFoundError, NotADirectoryError):
-                continue
-            except OSError as error:
-                if os.path.isdir(self._directory):  # otherwise this user cannot have stored any
-                    raise self._error("read", error) from None
-            else:
-                return folder
-        return None
+        """Return the nearest confined folder at or above a real path."""
+        return next((folder for folder in (path, *path.parents) if self._files(folder)), None)
 
     def read(self, folder: Path) -> Confinement:
-        """Return the confinement of a confined folder. Raises SwitchError if it is damaged or of a later version."""
+        """Return the confinement of a confined folder, which may be damaged or of a later version."""
+        files = self._files(folder) or [self._directories[0] / _file_names(folder)[0]]
         try:
-            return _decode(json.loads(self._file(folder).read_bytes()), str(folder))
+            return _decode(json.loads(files[0].read_bytes())).moved_to(folder)
         except (OSError, ValueError, LookupError, TypeError, AttributeError):
             raise SwitchError(
-                f"the sandbox of {folder} cannot be read from {self._file(folder)}, which is damaged or of a later "
-                "version: remove that file, and run `appswitch app up --sandbox` with all its options"
+                f"the sandbox of {folder} cannot be read, because its settings are damaged or of a later version: "
+                f"remove {' and '.join(map(str, files))}, and run `appswitch app up --sandbox` with all its options"
             ) from None
 
     def write(self, confinement: Confinement) -> None:
-        """Replace a folder's confinement. Raises SwitchError."""
-        path = self._file(Path(confinement.sandbox.folder))
-        try:
-            file = storage.File(str(path), json.dumps(_encode(confinement), indent=2).encode(), 0o600)
-            storage.write_all([file], suffix=f".{os.getpid()}")
-        except OSError as error:
-            raise self._error("store", error) from None
+        """Store a folder's confinement under its present path and identity, unless it is there already."""
+        folder = Path(confinement.sandbox.folder)
+        data = json.dumps(_encode(confinement), indent=2).encode()
+        for directory in {file.parent for file in self._files(folder)} or self._directories[:1]:
+            paths = [directory / name for name in _file_names(folder)]
+            try:
+                outdated = [path for path in paths if not path.exists() or path.read_bytes() != data]
+                storage.write_all([storage.File(str(path), data, 0o600) for path in outdated], suffix=f".{os.getpid()}")
+            except OSError as error:
+                raise _error("store", directory, error) from None
 
     def remove(self, folder: Path) -> None:
-        """End a folder's confinement. Raises SwitchError."""
-        try:
-            storage.remove_durably(str(self._file(folder)))
-        except OSError as error:
-            raise self._error("remove", error) from None
+        """End a folder's confinement."""
+        for file in self._files(folder):
+            try:
+                storage.remove_durably(str(file))
+            except OSError as error:
+                raise _error("remove", file.parent, error) from None
 
-    def _file(self, folder: Path) -> Path:
-        return self._directory / f"{hashlib.sha256(os.fsencode(folder)).hexdigest()[:32]}.json"
+    def _files(self, folder: Path) -> list[Path]:
+        """Return the files that confine a folder. The one that applies comes first: by identity, then the newest."""
+        ranks = {}
+        for rank, name in enumerate(_file_names(folder)):
+            for directory in self._directories:
+                try:
+                    ranks[directory / name] = rank, -(directory / name).lstat().st_mtime
+                except (FileNotFoundError, NotADirectoryError):
+                    continue
+                except OSError as error:
+                    if os.path.isdir(directory):  # otherwise this user cannot have stored any
+                        raise _error("read", directory, error) from None
+        return sorted(ranks, key=ranks.__getitem__)
 
-    def _error(self, action: str, error: OSError) -> SwitchError:
-        return SwitchError(
-            f"cannot {action} the sandbox's settings in {self._directory} ({error.strerror}): fix that folder"
-        )
+
+def _file_names(folder: Path) -> list[str]:
+    """Return the file names for a folder's identity and for its path."""
+    keys = [os.fsencode(folder)]
+    with suppress(OSError):
+        if (identity := folder_id.of(folder)).handle:  # an inode number alone may pass to an unrelated folder
+            keys.insert(0, json.dumps(identity).encode())
+    return [f"{hashlib.sha256(key).hexdigest()[:32]}.json" for key in keys]
+
+
+def _error(action: str, directory: Path, error: OSError) -> SwitchError:
+    return SwitchError(f"cannot {action} the sandbox's settings in {directory} ({error.strerror}): fix that folder")
 
 
 def _encode(confinement: Confinement) -> dict[str, object]:
@@ -107,10 +144,12 @@ def _encode(confinement: Confinement) -> dict[str, object]:
     }
 
 
-def _decode(document: Mapping[str, Any], folder: str) -> Confinement:
-    if (document["version"], document["folder"]) != (formats.SANDBOX_FILE, folder):
-        raise ValueError("it has another version or folder")
-    egress_proxy, password_file = _strings([document["egress_proxy"], document["password_file"]])
+def _decode(document: Mapping[str, Any]) -> Confinement:
+    if document["version"] != formats.SANDBOX_FILE:
+        raise ValueError("it has another version")
+    folder, egress_proxy, password_file = _strings(
+        [document["folder"], document["egress_proxy"], document["password_file"]]
+    )
     return Confinement(
         SandboxSettings(folder, *(_strings(document[field]) for field in SandboxSettings._fields[1:])),
         _strings(document["egress_allow"]),

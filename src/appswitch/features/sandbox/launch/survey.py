@@ -108,6 +108,7 @@ class Survey:
         defaults = {"XDG_STATE_HOME": ".local/state", "XDG_CONFIG_HOME": ".config"}
         bases = [self._environment.get(name) or f"{self.home}/{default}" for name, default in defaults.items()]
         bases.append(self._environment.get("XDG_RUNTIME_DIR") or f"/run/user/{os.geteuid()}")
+        bases.append(f"{self.home}/.local/state")  # commands read this one even if XDG_STATE_HOME is set
         user_folders = [f"{base}/appswitch" for base in bases]
         for path in (run_dir, f"/tmp/appswitch-{os.geteuid()}", *user_folders, *_SYSTEM_SWITCH_FOLDERS):
             if os.path.isdir(path):

@@ -1,0 +1,152 @@
+"""Finds a user's copies, whichever shell has started them, and tells what has become of their folders and switches.
+
+A copy's directory (`state.py`) is in the state home of the shell that started it. Other shells find it through the
+recorded state homes, and through its runner, whose standard error is a file in that directory in all releases.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from appswitch.control import client, paths, state_homes
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.features.apps import readiness, reconcile, state
+from appswitch.features.apps.file import loader
+from appswitch.features.apps.reconcile import Existing, Origin
+from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.linux import folder_id
+from appswitch.linux.folder_id import FolderId
+from appswitch.linux.process import own_processes, procfs
+from appswitch.model.apps import app_tags
+
+Copy = tuple[StateDir, CopyRecord]
+
+
+def homes(environ: Mapping[str, str], run_dirs: Sequence[RunDir]) -> list[str]:
+    """Return all state homes of this user that can be found, starting with that of `environ`."""
+    return _homes(environ, run_dirs, _runners())
+
+
+def copies(environ: Mapping[str, str], run_dirs: Sequence[RunDir], *, other_defaults: bool) -> list[Copy]:
+    """Return this user's copies under these switches, whether running or not.
+
+    With `other_defaults`, add the running copies of switches that were the default in another environment.
+    """
+    runners = _runners()
+    if other_defaults:
+        run_dirs = [*run_dirs, *filter(None, (_default_switch(pid, path) for path, pid in runners.items()))]
+    found: dict[Path, Copy] = {}
+    for home in _homes(environ, run_dirs, runners):
+        for run_dir in run_dirs:
+            for copy, record in state.copies(run_dir, home):
+                found.setdefault(copy.path, (copy, record))
+    return list(found.values())
+
+
+def of_file(candidates: Sequence[Copy], file: Path) -> list[Copy]:
+    """Return those of the copies that run this file, under any name, and even if it was moved or renamed."""
+    origin = origin_for(file)
+    return [each for each in candidates if reconcile.runs_file(describe(*each, file), str(file), origin)]
+
+
+def describe(copy: StateDir, record: CopyRecord, file: Path) -> Existing:
+    """Return what the files tell of a copy, for a command on `file`. Neither its runner nor its switch is asked."""
+    origin = origin_of(copy, record)
+    return Existing(
+        record.name,
+        record.file,
+        origin,
+        is_folder_gone=is_folder_gone(record, origin),
+        is_file_gone=not os.path.lexists(file.with_name(os.path.basename(record.file))),
+    )
+
+
+def origin_for(file: Path) -> Origin:
+    """Return those fields of a new copy's origin that depend on its file alone."""
+    folder = None
+    with suppress(OSError):
+        folder = folder_id.of(file.parent)
+    return Origin("", folder, has_default_file=loader.locate(file.parent) == file)
+
+
+def origin_of(copy: StateDir, record: CopyRecord) -> Origin:
+    """Return how a copy was started. Versions up to 0.4.0 do not store that, so their processes are inspected."""
+    if (origin := state.read_origin(copy.path)) is not None:
+        return origin._replace(run_dir=copy.run_dir.path)
+    if record.ended or (pid := _runners().get(copy.path)) is None:
+        return Origin(copy.run_dir.path)
+    return Origin(copy.run_dir.path, _folder_of_parts(record), has_default_name=not _has_option(pid, "--as"))
+
+
+def is_folder_gone(record: CopyRecord, origin: Origin) -> bool:
+    """Return whether a copy's folder was removed, moved or replaced. One that cannot be inspected is not gone."""
+    try:
+        current = folder_id.of(os.path.dirname(record.file))
+    except OSError as error:
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return origin.folder is not None and not origin.folder.matches(current)
+
+
+def is_cut_off(copy: StateDir, record: CopyRecord) -> bool:
+    """Return whether a copy has lost its switch for good, as after a logout."""
+    try:
+        if not client.is_up(copy.run_dir, uid=os.geteuid()):
+            return not os.path.isdir(copy.run_dir.standby)
+        known = {program.pid for program in readiness.observe(copy.run_dir, record.digest).own_programs(record.digest)}
+    except SwitchError:  # the switch is busy or restarting
+        return False
+    registered = {row.pid for row in record.parts if row.pid and row.namespace and not procfs.is_exiting(row.pid)}
+    return bool(registered) and not registered & known
+
+
+def _homes(environ: Mapping[str, str], run_dirs: Sequence[RunDir], runners: Mapping[Path, int]) -> list[str]:
+    return list(dict.fromkeys([*state_homes.known(environ, run_dirs), *map(state.home_of, runners)]))
+
+
+def _runners() -> dict[Path, int]:
+    """Map the directory of each copy that has a runner to the runner's pid."""
+    found = {}
+    for pid in own_processes.find([app_tags.RUNNER]):
+        with suppress(OSError):
+            log = Path(os.readlink(f"/proc/{pid}/fd/2"))
+            if state.is_runner_log(log) and os.path.samefile(log, f"/proc/{pid}/fd/2"):
+                found[log.parent] = pid
+    return found
+
+
+def _default_switch(pid: int, path: Path) -> RunDir | None:
+    """Return the run directory of the runner whose copy has the directory `path`, unless the user has named it."""
+    if (origin := state.read_origin(path)) is not None:
+        return RunDir(origin.run_dir) if origin.has_default_switch else None
+    with suppress(OSError):  # a runner is a fork of the command, and so has its environment
+        environ = dict(entry.partition("=")[::2] for entry in procfs.environment(pid))
+        is_named = environ.get(paths.RUN_DIR_VARIABLE) or _has_option(pid, "--run-dir")
+        if not is_named and os.path.isabs(runtime_dir := environ.get("XDG_RUNTIME_DIR", "")):
+            return RunDir(f"{runtime_dir}/appswitch")
+    return None
+
+
+def _has_option(pid: int, option: str) -> bool:
+    """Return whether the command that has started a runner had this option."""
+    words = procfs.command(pid)
+    return any(word.partition("=")[0] == option for word in words[: words.index("--") if "--" in words else None])
+
+
+def _folder_of_parts(record: CopyRecord) -> FolderId | None:
+    """Return the identity of the folder in which a copy was started, judging by the current folders of its parts."""
+    folder, file_name = os.path.split(record.file)
+    for pid in (row.pid for row in record.parts if row.pid and "/" not in row.key):  # included ones run elsewhere
+        with suppress(OSError):
+            current = Path(os.readlink(f"/proc/{pid}/cwd").removesuffix(procfs.DELETED))
+            places = [current, *current.parents]
+            if Path(folder) in places:
+                return folder_id.of(f"/proc/{pid}/cwd" + "/.." * places.index(Path(folder)))
+            if not os.path.lexists(folder) and os.stat(f"/proc/{pid}/cwd").st_nlink:  # it was moved
+                for place in places:
+                    if os.path.lexists(place / file_name):
+                        return folder_id.of(place)
+    return None

@@ -1,0 +1,123 @@
+"""Decides what `app up` does with the copies that run or were left behind. This module does no I/O.
+
+A *copy* is one running application. The command ends with exactly one copy of its file and name: it keeps a copy that
+fits, and replaces those that stand for the same application but no longer fit. All others are left alone.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from enum import Enum
+from typing import NamedTuple
+
+from appswitch.linux.folder_id import FolderId
+
+
+class Origin(NamedTuple):
+    """How a copy was started. It is stored as origin.json, whose keys are these field names."""
+
+    run_dir: str
+    folder: FolderId | None = None  # the identity of its file's folder, if that is known
+    has_default_switch: bool = False  # neither --run-dir nor APPSWITCH_RUN_DIR was given
+    has_default_name: bool = False  # --as was not given
+    has_default_file: bool = False  # its file is the one that the folder has without --file
+    is_sandboxed: bool = False
+
+
+class Target(NamedTuple):
+    """The copy that a command asks for. `origin.run_dir` is the switch that a new copy would get."""
+
+    name: str
+    file: str
+    origin: Origin
+    may_leave_sandbox: bool = False  # --no-sandbox was given
+
+
+class Existing(NamedTuple):
+    """A copy that runs, or whose runner was killed and may have left parts behind."""
+
+    name: str
+    file: str
+    origin: Origin
+    has_runner: bool = True
+    is_folder_gone: bool = False  # its path leads to no folder, or to another one
+    is_file_gone: bool = False  # the target's folder has no file of that name
+    is_cut_off: bool = False  # its switch is gone or unreachable, and the next one cannot adopt its parts
+
+
+class Reason(Enum):
+    """Why a copy is replaced. The values complete a message."""
+
+    MOVED = "its folder was moved"
+    FOLDER_GONE = "the folder in which it was started is gone"
+    OTHER_FILE = "the folder has another application file now"
+    RENAMED = "the application was renamed"
+    CUT_OFF = "it has lost its switch"
+    KILLED = "its runner was killed"
+    DUPLICATE = "it runs twice"
+
+
+class Decision(NamedTuple):
+    """What to do, by positions in the list of existing copies. With a `refusal`, nothing may be done."""
+
+    keep: int | None
+    replace: dict[int, Reason]
+    refusal: str = ""
+
+
+def decide(target: Target, copies: Sequence[Existing]) -> Decision:
+    """Return the copy to keep, if any, and those to stop before the target's parts start."""
+    own = [index for index, copy in enumerate(copies) if _stands_for(copy, target)]
+    for copy in (copies[index] for index in own):
+        would_leave_sandbox = copy.origin.is_sandboxed and not target.origin.is_sandboxed
+        if would_leave_sandbox and not target.may_leave_sandbox:
+            refusal = (
+                f"{copy.name} runs in a sandbox, whose settings this folder does not have: run `appswitch app up` "
+                "with --sandbox and its options, or with --no-sandbox"
+            )
+            return Decision(None, {}, refusal)
+    replace = {index: reason for index in own if (reason := _misfit(copies[index], target))}
+    fitting = sorted(
+        (index for index in own if index not in replace),
+        key=lambda index: (not copies[index].has_runner, copies[index].origin.run_dir != target.origin.run_dir),
+    )
+    replace |= {index: Reason.DUPLICATE if copies[index].has_runner else Reason.KILLED for index in fitting[1:]}
+    return Decision(fitting[0] if fitting else None, replace)
+
+
+def is_same_folder(one: FolderId | None, other: FolderId | None) -> bool:
+    return one is not None and other is not None and one.matches(other)
+
+
+def runs_file(copy: Existing, file: str, origin: Origin) -> bool:
+    """Return whether a copy is one of this file, under any name, and even if the folder or the file was renamed."""
+    if os.path.dirname(copy.file) != os.path.dirname(file) and not is_same_folder(copy.origin.folder, origin.folder):
+        return False
+    return (
+        os.path.basename(copy.file) == os.path.basename(file)
+        or copy.is_file_gone
+        or (copy.origin.has_default_file and origin.has_default_file)
+    )
+
+
+def _stands_for(copy: Existing, target: Target) -> bool:
+    """Return whether a copy is the target's application, under its present name and path or earlier ones."""
+    if copy.name == target.name:
+        return copy.is_folder_gone or runs_file(copy, target.file, target.origin)
+    has_default_names = copy.origin.has_default_name and target.origin.has_default_name
+    return has_default_names and runs_file(copy, target.file, target.origin)
+
+
+def _misfit(copy: Existing, target: Target) -> Reason | None:
+    """Return why a copy of the target's application cannot be kept, or None if it can."""
+    has_other_path = os.path.dirname(copy.file) != os.path.dirname(target.file)
+    checks = (
+        (has_other_path and is_same_folder(copy.origin.folder, target.origin.folder), Reason.MOVED),
+        (copy.is_folder_gone, Reason.FOLDER_GONE),
+        (copy.file != target.file, Reason.OTHER_FILE),
+        (copy.name != target.name, Reason.RENAMED),
+        (copy.is_cut_off, Reason.CUT_OFF),
+        (not copy.has_runner and copy.origin.run_dir != target.origin.run_dir, Reason.KILLED),
+    )
+    return next((reason for applies, reason in checks if applies), None)

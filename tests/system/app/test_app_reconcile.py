@@ -1,0 +1,128 @@
+"""`app up` ends with one copy after renames, moves and logouts, and from any shell. test_app_model.py mixes these."""
+
+import json
+import shutil
+
+import pytest
+
+from support import modes
+from support.program import wait_until
+from support.released import Versions
+from system.app.workstation import workstation
+
+__all__ = ["workstation"]
+
+pytestmark = pytest.mark.slow
+
+
+def test_rename_app(workstation):
+    shop = workstation.write(workstation.home / "shop")
+    (shop / "chosen.env").write_text("CHOSEN=yes\n")
+    workstation.app("up -d --env-file chosen.env", shop)
+    workstation.app("up -d web", workstation.write(workstation.home / "other", "taken", lock="other"))
+    before = workstation.parts()
+
+    workstation.write(shop, "taken")
+    assert "the name taken is in use" in workstation.app("up -d", shop, status=1).stderr
+    assert workstation.parts() == before
+
+    workstation.write(shop, "store")
+    assert "stopping shop first, because the application was renamed" in workstation.app("up -d web", shop).stderr
+    assert workstation.apps() == ["store", "store", "taken"]
+
+    workstation.write(shop, "store", job="worker")
+    workstation.app("up -d", shop)
+    [web, worker, _] = workstation.parts()
+    assert (web.key, worker.key) == ("web", "worker")
+    with open(f"/proc/{worker.pid}/environ") as environ:
+        assert "CHOSEN=yes" in environ.read()
+
+
+def test_shell_without_runtime_dir(workstation):
+    shop = workstation.write(workstation.home / "shop")
+    shells = ("login", "other-state")
+    commands = [workstation.start([workstation.command, "app", "up", "-d"], shop, shell) for shell in shells]
+    assert [command.wait() for command in commands] == [0, 0], list(map(str, commands))
+    before = workstation.parts()
+    assert len(before) == 2
+
+    workstation.app("up -d", shop, "other-home")
+    assert workstation.parts() == before
+    for env in ({}, {"APPSWITCH_WITHOUT": "launcher"}):
+        workstation.run([workstation.command, "run", "--", "getent", "hosts", "shop"], shell="cron", env=env)
+    assert workstation.app(f"ps --all -o json --run-dir {workstation.home}/run").stdout.strip() == "[]"
+
+    workstation.kill_runner("shop")
+    workstation.app("down", shop, "other-home")
+    assert workstation.parts() == []
+
+
+def test_up_after_logout(workstation):
+    one, two = (workstation.write(workstation.home / name, name, lock=name) for name in ("one", "two"))
+    for folder in (one, two):
+        workstation.app("up -d web", folder)
+    workstation.log_out()
+    findings = json.loads(workstation.run([workstation.command, "doctor", "-o", "json"], status=1).stdout)
+    [finding] = [each for each in findings if each["check"] == "unreachable"]
+    assert (finding["state"], finding["text"].endswith("it still listens on 8000")) == ("problem", True)
+
+    assert "restarting two too" in workstation.app("up -d web", one).stderr
+    assert workstation.page("one") == "one 1"
+    wait_until(lambda: workstation.page("two") == "two 1", lambda: "the other copy's link")
+    assert workstation.apps() == ["one", "two"]
+
+    shutil.rmtree(workstation.home / ".local/state")  # the runners cannot be reached any more
+    workstation.app("down", one)
+    assert workstation.apps() == ["two"]
+
+
+def test_worktree_made_again(workstation):
+    review, moved = workstation.home / "review", workstation.home / "moved"
+    workstation.git(f"worktree add --detach {review}")
+    workstation.app("up -d web", workstation.write(review))
+    workstation.git(f"worktree remove --force {review}")
+    workstation.git(f"worktree add --detach {review}")
+    workstation.app("up -d web", workstation.write(review))
+    assert [part.folder for part in workstation.parts()] == [str(review)]
+
+    workstation.app("up -d web", workstation.write(workstation.home / "shop", lock="shop"))
+    workstation.git(f"worktree move {review} {moved}")
+    assert [(row["app"], row["folder_gone"]) for row in workstation.ps("", moved)] == [("review.shop", True)]
+    assert workstation.app("ps --all").stdout.count("(gone)") == 1
+    confined = [workstation.command, "run", "--egress-allow", "a.example", "--", workstation.command, "app"]
+    for words in (["prune"], ["down", "--all"]):
+        assert "cannot control an application" in workstation.run([*confined, *words], status=1).stderr
+    assert workstation.app("prune", shell="other-home").stdout == f"stopped review.shop ({review})\n"
+    assert workstation.apps() == ["shop"]
+    workstation.app("down --all")
+    assert workstation.apps() == []
+
+
+def test_a_sandbox_outlasts_a_move_and_another_shell(workstation):
+    secret = workstation.home / "secret"
+    secret.touch()
+    shop = workstation.write(workstation.home / "shop")
+    (shop / "app.toml").write_text(f'name = "shop"\n[job]\nrun = "ls {secret} >> seen; exec sleep 99"\nready = "start"')
+    workstation.app("up -d --sandbox", shop, "other-state")
+    workstation.app("down", shop)
+    workstation.log_out()
+    moved = shop.rename(workstation.home / "moved")
+    (moved / "seen").unlink(missing_ok=True)
+    assert "runs in a sandbox" in workstation.app("up -d", moved, "other-home").stderr
+    wait_until((moved / "seen").exists, lambda: "the part's start")
+    assert (moved / "seen").read_text() == ""
+
+    shutil.rmtree(workstation.base / "other-state/appswitch/sandboxes")
+    assert "whose settings this folder does not have" in workstation.app("up -d", moved, status=1).stderr
+
+
+def test_copies_of_a_released_version_are_found(workstation, appswitch_command, public):
+    released = Versions(appswitch_command, public, "0.4.0").released(modes.ORDINARY)
+    shop = workstation.write(workstation.home / "shop")
+    for words in ("up -d web", "up -d web --as extra"):
+        workstation.run([released, "app", *words.split()], shop, "other-state")
+    moved = workstation.write(shop.rename(workstation.home / "moved"), "store")
+    workstation.app("up -d web", moved, "other-home")
+    assert workstation.apps() == ["extra", "store"]
+    shutil.copytree(moved, shop)
+    assert {row["app"]: row["folder_gone"] for row in workstation.ps("--all")} == {"extra": True, "store": False}
