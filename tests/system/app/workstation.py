@@ -165,7 +165,7 @@ class Workstation:
         logs = {log: log.read_text() for log in self.base.glob("**/runner.log")}
         for path in (self.base, *Path("/tmp").glob(f"appswitch-{self.user.uid}*")):
             shutil.rmtree(path) if path.is_dir() else path.unlink()
-        assert not any(logs.values()), logs
+        assert not any(logs.values()), "\n".join(logs.values())
 
 
 @pytest.fixture

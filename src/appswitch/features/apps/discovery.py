@@ -138,15 +138,15 @@ def _has_option(pid: int, option: str) -> bool:
 
 def _folder_of_parts(record: CopyRecord) -> FolderId | None:
     """Return the identity of the folder in which a copy was started, judging by the current folders of its parts."""
-    folder, file_name = os.path.split(record.file)
+    file = Path(record.file)
+    moved = None
     for pid in (row.pid for row in record.parts if row.pid and "/" not in row.key):  # included ones run elsewhere
         with suppress(OSError):
             current = Path(os.readlink(f"/proc/{pid}/cwd").removesuffix(procfs.DELETED))
             places = [current, *current.parents]
-            if Path(folder) in places:
-                return folder_id.of(f"/proc/{pid}/cwd" + "/.." * places.index(Path(folder)))
-            if not os.path.lexists(folder) and os.stat(f"/proc/{pid}/cwd").st_nlink:  # it was moved
-                for place in places:
-                    if os.path.lexists(place / file_name):
-                        return folder_id.of(place)
-    return None
+            if file.parent in places:  # this also works if it was removed
+                return folder_id.of(f"/proc/{pid}/cwd" + "/.." * places.index(file.parent))
+            has_left = not file.parent.exists() or f"PWD={file.parent}" in procfs.environment(pid)
+            if has_left and os.stat(f"/proc/{pid}/cwd").st_nlink:
+                moved = next((folder_id.of(place) for place in places if os.path.lexists(place / file.name)), moved)
+    return moved
