@@ -93,9 +93,9 @@ class Model:
         self._write(worktree)
 
     def log_out(self, _):
-        if (self._machine.session / "appswitch").exists():  # a switch in /tmp outlasts the logout
-            for copy in self._copies:
-                copy.has_switch = False
+        lasting = {row["app"] for row in self._machine.ps(f"--all --run-dir /tmp/appswitch-{self._machine.user.uid}")}
+        for copy in self._copies:
+            copy.has_switch &= copy.name in lasting
         self._machine.log_out()
 
     def kill_runner(self, worktree):

@@ -58,9 +58,9 @@ class Placement:
             if existing[index].has_runner and row.state != status.STOPPED
         }
 
-        staying = [each for each in self._live if each not in self.replaced]
-        run_dir = switches.ensure(values, plan, [kept, *staying] if kept else staying)
-        first = kept or next((copy for copy, _ in self._replaced), None)
+        own = [kept, *self.replaced] if kept else self.replaced
+        run_dir = switches.ensure(values, plan, own, [each for each in self._live if each not in own])
+        first = own[0] if own else None
         self.state = StateDir(run_dir, plan.name, first[0].home if first else paths.user_state(os.environ))
         self._previous = first
         self._origin = target.origin._replace(run_dir=run_dir.path)

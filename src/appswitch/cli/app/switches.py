@@ -53,10 +53,19 @@ def check_not_nested() -> None:
         ) from None
 
 
-def ensure(values: Values, plan: Plan, copies: Sequence[Copy]) -> RunDir:
-    """Return the run directory for a copy, and start a switch if needed. `copies` has those that stay up."""
+def ensure(values: Values, plan: Plan, own: Sequence[Copy], others: Sequence[Copy] = ()) -> RunDir:
+    """Return the run directory for a copy, and start a switch if needed.
+
+    The copy gets the switch of the first of its `own` earlier copies that still has one. Otherwise it joins the
+    `others` under any switch of the user's, because only one switch can have the port of their links.
+    """
     check_not_nested()
-    with find_or_start_switch(_chosen(values, plan, copies)) as switch:
+    current = run_dirs(values)[0]
+    neighbors = [each for each in others if each[0].run_dir == current]
+    neighbors += [each for each in others if each[0].run_dir.path not in (current.path, paths.SYSTEM_RUN_DIR)]
+    running = [each for each in own if each[0].has_runner()]
+    usable = (copy.run_dir.path for copy, record in (*running, *neighbors) if not discovery.is_cut_off(copy, record))
+    with find_or_start_switch(next(usable, values.one("--run-dir"))) as switch:
         needed = {"`appswitch app`": "apps"} | ({"host ports": HOST_PORTS} if in_use(plan) else {})
         needed |= {"--sandbox": SANDBOX} if plan.sandbox else {}
         client.require(switch.run_dir, needed)
@@ -70,23 +79,6 @@ def ensure(values: Values, plan: Plan, copies: Sequence[Copy]) -> RunDir:
                 )
         _reserve_names(switch.run_dir)
         return switch.run_dir
-
-
-def _chosen(values: Values, plan: Plan, copies: Sequence[Copy]) -> str | None:
-    """Return the run directory to use in place of the default one, if any.
-
-    A running copy keeps its switch. A new one joins the other copies rather than start a second switch, because only
-    one switch can have the port of their links.
-    """
-    running = [(copy, record) for copy, record in copies if copy.has_runner()]
-    for copy, record in running:
-        if record.digest == plan.digest and not discovery.is_cut_off(copy, record):
-            return copy.run_dir.path
-    for run_dir in (run_dirs(values)[0], *(copy.run_dir for copy, _ in running)):
-        with suppress(SwitchError):
-            if client.is_up(run_dir, uid=os.geteuid()):
-                return run_dir.path
-    return values.one("--run-dir")
 
 
 def _reserve_names(run_dir: RunDir) -> None:

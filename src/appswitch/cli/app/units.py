@@ -137,7 +137,8 @@ def exec_part(values: Values, args: list[str]) -> int:
     if number is None:
         raise UsageError("--instance takes a number from 1")
     _wait_for_system_switch(values)
-    run_dir = switches.ensure(values, plan, app_copy.live_copies(values))
+    own = [(copy, record) for copy, record in app_copy.live_copies(values) if record.digest == plan.digest]
+    run_dir = switches.ensure(values, plan, own)
     if values.flag("--marker"):
         if part.marker is None:
             raise SwitchError(f"{part.key} no longer needs a marker: export the units again")

@@ -118,7 +118,7 @@ class Runner:
 
     def reconnect(self) -> None:
         """Restart the running parts under the switch that has replaced theirs."""
-        notices.watch(self._loop, self._run_dir, self.plan.digest, self._on_notice)
+        notices.watch(self._loop, self._run_dir, self.plan.digest, self._on_notice, self._on_listener_report)
         self.restart({instance.part.key for instance in self._all_instances() if instance.child})
 
     def stop(self, keys: Collection[str] | None, timeout: float) -> None:
