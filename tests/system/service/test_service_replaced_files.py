@@ -105,3 +105,10 @@ def test_a_program_cannot_make_roots_switch_write_another_file(
             host.replace("hosts", "192.0.2.1 db\n")
             wait_until(lambda: "is not the program's own file" in host.describe(), host.describe)
             assert victim.read_text() == "root's"
+            # Nor can it make the switch read one.
+            accounts = f"{host.run_dir}/stats/passwd"
+            program(f"os.unlink('{own}'); open('{own}', 'w').close(); open('{accounts}', 'w').close()")
+            program(f"os.symlink('{victim}', '{accounts}-added')")
+            host.replace("hosts", "")
+            wait_until(lambda: "passwd-added is not the program's own file" in host.describe(), host.describe)
+            assert program(f"open('{accounts}').read()") == ""
