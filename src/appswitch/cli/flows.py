@@ -8,7 +8,7 @@ from appswitch.cli import listing
 from appswitch.cli.listing import Columns
 from appswitch.cli.options import Command, Option, Values, either
 from appswitch.cli.output import Row, latency, short_time, terminal_width
-from appswitch.cli.repeats import Repeats
+from appswitch.cli.repeats import FlowRepeats
 from appswitch.control.requests import ListFlows
 from appswitch.model.identity import DOMAIN
 from appswitch.model.service import program_of
@@ -52,7 +52,7 @@ def main(values: Values) -> int:
         verdicts=listing.parse_choices(values, "--verdict", VERDICTS),
         all_hosts=all_hosts,
     )
-    return listing.show_history(values, columns, request, Repeats(merge_all=has_count) if is_merged else None)
+    return listing.show_history(values, columns, request, FlowRepeats(merge_all=has_count) if is_merged else None)
 
 
 COMMAND = Command(

@@ -8,7 +8,7 @@ from appswitch.cli import denials
 from appswitch.cli.ask import ask
 from appswitch.cli.listing import Cells, Columns
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, UsageError, Values
-from appswitch.cli.output import Row, Table, age, age_since, health, local_time, report_all
+from appswitch.cli.output import ReportTable, Row, age, age_since, health, local_time, report_all
 from appswitch.control.listings import inspection, user_name
 from appswitch.control.requests import Inspect
 from appswitch.model.apps import app_tags
@@ -52,15 +52,15 @@ def main(values: Values) -> int:
         if row.get("state", "up") != "up"
     )
     tables = [
-        Table(("WHAT", "VALUE"), summary),
+        ReportTable(("WHAT", "VALUE"), summary),
         _table(f"{part} ID PID USER TAGS PORTS AGE COMMAND", programs, droppable="AGE USER"),
         _table(
             f"{part} PORT PROTOCOL HOST PROGRAM BOUND ADDRESS PUBLISHED TRANSPORT BALANCE WEIGHT AGE",
             services,
             droppable="AGE WEIGHT BALANCE TRANSPORT BOUND PROTOCOL",
         ),
-        Table(("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), list(not_up)),
-        Table(("PROGRAM", "ACCESS", "PATH"), [row for program in programs for row in _sandbox_rows(program)]),
+        ReportTable(("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), list(not_up)),
+        ReportTable(("PROGRAM", "ACCESS", "PATH"), [row for program in programs for row in _sandbox_rows(program)]),
         _table("PROGRAM LOCAL PEER SIDE TRANSPORT", result["connections"]),
         _table("TIME CLIENT SERVICE DESTINATION PORT RULE", result["denials"], denials.CELLS, "DESTINATION"),
     ]
@@ -86,8 +86,8 @@ def _restart_lines(program: Row) -> list[tuple[str, str]]:
     return [("restart calls", "always")] if program["options"].get("restart_calls") == "always" else []
 
 
-def _table(header: str, rows: list[Row], cells: Cells | None = None, droppable: str = "") -> Table:
-    return Table(header.split(), Columns(header, droppable, _CELLS | (cells or {})).cells(rows), droppable)
+def _table(header: str, rows: list[Row], cells: Cells | None = None, droppable: str = "") -> ReportTable:
+    return ReportTable(header.split(), Columns(header, droppable, _CELLS | (cells or {})).cells(rows), droppable)
 
 
 COMMAND = Command(

@@ -34,7 +34,7 @@ _NAME_COLUMNS = ("NAME", "CLIENT", "SERVICE", "PEER_NAME")
 _PART_LABEL = re.compile(r"([\w.-]+)(/[\w/-]+)")
 
 
-class Layout(NamedTuple):
+class TableLayout(NamedTuple):
     """The arrangement of a table in a terminal that is `width` wide.
 
     `sizes` maps the index of each column in a row's first line to its width. `below` are the indexes of the columns
@@ -76,11 +76,11 @@ class Layout(NamedTuple):
         return wrap(text, width) if len(self.sizes) > 1 or index in self.below else [text]
 
 
-def fit(header: Cells, rows: Sequence[Cells], width: int, droppable: Sequence[str] = ()) -> Layout:
+def fit(header: Cells, rows: Sequence[Cells], width: int, droppable: Sequence[str] = ()) -> TableLayout:
     """Return the layout of a table. `droppable` names the columns that may be left out, the least important first."""
     sizes = dict(enumerate(column_widths([header, *rows])))
     if _total(sizes) <= width:
-        return Layout(header, width, sizes)
+        return TableLayout(header, width, sizes)
     if rows:
         sizes = {index: size for index, size in sizes.items() if index == 0 or any(row[index] != EMPTY for row in rows)}
     spare = [index for name in droppable for index in sizes if header[index] == name]
@@ -103,17 +103,17 @@ def fit(header: Cells, rows: Sequence[Cells], width: int, droppable: Sequence[st
         kept = narrowest(sizes)
         last = max(kept)
         if _total(kept) <= width:
-            return Layout(header, width, kept, below)
+            return TableLayout(header, width, kept, below)
         if header[last] not in _TEXT_COLUMNS:
             for short_names in _short_names(header, rows):
-                layout = Layout(header, width, kept, below, short_names)
+                layout = TableLayout(header, width, kept, below, short_names)
                 named = [index for index in kept if header[index] in _NAME_COLUMNS]
                 cells = [[layout.cell(row, index) for index in named] for row in (header, *rows)]
                 shortened = kept | dict(zip(named, column_widths(cells), strict=True))
                 if _total(shortened) <= width:
                     return layout._replace(sizes=shortened)
         if len(kept) == 1:
-            return Layout(header, width, kept, below)
+            return TableLayout(header, width, kept, below)
         below.insert(0, last)
         sizes = {index: size for index, size in sizes.items() if index < last}
 

@@ -17,7 +17,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.main import print_result, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
 from appswitch.cli.output import Row
-from appswitch.cli.repeats import Repeats
+from appswitch.cli.repeats import FlowRepeats
 from appswitch.control.requests import HistoryQuery
 from appswitch.model.apps import app_tags
 from appswitch.model.telemetry.flow import DEFAULT_LIMIT, MAX_LIMIT, matches
@@ -181,7 +181,7 @@ def parse_choices(values: Values, option: str, choices: Sequence[str]) -> list[s
     return items
 
 
-def show_history(values: Values, columns: Columns, request: HistoryQuery, repeats: Repeats | None = None) -> int:
+def show_history(values: Values, columns: Columns, request: HistoryQuery, repeats: FlowRepeats | None = None) -> int:
     """Run a history query and print its entries. With --follow, continue from the reply's cursor until interrupted.
 
     `repeats` keeps repeated entries out of the table.

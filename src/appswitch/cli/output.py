@@ -20,7 +20,7 @@ Row = dict[str, Any]
 _REMEMBERED_ROWS = 100
 
 
-class Table(NamedTuple):
+class ReportTable(NamedTuple):
     """A table. `droppable` names the columns that a narrow terminal may lose, in that order, separated by spaces."""
 
     header: Sequence[str]
@@ -37,7 +37,7 @@ def report(
     return print_result(table(header, rows, terminal_width(), droppable))
 
 
-def report_all(values: Values, document: Any, tables: Sequence[Table]) -> int:
+def report_all(values: Values, document: Any, tables: Sequence[ReportTable]) -> int:
     """Like `report`, for several tables. Empty ones are omitted."""
     if values.one("--output") == "json":
         return print_result(indented(document))

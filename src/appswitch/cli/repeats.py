@@ -18,7 +18,7 @@ _VARYING_KEYS = ("time", "setup_us", "count")
 _MAX_REMEMBERED = 4096
 
 
-class Repeats:
+class FlowRepeats:
     """Finds the repeats of programs' connections to themselves. With `merge_all`, `merged` covers all flows."""
 
     def __init__(self, *, merge_all: bool) -> None:

@@ -6,7 +6,7 @@ import os
 
 from appswitch.cli.ask import ask
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
-from appswitch.cli.output import Table, report_all
+from appswitch.cli.output import ReportTable, report_all
 from appswitch.control.requests import ResolveTarget
 from appswitch.model.apps import app_tags
 
@@ -39,7 +39,7 @@ def main(values: Values) -> int:
             cells = (port["port"], position, row["program"], row["host"], row["transport"], address, row["weight"])
             instances.append(cells)
     header = ("PORT", "ORDER", "PROGRAM", "HOST", "TRANSPORT", "ADDRESS", "WEIGHT")
-    report_all(values, result, [Table(("WHAT", "VALUE"), summary), Table(header, instances)])
+    report_all(values, result, [ReportTable(("WHAT", "VALUE"), summary), ReportTable(header, instances)])
     return 0 if any(port["error"] is None for port in ports) else 1
 
 

@@ -78,3 +78,18 @@ def test_the_screen_scrolls_and_keeps_text_as_text() -> None:
     assert names() == [49, 48, 47]
     assert names(*"j" * 99) == [2, 1, 0]
     assert names("r", "\x1bOB") == [1, 2, 3]
+
+
+@pytest.mark.parametrize("states", [{"up": 1}, {"up": 2, "draining": 1}])
+def test_the_screen_drops_an_empty_column_to_show_whole_names(states: dict[str, int]) -> None:
+    names = [f"fix-login-redirect.store/{part}" for part in ("worker-mail", "worker-sms")]
+    idle = dict.fromkeys(("connects", "connects_per_s", "refusals", "refusals_per_s", "open"), 0)
+    idle |= {"setup_median_us": 1200, "setup_p99_us": 1300, "host": None, "states": states}
+    console = Console(width=80, color_system=None)
+    with console.capture() as capture:
+        console.print(
+            TopScreen("connects", 10).draw({"services": [idle | {"name": n} for n in names], "warnings": []}, 7)
+        )
+    assert set(names) <= set(capture.get().split())
+    assert "HOST" not in capture.get()
+    assert ("1/3 draining" in capture.get()) == ("draining" in states)

@@ -186,7 +186,7 @@ def test_config_show_refuses_what_up_refuses(new_switch: Callable[..., Switch]) 
         switch = new_switch(env=env)
         up, show = switch.control("up", *words), switch.control("config", "show", *words)
         assert up.returncode == show.returncode != 0
-        assert up.stderr.replace("appswitch up", "") == show.stderr.replace("appswitch config", "")
+        assert up.stderr.replace("appswitch up", "") == show.stderr.replace("appswitch config show", "")
         assert all(name in up.stderr for name in env)
         assert not switch.run_dir.exists()
 

@@ -4,7 +4,7 @@ import pytest
 
 from appswitch.cli import flows, listing, status
 from appswitch.cli.options import Values
-from appswitch.cli.repeats import Repeats
+from appswitch.cli.repeats import FlowRepeats
 from appswitch.model.service import program_of
 
 INSTANCE = 5 << 32 | 1
@@ -56,7 +56,7 @@ def test_all_and_json_list_every_flow(shown) -> None:
 
 def test_following_prints_a_check_when_its_outcome_changes() -> None:
     arrivals = [FAILED_CHECK, FAILED_CHECK, CHECK, QUERY, CHECK, QUERY, FAILED_CHECK, CHECK, CHECK]
-    repeats = Repeats(merge_all=False)
+    repeats = FlowRepeats(merge_all=False)
     printed = [flow for arrival in arrivals for flow in repeats.unseen([arrival])]
     assert printed == [FAILED_CHECK, CHECK, QUERY, QUERY, FAILED_CHECK, CHECK]
 

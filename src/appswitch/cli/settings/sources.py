@@ -21,7 +21,9 @@ OPTION_GROUPS = {
         "--failover-grace --tunnel-range --tunnel-mtu --tunnel-ports"
     ),
     "Users": "--socket-group --socket-mode --per-user --share",
-    "Addresses and egress": "--range --outside-address --resolver --dns-forward --egress --egress-proxy --egress-proxy-password-file",
+    "Addresses and egress": (
+        "--range --outside-address --resolver --dns-forward --egress --egress-proxy --egress-proxy-password-file"
+    ),
     "Gateways": "--egress-gateway --gateway --gateway-allow --gateway-connections --proxy-protocol",
     "Serf": "--serf --serf-port --serf-join",
     "Monitoring and tuning": "--metrics --log-level --workers --transport",
