@@ -70,6 +70,10 @@ def test_a_link_leads_to_its_program_and_any_other_host_to_the_own(actor: Start,
     address = back("gethostbyname('back')")
     assert back(f"request(call('::1', {port}), 'front.localhost')") == f"front {address}"
 
+    # Many clients may connect before any of them speaks.
+    back(f"burst = [call('::1', {port}) for _ in range(300)]")
+    assert back("list({request(each, 'front.localhost') for each in burst})") == [f"front {address}"]
+
     # A browser's spare connection names its host after the own server was asked for a greeting.
     back(f"spare = call('::1', {port}); time.sleep(0.8)")
     assert back("request(spare, 'front.localhost')") == f"front {address}"

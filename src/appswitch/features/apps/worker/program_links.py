@@ -26,7 +26,6 @@ from appswitch.features.apps.worker.link_delivery import LinkDelivery
 from appswitch.features.apps.worker.opened_targets import OpenedTargets
 from appswitch.features.apps.worker.waiting_clients import (
     HANGUP,
-    MAX_WAITING,
     MORE_DATA,
     PAUSE,
     SILENCE,
@@ -50,6 +49,9 @@ from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.transports import tcp
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
+
+#: The maximum number of connections that are held for one program.
+MAX_HELD = 1024
 
 
 class _StandIn(NamedTuple):
@@ -124,15 +126,18 @@ class ProgramLinks(WorkerExtension):
         return True
 
     def detach(self, program: TrappedProgram) -> None:
-        for client in [client for client in self._held if client.program is program]:
+        for client in self._held_for(program):
             self._peek(client, HANGUP)
 
     # the request ------------------------------------------------------------------------------------
 
+    def _held_for(self, program: TrappedProgram) -> list[_Client]:
+        return [client for client in self._held if client.program is program]
+
     def _hold(self, program: TrappedProgram, fd: int, note: Note) -> None:
-        """Take ownership of the server's end. If too many are held, the oldest counts as plain `localhost`."""
-        if len(self._held) >= MAX_WAITING:
-            self._to_own(next(iter(self._held)))
+        """Take ownership of the server's end. If too many are held, the program's oldest is routed as it is."""
+        if len(self._held) >= MAX_HELD and len(held := self._held_for(program)) >= MAX_HELD:
+            self._peek(held[0], HANGUP)
         client = _Client(program, socket_of(fd), note)
         if note.kind == TCP:
             reset_on_close(client.sock)  # accept() undoes this
