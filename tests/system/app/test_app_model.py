@@ -28,6 +28,10 @@ class Worktree:
     version: int = 1
     lock: int = 0
 
+    @property
+    def copy_name(self):
+        return f"{self.path.name}.{self.name}"
+
 
 @dataclass
 class Copy:
@@ -109,13 +113,26 @@ class Model:
         self._write(worktree)
 
     def up(self, worktree):
-        self._up(worktree, "", ["web", worktree.job], extra=False)
+        self._start(worktree, "up -d", worktree.copy_name, ["web", worktree.job])
 
     def up_one_part(self, worktree):
-        self._up(worktree, "web", ["web"], extra=False)
+        self._start(worktree, "up -d web", worktree.copy_name, ["web"])
 
     def up_as(self, worktree):
-        self._up(worktree, f"--as extra{worktree.number}", ["web", worktree.job], extra=True)
+        name = f"extra{worktree.number}"
+        self._start(worktree, f"up -d --as {name}", name, ["web", worktree.job])
+
+    def restart(self, worktree):
+        if copy := self._copy_of(worktree, extra=False):
+            self._pids.pop((copy.name, "web"), None)
+            self._start(worktree, "restart web", worktree.copy_name if copy.is_gone else copy.name, ["web"])
+
+    def run(self, worktree):
+        if (copy := self._copy_of(worktree, extra=False)) and copy.has_runner:
+            words, name = "run -- printenv APPSWITCH_APP", worktree.copy_name if copy.is_gone else copy.name
+            is_usable = copy.has_switch and not copy.is_gone
+            result = self._app(words, worktree) if is_usable else self._start(worktree, words, name, [])
+            assert result.stdout == f"{name}\n"
 
     def down(self, worktree):
         self._app("down", worktree)
@@ -130,11 +147,12 @@ class Model:
         self._app("down --all")
         self._copies = []
 
-    def ps(self, worktree):
+    def ps_and_logs(self, worktree):
         listed = self._machine.ps("--all", shell=self._rng.choice(SHELLS))
         assert {(row["app"], row["folder_gone"]) for row in listed} == {(c.name, c.is_gone) for c in self._copies}
         if copy := self._copy_of(worktree, extra=False):
             assert {row["app"] for row in self._machine.ps("", worktree.path, self._rng.choice(SHELLS))} == {copy.name}
+            assert f"started, pid {self._pids[copy.name, 'web']}" in self._app("logs web", worktree).stdout
 
     def check(self):
         """Assert that exactly the expected parts run, and that no other part was restarted."""
@@ -145,10 +163,11 @@ class Model:
         assert {key: pid for key, pid in self._pids.items() if pids.get(key, pid) != pid} == {}
         self._pids = pids
 
-    def _up(self, worktree, words, keys, *, extra):
-        name = f"extra{worktree.number}" if extra else f"{worktree.path.name}.{worktree.name}"
-        old = next((copy for copy in self._copies if copy.name == name), self._copy_of(worktree, extra=extra))
-        errors = self._app(f"up -d {words}", worktree).stderr
+    def _start(self, worktree, words, name, keys):
+        """Run a command that ends with the copy `name`, in which these parts are up to date."""
+        predecessor = self._copy_of(worktree, extra=name.startswith("extra"))
+        old = next((copy for copy in self._copies if copy.name == name), predecessor)
+        result = self._app(words, worktree)
         running = {}
         if old and old.has_runner:
             running = {key: version for key, version in old.parts.items() if key in ("web", worktree.job)}
@@ -161,7 +180,8 @@ class Model:
         self._copies.append(Copy(worktree, name, worktree.path, worktree.identity, running | started))
         assert self._machine.page(name) == f"{name} {worktree.version}"
         assert {part.folder for part in self._machine.parts() if part.app == name} == {str(worktree.path)}
-        self._await_other_copies(errors)
+        self._await_other_copies(result.stderr)
+        return result
 
     def _await_other_copies(self, errors):
         """Wait for the copies that `up` has brought to a new switch. It may do so only after a logout."""
@@ -196,7 +216,9 @@ COMMANDS = {
     "up_one_part": 3,
     "up_as": 2,
     "up_with_a_broken_file": 1,
-    "ps": 2,
+    "restart": 3,
+    "run": 3,
+    "ps_and_logs": 2,
     "down": 1,
     "prune": 1,
     "down_all": 0.5,

@@ -5,6 +5,7 @@ It has a network and a mount namespace, with a /run and an /etc/passwd of its ow
 
 import json
 import os
+import secrets
 import select
 import shutil
 import signal
@@ -46,7 +47,8 @@ class Workstation:
     def __init__(self, command, python):
         self.command = command
         self._python = python
-        self.user = modes.Person(*[200_000 + os.getpid()] * 2)  # its switch in /tmp is then this test's alone
+        uid = 200_000 + secrets.randbelow(1_000_000_000)  # its switch in /tmp is then this test's alone
+        self.user = modes.Person(uid, uid)
         self.base = Path(tempfile.mkdtemp(prefix="as-", dir="/tmp"))
         self.base.chmod(0o755)
         self._count = 0
@@ -89,7 +91,7 @@ class Workstation:
 
     def run(self, argv, folder=None, shell="login", status=0, env=None):
         program = self.start(argv, folder, shell, env)
-        assert program.wait() == status or status is None, program
+        assert program.wait() == status, program
         return subprocess.CompletedProcess(argv, program.returncode, program.output(), program.errors())
 
     def app(self, words, folder=None, shell="login", status=0, env=None):

@@ -20,7 +20,7 @@ from appswitch.features.apps import discovery
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.session import Session
-from appswitch.features.apps.state import StateDir
+from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.model.identity import Refusal
 from appswitch.model.options import exposure
 from appswitch.router import membership
@@ -53,11 +53,19 @@ def free_ports(values: Values, plan: Plan, run_dir: RunDir, copies: Sequence[Cop
         _stop(switch, f"it holds port {min(switch.ports & ports)}")
         for copy, record in copies:
             if copy.run_dir.is_same(switch.run_dir) and copy.has_runner() and discovery.is_cut_off(copy, record):
-                if copy.run_dir.is_same(run_dir) and _reconnect(copy):
-                    print_stderr(f"restarting {record.name} too, because it ran under that switch")
-                else:
-                    folder = os.path.dirname(record.file)
-                    warn(f"{record.name} ran under that switch, and has no network: run `appswitch app up` in {folder}")
+                _move_to_switch(copy, record, run_dir)
+
+
+def _move_to_switch(copy: StateDir, record: CopyRecord, run_dir: RunDir) -> None:
+    """Restart a copy of a stopped switch under the one in `run_dir`, or tell the user what to do."""
+    if discovery.is_folder_gone(record, discovery.origin_of(copy, record)):
+        advice = "its folder is gone, so run `appswitch app prune`"
+    elif copy.run_dir.is_same(run_dir) and _reconnect(copy):
+        print_stderr(f"restarting {record.name} too, because it ran under that switch")
+        return
+    else:
+        advice = f"run `appswitch app up` in {os.path.dirname(record.file)}"
+    warn(f"{record.name} ran under that switch, and has no network: {advice}")
 
 
 def _find(run_dirs: Collection[RunDir]) -> list[UnreachableSwitch]:
