@@ -36,6 +36,8 @@ def test_rename_app(workstation):
     assert (web.key, worker.key) == ("web", "worker")
     with open(f"/proc/{worker.pid}/environ") as environ:
         assert "CHOSEN=yes" in environ.read()
+    workstation.app("up -d web", workstation.write(shop, "store", job="later"))
+    assert workstation.apps() == ["store", "taken"]
 
 
 def test_shell_without_runtime_dir(workstation):

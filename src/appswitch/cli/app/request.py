@@ -251,8 +251,11 @@ class StartRequest:
             caught.append(signum)
             session.send("watch")  # the reply wakes up the wait
 
+        def is_settled() -> bool:
+            return not session.is_removing and not status.unsettled(session.rows, self.keys)
+
         with handling_signals(on_interrupt, INTERRUPTS):
-            session.wait(lambda: bool(caught) or not status.unsettled(session.rows, self.keys), timeout)
+            session.wait(lambda: bool(caught) or is_settled(), timeout)
         return caught[0] if caught else 0
 
     def report_problems(self, timeout: float) -> bool:

@@ -43,6 +43,7 @@ class Session:
         self.survivors: list[int] = []
         self.is_distributed = self.is_kept = self.is_ending = self.has_ended = self.is_closed = False
         self.takes_input = False  # released runners do not
+        self.is_removing = False  # a part that was removed from the file is still stopping
         self.can_reconnect = False  # released runners cannot
         self.sandbox_digest = ""
         self.keyboard: Keyboard | None = None  # is read during `wait`
@@ -114,6 +115,7 @@ class Session:
             self.is_kept, self.is_ending, self.has_ended = event["kept"], event["ending"], event["ended"]
             self.prompts = [Prompt(*fields) for fields in event.get("prompts", ())]
             self.takes_input = event.get("input", False)
+            self.is_removing = event.get("removing", False)
             self.can_reconnect = event.get("reconnect", False)
             self.sandbox_digest = event.get("sandbox", "")
 

@@ -165,6 +165,11 @@ class Runner:
         ]
 
     @property
+    def is_removing(self) -> bool:
+        """Whether a part that the plan no longer has is still stopping."""
+        return any(stop.name and stop.key not in self.plan.parts for stop in self.stopper.stops.values())
+
+    @property
     def is_active(self) -> bool:
         pending = any(inst.child or inst.state in (status.WAITING, status.RESTARTING) for inst in self._all_instances())
         return pending or bool(self.stopper.stops) or (self.distributed and bool(self._markers.running))
@@ -347,8 +352,7 @@ class Runner:
         now = time.monotonic()
         self._waits_for_switch = False
         stopping_keys = {stop.key for stop in self.stopper.stops.values()}
-        # A removed part may have been renamed, so its successor must not meet it at its files or ports.
-        is_removing = any(stop.name and stop.key not in self.plan.parts for stop in self.stopper.stops.values())
+        is_removing = self.is_removing  # a renamed part must not meet its predecessor at its files or ports
         launching = sum(bool(inst.child and inst.child.program is None) for inst in self._all_instances())
         local: dict[str, list[InstanceStatus]] = {}
         for key, instances in self._instances.items():  # in dependency order

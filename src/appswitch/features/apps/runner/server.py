@@ -249,6 +249,7 @@ class _Server:
             "input": True,
             "prompts": runner.prompts(),
             "reconnect": True,
+            "removing": runner.is_removing,
             "sandbox": runner.plan.sandbox_digest,
             "survivors": runner.stopper.survivors[:],
         }
