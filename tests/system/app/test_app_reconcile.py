@@ -2,12 +2,13 @@
 
 import json
 import shutil
+import subprocess
 
 import pytest
 
-from support import modes
+from appswitch.features.apps import discovery
+from support.needs import need
 from support.program import wait_until
-from support.released import Versions
 from system.app.workstation import workstation
 
 __all__ = ["workstation"]
@@ -118,13 +119,12 @@ def test_a_sandbox_outlasts_a_move_and_another_shell(workstation):
     assert "whose settings this folder does not have" in workstation.app("up -d", moved, status=1).stderr
 
 
-def test_copies_of_a_released_version_are_found(workstation, appswitch_command, public):
-    released = Versions(appswitch_command, public, "0.4.0").released(modes.ORDINARY)
-    shop = workstation.write(workstation.home / "shop")
-    for words in ("up -d web", "up -d web --as extra"):
-        workstation.run([released, "app", *words.split()], shop, "other-state")
-    moved = workstation.write(shop.rename(workstation.home / "moved"), "store")
-    workstation.app("up -d web", moved, "other-home")
-    assert workstation.apps() == ["extra", "store"]
-    shutil.copytree(moved, shop)
-    assert {row["app"]: row["folder_gone"] for row in workstation.ps("--all")} == {"extra": True, "store": False}
+@pytest.mark.parametrize("is_confined", [False, True])
+def test_a_program_cannot_pass_for_a_runner(tmp_path, is_confined):
+    (log := tmp_path.resolve() / "apps/switch/shop/runner.log").parent.mkdir(parents=True)
+    script = "printf appswitch-app > /proc/$$/comm; echo named; read line"
+    argv = [*([need("unshare"), "--map-current-user", "--net"] if is_confined else []), "sh", "-c", script]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with log.open("w") as errors, subprocess.Popen(argv, stderr=errors, **pipes) as process:
+        assert process.stdout.readline() == b"named\n"
+        assert (str(tmp_path.resolve()) in discovery.homes({}, [])) is not is_confined

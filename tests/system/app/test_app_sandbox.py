@@ -75,7 +75,7 @@ def test_a_confined_copy(own_host, folder_on):
     script = """
         sed -i 's/own/edited/; $a expose = "7000:6379"' app.toml
         ./appswitch app restart web && ./appswitch app ps -o json > ps.json && ./appswitch app logs -n 20 web
-        for words in down up focus "ps --all" "restart --as other" "restart db"; do
+        for words in down up focus prune "down --all" "ps --all" "restart --as other" "restart db"; do
             ./appswitch app $words && exit 1
         done
         true
