@@ -82,6 +82,7 @@ class Model:
     def move(self, worktree):
         old, worktree.path = worktree.path, self._machine.home / f"tree{next(self._numbers)}"
         self._machine.git(f"worktree move {old} {worktree.path}")
+        self._write(worktree)
 
     def remove(self, worktree):
         self._machine.git(f"worktree remove --force {worktree.path}")
@@ -92,8 +93,6 @@ class Model:
             self.remove(worktree)
         self._machine.git(f"worktree add --detach {worktree.path}")
         worktree.identity = next(self._numbers)
-        if not self._copy_of(worktree, extra=False):  # an earlier copy cannot be related to this folder
-            worktree.lock = next(self._numbers)
         self._write(worktree)
 
     def log_out(self, _):
@@ -207,6 +206,8 @@ class Model:
         return result
 
     def _write(self, worktree):
+        if not self._copy_of(worktree, extra=False):  # an earlier copy has neither its path nor its identity
+            worktree.lock = next(self._numbers)
         self._machine.write(worktree.path, worktree.name, worktree.job, worktree.version, worktree.lock)
 
 
