@@ -50,6 +50,7 @@ def test_settings_are_stored_under_the_released_keys():
         "egress_proxy_password_file": None,
         "dns_forward": "all",
         "failover_grace": "5s",
+        "outside_addresses": [],
     }
     assert Settings.of(STATE).comparable() == settings.comparable()
 

@@ -16,8 +16,11 @@ from appswitch.model.routing import egress, granting
 from appswitch.model.routing.results import ByProxy, Deny, Direct
 from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP
+from appswitch.switch.program_request import ProgramRequest
+from appswitch.switch.registry import Registry
 from appswitch.table.outside.recent_addresses import MAX_ADDRESSES
 from appswitch.table.store import Table
+from appswitch.trap.options import ProgramOptions
 
 SERVER, ROLES = "100.100.1.1", "169.254.77.7"
 CLIENT = Identity("client", pack("100.64.1.1"), (), 0)
@@ -118,3 +121,15 @@ def test_the_table_remembers_the_latest_former_addresses(tmp_path):
         table.former_addresses.add_all(later[-1:])
         assert pack(SERVER) not in table.former_addresses
         assert len(table.former_addresses.all()) == MAX_ADDRESSES // 2 + 1
+
+
+def test_the_registry_skips_the_addresses_of_settings_and_lists():
+    def second_client(*, setting=(), running="", own=""):
+        registry = Registry(ipaddress.IPv4Network(virtual_ip.DEFAULT_RANGE), outside_addresses=setting)
+        for text in (running, own):
+            request = ProgramRequest(None, None, (), ProgramOptions(egress_allow=text), ("x",))
+            entry = registry.claim(request, uid=0, pid=1)
+        return unpack(entry.identity.vip)
+
+    usual = second_client()
+    assert usual not in (second_client(setting=(usual,)), second_client(running=usual), second_client(own=usual))
