@@ -11,10 +11,9 @@ from appswitch.cli import listing
 from appswitch.cli.main import print_result
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, Values
 from appswitch.cli.output import report, short_time
-from appswitch.control import client
+from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.files import audit_log
-from appswitch.router import membership
 
 _MAX_SINCE = 1e12
 
@@ -29,7 +28,7 @@ def main(values: Values) -> int:
         raise SwitchError("only root can read the audit log of a secure cluster: run this with sudo")
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid)
     try:
-        recorded = audit_log.read(membership.file_path(run_dir, os.environ, uid))
+        recorded = audit_log.read(paths.membership_file(run_dir, os.environ, uid))
     except OSError as error:
         raise SwitchError(f"cannot read {error.filename} ({error.strerror}): check that file") from None
     if not recorded and values.one("--output") != "json":

@@ -92,7 +92,7 @@ def _up_options(run_dir: RunDir) -> list[str]:
     if client.is_up(run_dir, uid=os.geteuid()):
         return ["--keep-settings"]
     # A unit has its environment at every start, so a variable that is absent was removed on purpose.
-    last_membership = membership.load(membership.file_path(run_dir, os.environ, os.geteuid()))
+    last_membership = membership.load(paths.membership_file(run_dir, os.environ, os.geteuid()))
     saved = last_membership.options if last_membership else {}
     keys = sorted(setting.key for setting in SWITCH_SETTINGS if setting.key in saved)
     return [f"--reset={key}" for key in keys if saved[key].origin == membership.ENVIRONMENT]

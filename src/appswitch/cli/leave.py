@@ -6,7 +6,7 @@ import os
 
 from appswitch.cli.main import print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
-from appswitch.control import client
+from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import LeaveCluster
 from appswitch.features.secure.files import identity_files, trust_file
@@ -20,7 +20,7 @@ def main(values: Values) -> int:
         with connection:
             result = connection.request(LeaveCluster(force=values.flag("--force"))).get("result")
         return print_status(f"The switch has left its cluster. {(result or {}).get('remark', '')}".rstrip())
-    membership_file = membership.file_path(run_dir, os.environ, uid)
+    membership_file = paths.membership_file(run_dir, os.environ, uid)
     if not values.flag("--force"):
         trust_file.check_removable(membership_file)
     advice = identity_files.advice_on_leaving(membership_file)

@@ -20,6 +20,7 @@ from collections.abc import Mapping
 from appswitch.control.errors import SwitchError
 
 SYSTEM_RUN_DIR = "/run/appswitch"
+_SYSTEM_STATE = "/var/lib/appswitch"
 RUN_DIR_VARIABLE = "APPSWITCH_RUN_DIR"
 #: sun_path holds 108 bytes, including the terminating NUL (unix(7)).
 _MAX_SOCKET_PATH = 107
@@ -106,6 +107,15 @@ def user_state(environ: Mapping[str, str]) -> str:
     if not os.path.isabs(base):
         base = os.path.join(environ.get("HOME", "/nonexistent"), ".local/state")
     return f"{base}/appswitch"
+
+
+def membership_file(run_dir: RunDir, environ: Mapping[str, str], uid: int) -> str:
+    """Return the path of the file that saves a switch's membership across restarts. It contains the cluster's keys."""
+    if run_dir != user_run_dir(environ, uid):
+        return f"{run_dir}.cluster"
+    if uid == 0:
+        return f"{_SYSTEM_STATE}/cluster.json"
+    return f"{user_state(environ)}/cluster.json"
 
 
 def explicit_run_dir(option: str | None, environ: Mapping[str, str]) -> RunDir | None:

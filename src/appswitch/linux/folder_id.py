@@ -34,7 +34,7 @@ class FolderId(NamedTuple):
 def of(path: str | os.PathLike[str]) -> FolderId:
     """Return the identity of the folder at `path`. Raises OSError."""
     with libc.closing_fd(os.open(path, os.O_PATH | os.O_DIRECTORY)) as fd:
-        return FolderId(os.fstatvfs(fd).f_fsid, os.fstat(fd).st_ino, _handle(fd))
+        return FolderId(os.statvfs(fd).f_fsid, os.fstat(fd).st_ino, _handle(fd))
 
 
 def _handle(fd: int) -> str:

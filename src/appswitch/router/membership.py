@@ -21,15 +21,12 @@ from appswitch.cluster import underlay
 from appswitch.cluster.ring import Ring
 from appswitch.cluster.serf import SerfSettings
 from appswitch.cluster.token import MAX_ADDRESSES, Token, encode
-from appswitch.control import paths
 from appswitch.control.errors import SwitchError
-from appswitch.control.paths import RunDir
 from appswitch.linux import storage
 from appswitch.linux.network import addresses
 
 GOSSIP_PORT = 7942
 DEFAULT_TIMINGS = "lan"
-_STATE = "/var/lib/appswitch"
 #: A secure member's file has this key in place of "seeds". Versions up to 0.2.0 therefore refuse the file, instead of
 #: joining the other hosts without the tunnel.
 _SECURE_SEEDS = "secure_seeds"
@@ -187,15 +184,6 @@ def machine_digest(membership_path: str) -> str:
         with suppress(OSError), open(path, "rb") as file:
             digest.update(file.read())
     return digest.hexdigest()[:16]
-
-
-def file_path(run_dir: RunDir, environ: Mapping[str, str], uid: int) -> str:
-    """Return the path of the file that saves a switch's membership across restarts. It contains the cluster's keys."""
-    if run_dir != paths.user_run_dir(environ, uid):
-        return f"{run_dir}.cluster"
-    if uid == 0:
-        return f"{_STATE}/cluster.json"
-    return f"{paths.user_state(environ)}/cluster.json"
 
 
 def sibling_path(membership_path: str, name: str) -> str:

@@ -2,14 +2,14 @@
 
 import pytest
 
-from appswitch.features.apps.reconcile import Decision, Existing, Origin, Reason, Target, decide
+from appswitch.features.apps.reconcile import Decision, Existing, Misfit, Origin, Wanted, decide
 from appswitch.linux.folder_id import FolderId
 
 HERE = FolderId(1, 10, "aa")
 SAME_INODE = FolderId(1, 10, "bb")
 ELSEWHERE = FolderId(1, 20, "cc")
 ORIGIN = Origin("/run/a", HERE, has_default_switch=True, has_default_name=True, has_default_file=True)
-TARGET = Target("shop", "/src/shop/app.toml", ORIGIN)
+TARGET = Wanted("shop", "/src/shop/app.toml", ORIGIN)
 
 
 def copy(**changes):
@@ -28,15 +28,15 @@ def test_a_fitting_copy_is_kept(existing):
 @pytest.mark.parametrize(
     ("existing", "reason"),
     [
-        (copy(name="store"), Reason.RENAMED),
-        (copy(name="old", file="/src/old/app.toml", is_folder_gone=True), Reason.MOVED),
-        (copy(folder=SAME_INODE, is_folder_gone=True), Reason.FOLDER_GONE),
-        (copy(name="store", folder=SAME_INODE, is_folder_gone=True), Reason.FOLDER_GONE),
-        (copy(file="/old/shop/app.toml", folder=ELSEWHERE, is_folder_gone=True), Reason.FOLDER_GONE),
-        (copy(file="/src/shop/Procfile"), Reason.OTHER_FILE),
-        (copy(file="/src/shop/old.toml", has_default_file=False, is_file_gone=True), Reason.OTHER_FILE),
-        (copy(is_cut_off=True), Reason.CUT_OFF),
-        (copy(has_runner=False, run_dir="/tmp/b"), Reason.KILLED),
+        (copy(name="store"), Misfit.RENAMED),
+        (copy(name="old", file="/src/old/app.toml", is_folder_gone=True), Misfit.MOVED),
+        (copy(folder=SAME_INODE, is_folder_gone=True), Misfit.FOLDER_GONE),
+        (copy(name="store", folder=SAME_INODE, is_folder_gone=True), Misfit.FOLDER_GONE),
+        (copy(file="/old/shop/app.toml", folder=ELSEWHERE, is_folder_gone=True), Misfit.FOLDER_GONE),
+        (copy(file="/src/shop/Procfile"), Misfit.OTHER_FILE),
+        (copy(file="/src/shop/old.toml", has_default_file=False, is_file_gone=True), Misfit.OTHER_FILE),
+        (copy(is_cut_off=True), Misfit.CUT_OFF),
+        (copy(has_runner=False, run_dir="/tmp/b"), Misfit.KILLED),
     ],
 )
 def test_an_outdated_copy_is_replaced(existing, reason):
@@ -59,13 +59,13 @@ def test_other_copies_are_left_alone(existing):
 
 
 def test_a_chosen_name_adds_a_copy():
-    target = Target("second", TARGET.file, ORIGIN._replace(has_default_name=False))
+    target = Wanted("second", TARGET.file, ORIGIN._replace(has_default_name=False))
     assert decide(target, [copy()]) == Decision(None, {})
 
 
 def test_of_duplicates_the_one_under_the_switch_in_use_stays():
     copies = [copy(run_dir="/tmp/b"), copy(has_runner=False), copy(), copy(name="store")]
-    assert decide(TARGET, copies) == Decision(2, {0: Reason.DUPLICATE, 1: Reason.KILLED, 3: Reason.RENAMED})
+    assert decide(TARGET, copies) == Decision(2, {0: Misfit.DUPLICATE, 1: Misfit.KILLED, 3: Misfit.RENAMED})
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from appswitch.cli.app import switches
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import Values
-from appswitch.control import client
+from appswitch.control import client, paths
 from appswitch.control.paths import RunDir
 from appswitch.features.apps import discovery
 from appswitch.features.apps.discovery import Copy
@@ -23,7 +23,6 @@ from appswitch.features.apps.session import Session
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.model.identity import Refusal
 from appswitch.model.options import exposure
-from appswitch.router import membership
 from appswitch.switch import unreachable
 from appswitch.switch.unreachable import UnreachableSwitch
 
@@ -37,7 +36,7 @@ def free_run_dir(values: Values) -> None:
     """Stop a switch that holds the lock of the run directory, or its cluster's ports. Raises SwitchError."""
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, os.geteuid())
     for switch in _find([run_dir]):
-        is_member = os.path.exists(membership.file_path(run_dir, os.environ, os.geteuid()))
+        is_member = os.path.exists(paths.membership_file(run_dir, os.environ, os.geteuid()))
         if switch.holds_lock or (is_member and not os.path.exists(run_dir.control)):
             _stop(switch, "no other can start beside it")
 

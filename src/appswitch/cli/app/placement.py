@@ -19,11 +19,11 @@ from appswitch.features.apps import discovery, folder_lock, readiness, reconcile
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
-from appswitch.features.apps.reconcile import Existing, Target
+from appswitch.features.apps.reconcile import Existing, Wanted
 from appswitch.features.apps.state import CopyRecord, StateDir
 
 
-class Placement:
+class CopyPlacement:
     """The place of one plan's copy. It holds the folder's lock until `close`. The methods raise SwitchError.
 
     `state` is the copy's directory. `command` is the subcommand: only `up` renames a copy, and `run` replaces none
@@ -111,7 +111,7 @@ class Placement:
         existing = discovery.describe(copy, record, Path(self._plan.file))
         return existing._replace(has_runner=has_runner, is_cut_off=is_cut_off)
 
-    def _target(self, existing: Sequence[Existing], command: str) -> Target:
+    def _target(self, existing: Sequence[Existing], command: str) -> Wanted:
         plan, values = self._plan, self._values
         has_default_name = not values.flag("--as")
         if command != "up":  # the others take the name of a running copy, which may be that of `up --as`
@@ -123,7 +123,7 @@ class Placement:
             has_default_name=has_default_name,
             is_sandboxed=plan.sandbox is not None,
         )
-        return Target(plan.name, plan.file, origin, may_leave_sandbox=values.flag("--no-sandbox"))
+        return Wanted(plan.name, plan.file, origin, may_leave_sandbox=values.flag("--no-sandbox"))
 
 
 def name_in_use_error(name: str, file: str) -> SwitchError:

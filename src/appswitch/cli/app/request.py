@@ -18,7 +18,7 @@ from pathlib import Path
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.output import Printer
-from appswitch.cli.app.placement import Placement, name_in_use_error
+from appswitch.cli.app.placement import CopyPlacement, name_in_use_error
 from appswitch.cli.main import print_stderr, warn
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import diagnosis, readiness, state, status
@@ -65,7 +65,7 @@ class StartRequest:
 
     def __init__(
         self,
-        placement: Placement,
+        placement: CopyPlacement,
         plan: Plan,
         keys: list[str],
         *,

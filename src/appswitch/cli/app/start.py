@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import host_ports, plain_links, stop
 from appswitch.cli.app.output import Printer
-from appswitch.cli.app.placement import Placement
+from appswitch.cli.app.placement import CopyPlacement
 from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.options import UsageError, Values
@@ -43,7 +43,7 @@ def up(values: Values, args: list[str]) -> int:
     timeout = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT)
     plan, confiner = app_copy.load_with_confiner(values, is_up=True)
     keys = plan.select(args, with_needs=not distributed)
-    placement = Placement(values, plan, "up")
+    placement = CopyPlacement(values, plan, "up")
     keys = _with_replaced_parts(plan, keys, placement, distributed=distributed)
     request = StartRequest(
         placement, plan, keys, distributed=distributed, env_files=_env_files(values, plan, placement)
@@ -57,19 +57,19 @@ def up(values: Values, args: list[str]) -> int:
     return _start_attached(request, all_parts=not args)
 
 
-def _with_replaced_parts(plan: Plan, keys: list[str], placement: Placement, *, distributed: bool) -> list[str]:
+def _with_replaced_parts(plan: Plan, keys: list[str], placement: CopyPlacement, *, distributed: bool) -> list[str]:
     """Add the parts that run in a replaced copy, because naming some parts must not stop the others."""
     wanted = [key for key in plan.parts if key in keys or key in placement.replaced_keys]
     return plan.select(wanted, with_needs=not distributed) if wanted and placement.replaced_keys else keys
 
 
-def _env_files(values: Values, plan: Plan, placement: Placement) -> list[Path] | None:
+def _env_files(values: Values, plan: Plan, placement: CopyPlacement) -> list[Path] | None:
     """Return the files of --env-file. Without that option, a copy keeps those of the one that it replaces."""
     chosen = app_copy.chosen_env_files(values)
     return app_copy.kept_env_files(values, plan) if chosen is None and placement.replaced else chosen
 
 
-def _check_unconfined_programs(values: Values, plan: Plan, placement: Placement) -> None:
+def _check_unconfined_programs(values: Values, plan: Plan, placement: CopyPlacement) -> None:
     """Raise SwitchError if a folder that is about to be confined has programs that would stay outside the sandbox."""
     app_copy.check_other_copies(values, plan, [copy for copy, _ in placement.replaced])
     digests = {plan.digest, *(record.digest for _, record in placement.replaced)}
@@ -86,7 +86,7 @@ def restart(values: Values, args: list[str]) -> int:
     """Reload the application file, and restart the named parts, or else those that were started on this host."""
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
     selected = plan.select(args)
-    placement = Placement(values, plan, "restart")
+    placement = CopyPlacement(values, plan, "restart")
     run_dir, record = placement.state.run_dir, placement.previous_record()
     started = {row.key for row in record.parts}
     running = {row.key for row in record.parts if row.state != status.STOPPED}
@@ -113,7 +113,7 @@ def restart(values: Values, args: list[str]) -> int:
 def run(values: Values, command: list[str]) -> int:
     """Run a command inside the application. If the application is down, start it for the command's duration."""
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
-    placement = Placement(values, plan, "run")
+    placement = CopyPlacement(values, plan, "run")
     run_dir, keys, distributed = placement.state.run_dir, plan.select([]), False
     if placement.replaced_keys:
         distributed = placement.previous_record().distributed

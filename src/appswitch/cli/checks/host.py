@@ -13,7 +13,7 @@ from appswitch import __version__
 from appswitch.cli import which_switch
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message
 from appswitch.cli.logout import logout_warning
-from appswitch.control import capabilities
+from appswitch.control import capabilities, paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.containers import install
 from appswitch.features.containers.engines import containerd
@@ -95,7 +95,7 @@ def switch(facts: HostFacts) -> Iterator[Finding]:
         yield Finding(NOTE, f"no switch answers in {facts.run_dir}", "`appswitch up`, or the first `run`, starts one")
         try:
             startup.check_address_space()
-            membership.load(membership.file_path(facts.run_dir, os.environ, facts.uid))
+            membership.load(paths.membership_file(facts.run_dir, os.environ, facts.uid))
         except SwitchError as error:
             yield from_message(PROBLEM, error)
     elif (lacking := set(capabilities.CURRENT) - capabilities.from_status(status)) or status["version"] != __version__:
@@ -112,7 +112,7 @@ def switch(facts: HostFacts) -> Iterator[Finding]:
 
 def disk(facts: HostFacts) -> Iterator[Finding]:
     """Check the free space and inodes for the run directory and the saved cluster membership."""
-    used_paths = map(Path, (facts.run_dir.path, membership.file_path(facts.run_dir, os.environ, facts.uid)))
+    used_paths = map(Path, (facts.run_dir.path, paths.membership_file(facts.run_dir, os.environ, facts.uid)))
     folders = [next(filter(os.path.isdir, (path, *path.parents))) for path in used_paths]
     for folder in {folder.stat().st_dev: folder for folder in folders}.values():
         stats = os.statvfs(folder)

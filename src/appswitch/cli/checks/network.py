@@ -13,6 +13,7 @@ from pathlib import Path
 
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message, name_sources
 from appswitch.cli.output import Row
+from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
 from appswitch.model.secure import tunnel_health
@@ -83,7 +84,7 @@ def addresses(facts: HostFacts) -> Iterator[Finding]:
 
 
 def _saved_membership(facts: HostFacts) -> membership.Membership | None:
-    return membership.load(membership.file_path(facts.run_dir, os.environ, facts.uid))
+    return membership.load(paths.membership_file(facts.run_dir, os.environ, facts.uid))
 
 
 def ports(facts: HostFacts) -> Iterator[Finding]:
@@ -139,7 +140,7 @@ def _stored_problems(facts: HostFacts) -> Iterator[str]:
         from appswitch.features.secure.router import identity  # imported late, because it loads X.509 support
 
         try:
-            credentials = identity.load(membership.file_path(facts.run_dir, os.environ, facts.uid), saved)
+            credentials = identity.load(paths.membership_file(facts.run_dir, os.environ, facts.uid), saved)
             if credentials is not None and not credentials.is_member:
                 yield identity.removal_message(credentials)
         except SwitchError as error:

@@ -9,6 +9,7 @@ from appswitch.cli.main import warn
 from appswitch.cli.settings.sources import Config
 from appswitch.cluster import underlay
 from appswitch.cluster.token import encode
+from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.features.secure.files import trust_file
@@ -44,7 +45,7 @@ def standalone(config: Config, run_dir: RunDir, uid: int) -> Settings:
         if setting.needs_gateway and config.texts(setting) and not config.ingress:
             raise config.error(setting, "it requires an ingress gateway: add --gateway, or remove it")
     _check_proxy(config)
-    membership_file = membership.file_path(run_dir, os.environ, uid)
+    membership_file = paths.membership_file(run_dir, os.environ, uid)
     given = with_host_defaults(config, uid).given
     workers_on_demand = SwitchSpec.workers not in config.given
     return Settings(given, run_dir, membership_file, workers_on_demand)
@@ -96,7 +97,7 @@ def returns_with_token(config: Config, membership_path: str) -> bool:
 
 def last_membership(config: Config, run_dir: RunDir, uid: int) -> membership.Membership | None:
     """Return the saved membership, unless a token names another cluster. Raises SwitchError if the file is damaged."""
-    last, token = membership.load(membership.file_path(run_dir, os.environ, uid)), config.cluster.token
+    last, token = membership.load(paths.membership_file(run_dir, os.environ, uid)), config.cluster.token
     return None if last and token and token.label != last.label else last
 
 

@@ -25,7 +25,7 @@ class Origin(NamedTuple):
     is_sandboxed: bool = False
 
 
-class Target(NamedTuple):
+class Wanted(NamedTuple):
     """The copy that a command asks for. `origin.run_dir` is the switch that a new copy would get."""
 
     name: str
@@ -46,7 +46,7 @@ class Existing(NamedTuple):
     is_cut_off: bool = False  # its switch is gone or unreachable, and the next one cannot adopt its parts
 
 
-class Reason(Enum):
+class Misfit(Enum):
     """Why a copy is replaced. The values complete a message."""
 
     MOVED = "its folder was moved"
@@ -62,11 +62,11 @@ class Decision(NamedTuple):
     """What to do, by positions in the list of existing copies. With a `refusal`, nothing may be done."""
 
     keep: int | None
-    replace: dict[int, Reason]
+    replace: dict[int, Misfit]
     refusal: str = ""
 
 
-def decide(target: Target, copies: Sequence[Existing]) -> Decision:
+def decide(target: Wanted, copies: Sequence[Existing]) -> Decision:
     """Return the copy to keep, if any, and those to stop before the target's parts start."""
     own = [index for index, copy in enumerate(copies) if _stands_for(copy, target)]
     for copy in (copies[index] for index in own):
@@ -82,7 +82,7 @@ def decide(target: Target, copies: Sequence[Existing]) -> Decision:
         (index for index in own if index not in replace),
         key=lambda index: (not copies[index].has_runner, copies[index].origin.run_dir != target.origin.run_dir),
     )
-    replace |= {index: Reason.DUPLICATE if copies[index].has_runner else Reason.KILLED for index in fitting[1:]}
+    replace |= {index: Misfit.DUPLICATE if copies[index].has_runner else Misfit.KILLED for index in fitting[1:]}
     return Decision(fitting[0] if fitting else None, replace)
 
 
@@ -101,7 +101,7 @@ def runs_file(copy: Existing, file: str, origin: Origin) -> bool:
     )
 
 
-def _stands_for(copy: Existing, target: Target) -> bool:
+def _stands_for(copy: Existing, target: Wanted) -> bool:
     """Return whether a copy is the target's application, under its present name and path or earlier ones."""
     if copy.name == target.name:
         return copy.is_folder_gone or runs_file(copy, target.file, target.origin)
@@ -109,15 +109,15 @@ def _stands_for(copy: Existing, target: Target) -> bool:
     return has_default_names and runs_file(copy, target.file, target.origin)
 
 
-def _misfit(copy: Existing, target: Target) -> Reason | None:
+def _misfit(copy: Existing, target: Wanted) -> Misfit | None:
     """Return why a copy of the target's application cannot be kept, or None if it can."""
     has_other_path = os.path.dirname(copy.file) != os.path.dirname(target.file)
     checks = (
-        (has_other_path and is_same_folder(copy.origin.folder, target.origin.folder), Reason.MOVED),
-        (copy.is_folder_gone, Reason.FOLDER_GONE),
-        (copy.file != target.file, Reason.OTHER_FILE),
-        (copy.name != target.name, Reason.RENAMED),
-        (copy.is_cut_off, Reason.CUT_OFF),
-        (not copy.has_runner and copy.origin.run_dir != target.origin.run_dir, Reason.KILLED),
+        (has_other_path and is_same_folder(copy.origin.folder, target.origin.folder), Misfit.MOVED),
+        (copy.is_folder_gone, Misfit.FOLDER_GONE),
+        (copy.file != target.file, Misfit.OTHER_FILE),
+        (copy.name != target.name, Misfit.RENAMED),
+        (copy.is_cut_off, Misfit.CUT_OFF),
+        (not copy.has_runner and copy.origin.run_dir != target.origin.run_dir, Misfit.KILLED),
     )
     return next((reason for applies, reason in checks if applies), None)

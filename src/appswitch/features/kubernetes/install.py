@@ -27,7 +27,6 @@ from appswitch.features.kubernetes import host, obstacles
 from appswitch.features.secure.files import trust_file
 from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.linux import storage
-from appswitch.router import membership
 from appswitch.switch import startup
 from appswitch.switch.cleanup import remove_run_dir
 
@@ -154,7 +153,7 @@ def _start_switch(release: Path, settings: Mapping[str, str], *, upgrade: bool) 
 
 
 def _was_removed_for_absence(run_dir: RunDir) -> bool:
-    path = membership.file_path(run_dir, {}, 0)
+    path = paths.membership_file(run_dir, {}, 0)
     stored = trust_file.load(path)
     return stored is not None and stored.is_removed and HostCredentials(path, stored).is_removed_for_absence
 

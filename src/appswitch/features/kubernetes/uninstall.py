@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from appswitch.control import client
+from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus
 from appswitch.features.containers import install as runtime
@@ -17,7 +17,6 @@ from appswitch.features.containers.engines import containerd as containerd_setti
 from appswitch.features.containers.engines.settings import ENGINES, installed
 from appswitch.features.kubernetes import host, install
 from appswitch.features.secure.files import trust_file
-from appswitch.router import membership
 
 
 def tear_down(containerd_socket: str, settings: Mapping[str, str]) -> None:
@@ -36,7 +35,7 @@ def tear_down(containerd_socket: str, settings: Mapping[str, str]) -> None:
         raise SwitchError(f"nothing was changed, because programs still run under the switch ({programs}): stop them")
     install.configure_containerd(containerd, "uninstall")
     install.remove_switch(run_dir)
-    trust_file.remove_tunnel(membership.file_path(run_dir, {}, 0))  # a switch that was killed has left it
+    trust_file.remove_tunnel(paths.membership_file(run_dir, {}, 0))  # a switch that was killed has left it
     if not _has_other_engine():
         shutil.rmtree(runtime.FOLDER, ignore_errors=True)
     shutil.rmtree(install.STATE, ignore_errors=True)

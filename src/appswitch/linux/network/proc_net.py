@@ -10,9 +10,10 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+from appswitch.linux.sockets.sockopt import TCP_LISTEN
+
 #: Every device is a member of this group by itself.
 _ALL_HOSTS = socket.inet_aton("224.0.0.1")
-_TCP_LISTEN = "0A"
 
 
 def has_address(pid: int, address: str) -> bool:
@@ -60,7 +61,7 @@ def tcp_listeners() -> dict[int, int]:
     for name in ("tcp", "tcp6"):
         with suppress(FileNotFoundError):  # IPv6 is off
             rows = map(str.split, _read("self", name).splitlines()[1:])
-            ports |= {int(row[9]): int(row[1].partition(":")[2], 16) for row in rows if row[3] == _TCP_LISTEN}
+            ports |= {int(row[9]): int(row[1].partition(":")[2], 16) for row in rows if int(row[3], 16) == TCP_LISTEN}
     return ports
 
 
