@@ -212,6 +212,13 @@ class SetFocus(ControlRequest, op="focus"):
     forward: bool = True
 
 
+class InheritRank(ControlRequest, op="inherit_rank"):
+    """Gives the caller's next application with the digest `successor` the rank and focus that `file` has now."""
+
+    file: str
+    successor: str
+
+
 class ReserveNames(ControlRequest, op="reserve_names"):
     """Lists the names of the caller's stopped applications, so that no link treats them as subdomains of another."""
 

@@ -25,6 +25,29 @@ FileIds = dict[str, tuple[int, int] | None]
 
 
 def hosts(text: bytes, hostname: str, address: str) -> bytes:
+    """Return a program's hosts(5) file, given the host's."""
+    return with_hostname(_without_links(text), hostname, address)
+
+
+def _without_links(text: bytes) -> bytes:
+    """Remove the names below `localhost` that only stand for loopback.
+
+    The switch's resolver gives the same answer for them, and learns from the query that a link is about to be used.
+    """
+    if b".localhost" not in text.lower():
+        return text
+    lines = []
+    for line in text.splitlines(keepends=True):
+        address, *names = line.partition(b"#")[0].split() or [b""]
+        others = [name for name in names if not name.lower().endswith(b".localhost")]
+        if address not in (b"127.0.0.1", b"::1") or others == names:
+            lines.append(line)
+        elif others:
+            lines.append(b"\t".join([address, *others]) + b"\n")
+    return b"".join(lines)
+
+
+def with_hostname(text: bytes, hostname: str, address: str) -> bytes:
     """Return the hosts(5) file `text` with `hostname` mapped to `address`.
 
     A fully qualified name on the same line moves with it, so that `hostname --fqdn` answers as it does on the host.

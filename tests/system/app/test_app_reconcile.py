@@ -101,6 +101,18 @@ def test_worktree_made_again(workstation):
     assert workstation.apps() == []
 
 
+def test_a_moved_copy_keeps_its_focus_and_host_ports(workstation):
+    workstation.app("up -d web", workstation.write(workstation.home / "other", "other", lock="other"))
+    shop = workstation.write(workstation.home / "shop")
+    workstation.run([need("git"), "init", "--quiet", str(shop)])
+    workstation.app("up -d web --host-ports 5432", shop)
+    workstation.app("focus", shop)
+
+    store = shop.rename(workstation.home / "store")
+    assert "own localhost: 5432 (remembered" in workstation.app("up -d web", store).stderr
+    assert {row["app"]: row["focused"] for row in workstation.ps("--all")} == {"other": False, "shop": True}
+
+
 def test_a_sandbox_outlasts_a_move_and_another_shell(workstation):
     secret = workstation.home / "secret"
     secret.touch()

@@ -203,6 +203,7 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
         "forget_ports": {"file": "x", "parts": [], "ports": []},
         "may_control_apps": {"cookie": 1},
         "focus": {"file": "x"},
+        "inherit_rank": {"file": "", "successor": ""},
         "reserve_names": {"names": []},
         "hosts_running": {"name": "x"},
         "hosts": {"request": {}},

@@ -28,3 +28,8 @@ def test_only_the_hosts_own_name_is_changed(text: str, hostname: str, expected: 
 
 def test_bytes_that_are_not_utf8_are_preserved() -> None:
     assert hosts(b"192.0.2.1 caf\xe9\n", "box", VIP) == b"192.0.2.1 caf\xe9\n10.1.2.3\tbox\n"
+
+
+def test_links_in_the_hosts_file_are_left_to_the_resolver():
+    text = b"127.0.0.1 localhost shop.localhost # both\n::1 Back.Localhost\n10.0.0.1 far.localhost\n\n"
+    assert hosts(text, "localhost", "") == b"127.0.0.1\tlocalhost\n10.0.0.1 far.localhost\n\n"

@@ -50,6 +50,7 @@ def test_what_a_command_line_names():
         ("/usr/lib/chromium/chromium", True),
         ("/cache/chrome-linux/chrome-headless-shell", True),
         ("/usr/lib/libnss_myhostname.so.2", True),
+        ("/venv/pycares/_cares.abi3.so", True),
         ("/home/curl/bin/node", False),
     ],
 )

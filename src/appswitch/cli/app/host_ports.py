@@ -6,6 +6,7 @@ A part is one entry of the application file, and a copy is one running instance 
 from __future__ import annotations
 
 from contextlib import suppress
+from pathlib import Path
 
 from appswitch.cli.app import switches
 from appswitch.cli.main import print_stderr, warn
@@ -13,6 +14,7 @@ from appswitch.cli.options import UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ForgetPorts
+from appswitch.features.apps.file import loader
 from appswitch.features.apps.host_ports import RememberedPorts, added, in_use
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.state import StateDir
@@ -27,7 +29,7 @@ def chosen(values: Values, plan: Plan) -> HostPorts:
     if (ports := given(values)) is not None:
         return ports
     try:
-        return RememberedPorts(plan.file, switches.state_homes(values)).read()
+        return _remembered(values, plan).read()
     except SwitchError as error:
         warn(str(error))
         return ()
@@ -37,12 +39,25 @@ def apply(values: Values, plan: Plan) -> Plan:
     return added(plan, chosen(values, plan))
 
 
+def follow_move(values: Values, plan: Plan, former_repository: str) -> Plan:
+    """Remember the ports of a repository that has moved under its new path, and add them. Raises SwitchError."""
+    if not former_repository or plan.sandbox is not None or values.flag(FLAG) or chosen(values, plan):
+        return plan
+    ports = RememberedPorts(Path(former_repository), switches.state_homes(values)).read()
+    _remembered(values, plan).write(ports)
+    return added(plan, ports)
+
+
+def _remembered(values: Values, plan: Plan) -> RememberedPorts:
+    return RememberedPorts(loader.repository(Path(plan.file).parent), switches.state_homes(values))
+
+
 def prepare_up(values: Values, plan: Plan, copy: StateDir) -> None:
     """Remember the option and list the ports in use. Raises SwitchError.
 
     If the copy is down, it gives up the ports that the option names, and those of parts that its file no longer has.
     """
-    remembered, named = RememberedPorts(plan.file, switches.state_homes(values)), given(values)
+    remembered, named = _remembered(values, plan), given(values)
     if named is not None and plan.sandbox is None:  # a sandbox has its own, apart from the other worktrees
         remembered.write(named)
     if not copy.has_runner():

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import old_switches, stop, switches
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import Values
-from appswitch.control import paths, state_homes
+from appswitch.control import client, paths, state_homes
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import InheritRank
 from appswitch.features.apps import discovery, folder_lock, readiness, reconcile, status
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.plan import Plan
@@ -71,6 +73,11 @@ class CopyPlacement:
     def replaced(self) -> list[Copy]:
         return [copy for copy, _ in self._replaced]
 
+    def former_repository(self) -> str:
+        """Return where the repository of a replaced copy was, if it has moved since. Otherwise return ""."""
+        former = (discovery.origin_of(*each).repository for each in self.replaced)
+        return next((path for path in former if path and path != self._origin.repository), "")
+
     def previous_record(self) -> CopyRecord:
         """Return the record of the copy that this one continues or replaces, or else that of its own last run."""
         copy, saved = self._previous or (self.state, self.state.read())
@@ -91,6 +98,8 @@ class CopyPlacement:
             if is_other and (copy.run_dir, copy.name) == (self.state.run_dir, self.state.name) and copy.has_runner():
                 raise name_in_use_error(self._plan.name, record.file)
         for (copy, record), reason in self._replaced:
+            with suppress(SwitchError):  # the copy has lost its switch, or that is too old
+                client.request(copy.run_dir, InheritRank(file=record.digest, successor=self._plan.digest))
             print_stderr(f"stopping {record.name} first, because {reason.value}")
             if survivors := stop.stop_copy(copy, record, None, STOP_TIMEOUT):
                 raise SwitchError(stop.survivors_message(survivors))

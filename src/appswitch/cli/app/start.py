@@ -44,6 +44,7 @@ def up(values: Values, args: list[str]) -> int:
     plan, confiner = app_copy.load_with_confiner(values, is_up=True)
     keys = plan.select(args, with_needs=not distributed)
     placement = CopyPlacement(values, plan, "up")
+    plan = host_ports.follow_move(values, plan, placement.former_repository())
     keys = _with_replaced_parts(plan, keys, placement, distributed=distributed)
     request = StartRequest(
         placement, plan, keys, distributed=distributed, env_files=_env_files(values, plan, placement)
@@ -87,6 +88,7 @@ def restart(values: Values, args: list[str]) -> int:
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
     selected = plan.select(args)
     placement = CopyPlacement(values, plan, "restart")
+    plan = host_ports.follow_move(values, plan, placement.former_repository())
     run_dir, record = placement.state.run_dir, placement.previous_record()
     started = {row.key for row in record.parts}
     running = {row.key for row in record.parts if row.state != status.STOPPED}
@@ -114,6 +116,7 @@ def run(values: Values, command: list[str]) -> int:
     """Run a command inside the application. If the application is down, start it for the command's duration."""
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
     placement = CopyPlacement(values, plan, "run")
+    plan = host_ports.follow_move(values, plan, placement.former_repository())
     run_dir, keys, distributed = placement.state.run_dir, plan.select([]), False
     if placement.replaced_keys:
         distributed = placement.previous_record().distributed

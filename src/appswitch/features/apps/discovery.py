@@ -70,7 +70,9 @@ def origin_for(file: Path) -> Origin:
     folder = None
     with suppress(OSError):
         folder = folder_id.of(file.parent)
-    return Origin("", folder, has_default_file=loader.locate(file.parent) == file)
+    return Origin(
+        "", folder, has_default_file=loader.locate(file.parent) == file, repository=str(loader.repository(file.parent))
+    )
 
 
 def origin_of(copy: StateDir, record: CopyRecord) -> Origin:

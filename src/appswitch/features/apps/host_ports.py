@@ -12,7 +12,6 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps.file import loader
 from appswitch.features.apps.file.document import EXTERNAL
 from appswitch.features.apps.plan import Plan
 from appswitch.linux import storage
@@ -47,13 +46,13 @@ def _in_options(options: Iterable[str]) -> HostPorts:
 
 
 class RememberedPorts:
-    """The host ports of the repository that has the application file `file`, or of its folder if there is none.
+    """The host ports of a repository, as `loader.repository` returns it.
 
     They stay in the first of the state `homes` that has them.
     """
 
-    def __init__(self, file: str, homes: Sequence[str]) -> None:
-        self._repository = loader.repository(Path(file).parent)
+    def __init__(self, repository: Path, homes: Sequence[str]) -> None:
+        self._repository = repository
         name = hashlib.sha256(os.fsencode(self._repository)).hexdigest()[:16]
         self._paths = [Path(home, "host-ports", f"{name}.json") for home in homes]
         self._path = next(filter(os.path.exists, self._paths), self._paths[0])

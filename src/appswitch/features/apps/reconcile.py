@@ -23,6 +23,7 @@ class Origin(NamedTuple):
     has_default_name: bool = False  # --as was not given
     has_default_file: bool = False  # its file is the one that the folder has without --file
     is_sandboxed: bool = False
+    repository: str = ""  # the path under which its host ports are remembered
 
 
 class Wanted(NamedTuple):

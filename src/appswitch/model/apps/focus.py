@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import Tags
@@ -61,6 +61,13 @@ class RankedCopy:
         self.places = _latest(self.places, places)
 
 
+class Rank(NamedTuple):
+    """A copy's position, given as the copies after it, and whether it forwards its ports."""
+
+    later: frozenset[CopyKey]
+    forwards: bool
+
+
 @dataclass(slots=True)
 class FocusState:
     """The running `copies` in order of rank, and the names in links (`link_names.py`).
@@ -77,6 +84,16 @@ class FocusState:
 
     def remember(self, uid: int, names: Iterable[str]) -> None:
         self.known[uid] = _latest(self.known.get(uid, []), names)
+
+    def rank_of(self, copy: RankedCopy) -> Rank:
+        return Rank(frozenset(other.key for other in self.copies[self.copies.index(copy) + 1 :]), copy.forwards)
+
+    def add(self, copy: RankedCopy, rank: Rank | None) -> None:
+        """Add a new copy at the end, or with the rank of the copy that it replaces."""
+        later = (index for index, other in enumerate(self.copies) if rank is not None and other.key in rank.later)
+        self.copies.insert(next(later, len(self.copies)), copy)
+        if rank is not None and not any(other.forwards for other in self.copies if other.uid == copy.uid):
+            copy.forwards = rank.forwards
 
     def choose(self, chosen: RankedCopy, *, forwards: bool) -> None:
         """Move a copy to the top. No other copy of its user forwards its ports from now on."""

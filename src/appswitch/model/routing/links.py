@@ -25,7 +25,7 @@ _LINK = re.compile(r"(?<![a-z0-9_.-])[a-z0-9_.-]+\.localhost\b")
 #: The files of programs and libraries that map `*.localhost` to loopback without asking DNS.
 _RESOLVES_ITSELF = re.compile(
     r"/(?:libcurl[^/\n]*|libnss_myhostname[^/\n]*|libxul\.so|curl|chrome|chromium[^/\n]*|[a-z-]*headless[_-]shell"
-    r"|msedge|electron|Cypress|bun)(?: \(deleted\))?$",
+    r"|msedge|electron|Cypress|bun|pycares/_cares[^/\n]*)(?: \(deleted\))?$",
     re.MULTILINE,
 )
 

@@ -35,6 +35,7 @@ class Applications(SupervisorExtension):
     def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
         dispatcher.on(requests.OpenPort, self._open_requests.handle)
         dispatcher.on(requests.SetFocus, self._focus.handle)
+        dispatcher.on(requests.InheritRank, self._focus.inherit_rank)
         dispatcher.on(requests.ReserveNames, self._focus.reserve_names)
         dispatcher.forked(requests.ForgetPorts, app_query.forget_ports)
         dispatcher.forked(requests.CheckNamespace, app_query.is_unconfined)

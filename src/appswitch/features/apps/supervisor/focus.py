@@ -16,13 +16,14 @@ from contextlib import closing, suppress
 from functools import partial
 
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import ReserveNames, SetFocus
+from appswitch.control.requests import InheritRank, ReserveNames, SetFocus
 from appswitch.features.apps.supervisor import focus_ports, stale_connections
 from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
 from appswitch.model.apps import app_tags, link_names
-from appswitch.model.apps.focus import MAX_REMEMBERED, CopyKey, FocusState, RankedCopy
+from appswitch.model.apps.focus import MAX_REMEMBERED, CopyKey, FocusState, Rank, RankedCopy
 from appswitch.model.identity import check_name
 from appswitch.model.options.exposure import Exposure
 from appswitch.switch import published_ports
@@ -37,6 +38,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds until a failed update is tried again.
 _RETRY_DELAY = 1.0
+_MAX_DIGEST_LENGTH = 64
 
 
 class Focus:
@@ -54,6 +56,8 @@ class Focus:
         self._timer = Timer(self._loop, self.update)
         #: The pidfd of each copy's runner.
         self._runners: dict[CopyKey, int] = {}
+        #: The ranks that copies which are about to start take over from those that they replace.
+        self._inherited = BoundedDict[CopyKey, Rank](MAX_REMEMBERED)
         #: Reports new listeners, while a copy forwards its ports.
         self._watcher: changes.Watcher | None = None
         #: The number of changes that have not taken effect yet, and how many of them still block their ports.
@@ -77,9 +81,16 @@ class Focus:
         if (copy := self._state.find((client.uid, request.file))) is None:
             raise SwitchError("none of its parts is running: start it with `appswitch app up`")
         self._state.choose(copy, forwards=request.forward)
+        for key in [key for key in self._inherited if key[0] == client.uid]:  # this choice is the later one
+            del self._inherited[key]
         client.busy = True
         self._waiting.append(client)
         self.update()
+
+    def inherit_rank(self, client: ControlClient, request: InheritRank) -> None:
+        if (copy := self._state.find((client.uid, request.file))) is not None:
+            self._inherited[client.uid, request.successor[:_MAX_DIGEST_LENGTH]] = self._state.rank_of(copy)
+        self._context.control.reply(client, {"ok": True})
 
     def reserve_names(self, client: ControlClient, request: ReserveNames) -> None:
         self._state.remember(client.uid, [check_name(name) for name in request.names[:MAX_REMEMBERED]])
@@ -144,7 +155,7 @@ class Focus:
         state.copies = [copy for copy in state.copies if copy.key in members or copy.key in self._runners]
         for key, entries in members.items():
             if (copy := state.find(key)) is None:
-                state.copies.append(copy := RankedCopy(*key))
+                state.add(copy := RankedCopy(*key), self._inherited.pop(key, None))
             items = [item for entry in entries for item in entry.declared_ports]
             names = [entry.identity.name or "" for entry in entries]
             copy.remember(names, (place for item in items for place in item.places()))

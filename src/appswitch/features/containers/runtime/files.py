@@ -35,4 +35,4 @@ def hosts_file(engine_file: bytes, hostname: str, address: str, virtual_ips: Map
         first_field = b"".join(line.split()[:1])
         virtual = virtual_ips.get(first_field.decode(errors="replace"))
         lines.append(line.replace(first_field, virtual.encode(), 1) if first_field and virtual else line)
-    return host_files.hosts(b"".join(lines) or b"127.0.0.1\tlocalhost\n::1\tlocalhost\n", hostname, address)
+    return host_files.with_hostname(b"".join(lines) or b"127.0.0.1\tlocalhost\n::1\tlocalhost\n", hostname, address)
