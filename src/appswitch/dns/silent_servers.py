@@ -14,6 +14,8 @@ SILENT_PENALTY = 30.0
 SHORT_WAIT = 0.3
 #: After this many unanswered questions in a row, only an answer that a name does not exist still waits.
 MAX_MISSES = 4
+#: That answer waits for the whole timeout until this many. One lost lookup is up to four questions, with its retries.
+MISSES_UNTIL_DEAD = 8
 #: A container may address any number of servers.
 _MAX_SERVERS = 1024
 
@@ -48,7 +50,8 @@ class SilentServers:
 
     def wait_time(self, server: Server, timeout: float, *, is_name_missing: bool) -> float:
         """Return for how many seconds after a question a later server's answer must wait for this server's."""
-        if not (misses := self._record(server).misses):
+        misses = self._record(server).misses
+        if not misses or (is_name_missing and misses < MISSES_UNTIL_DEAD):
             return timeout
         return SHORT_WAIT if is_name_missing or misses < MAX_MISSES else 0.0
 

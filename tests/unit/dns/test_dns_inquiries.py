@@ -9,7 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from appswitch.dns import message as m
 from appswitch.dns.inquiries import TIMEOUT_FRACTION, Abandon, Deliver, Effect, Inquiries, Send
 from appswitch.dns.resolv_conf import parse
-from appswitch.dns.silent_servers import MAX_MISSES, SHORT_WAIT, SILENT_PENALTY
+from appswitch.dns.silent_servers import MAX_MISSES, MISSES_UNTIL_DEAD, SHORT_WAIT, SILENT_PENALTY
 from appswitch.dns.upstream import Cache
 from appswitch.linux.events.timers import Timers
 from support.manual_clock import ManualClock
@@ -161,10 +161,17 @@ def test_a_name_that_times_out_hides_no_other(second: Behaviour) -> None:
     assert network.look_up("slow.test", (2.0, m.NOERROR), second) == (0, 2.0)
 
 
+def test_a_lost_lookup_hides_no_name_of_a_slow_server() -> None:
+    network = Network()
+    for number in range(4):
+        network.look_up(f"{number}.lost.test", None, FOUND)
+    assert network.look_up("internal.test", (2 * SHORT_WAIT, m.NOERROR), MISSING) == (0, 2 * SHORT_WAIT)
+
+
 def test_a_dead_first_server_delays_only_the_first_lookups() -> None:
     network = Network()
-    waits = [network.look_up(f"{n}.test", None, FOUND)[1] for n in range(MAX_MISSES + 2)]
-    assert waits == [TIMEOUT, *[SHORT_WAIT] * (MAX_MISSES - 1), 0.01, 0.01]
+    waits = [network.look_up(f"{n}.test", None, FOUND)[1] for n in range(MISSES_UNTIL_DEAD)]
+    assert waits == [TIMEOUT, *[SHORT_WAIT] * (MAX_MISSES - 1), *[0.01] * (MISSES_UNTIL_DEAD - MAX_MISSES)]
     network.settle()
     network.now += 3600
     assert network.look_up("later.test", None, FOUND) == (1, 0.01)

@@ -273,7 +273,8 @@ class Runner:
         if not instance.slow_start_reported and time.monotonic() - child.started_at > _SLOW_START_TIME:
             instance.slow_start_reported = True
             hint = '; if it never does, set ready = "start"' if pending == "to listen" and part.is_needed else ""
-            self._report(part.key, instance.name, f"still {instance.detail}{hint}")
+            text = instance.status().detail if child.prompt else f"still {instance.detail}{hint}"
+            self._report(part.key, instance.name, text)
 
     def _has_settled(self, instance: PartInstance, child: PartProcess) -> bool:
         now = time.monotonic()
