@@ -57,13 +57,25 @@ def test_up_after_only_the_control_socket_was_removed(workstation):
 def test_a_logout_that_removes_the_whole_session_directory(workstation):
     shop = workstation.write(workstation.home / "shop")
     workstation.app("up -d", shop)
-    shutil.rmtree(workstation.session)
+    workstation.log_out()
+    workstation.session.rmdir()
     workstation.app("up -d", shop, "cron")
     workstation.session.mkdir()
     workstation.user.give(workstation.session)
     before = workstation.parts()
     workstation.app("up -d", shop)
     assert (workstation.page("shop"), workstation.parts()) == ("shop 1", before)
+
+
+def test_up_stops_a_runner_whose_directory_was_removed(workstation):
+    shop = workstation.write(workstation.home / "shop")
+    with (shop / "app.toml").open("a") as file:
+        file.write('restart = "always"\n')
+    workstation.app("up -d", shop)
+    shutil.rmtree(workstation.home / ".local/state")
+    workstation.app("up -d", shop)
+    workstation.app("down", shop)
+    assert workstation.parts() == []
 
 
 def test_a_part_whose_own_folder_was_made_again_restarts(workstation):

@@ -20,16 +20,19 @@ def test_rename_app(workstation):
     shop = workstation.write(workstation.home / "shop")
     (shop / "chosen.env").write_text("CHOSEN=yes\n")
     workstation.app("up -d --env-file chosen.env", shop)
-    workstation.app("up -d web", workstation.write(workstation.home / "other", "taken", lock="other"))
+    other = workstation.write(workstation.home / "other", "other", lock="other")
+    with (other / "app.toml").open("a") as file:
+        file.write('name = "taken"\n')
+    workstation.app("up -d job", other)
     before = workstation.parts()
 
-    workstation.write(shop, "taken")
-    assert "the name taken is in use" in workstation.app("up -d", shop, status=1).stderr
+    workstation.write(shop, "taken.other")
+    assert "the name taken.other is in use" in workstation.app("up -d", shop, status=1).stderr
     assert workstation.parts() == before
 
     workstation.write(shop, "store")
     assert "stopping shop first, because the application was renamed" in workstation.app("up -d web", shop).stderr
-    assert workstation.apps() == ["store", "store", "taken"]
+    assert workstation.apps() == ["store", "store", "taken.other"]
 
     workstation.write(shop, "store", job="worker")
     workstation.app("up -d", shop)
@@ -38,7 +41,7 @@ def test_rename_app(workstation):
     with open(f"/proc/{worker.pid}/environ") as environ:
         assert "CHOSEN=yes" in environ.read()
     workstation.app("up -d web", workstation.write(shop, "store", job="later"))
-    assert workstation.apps() == ["store", "taken"]
+    assert workstation.apps() == ["store", "taken.other"]
 
 
 def test_shell_without_runtime_dir(workstation):
@@ -74,10 +77,6 @@ def test_up_after_logout(workstation):
     wait_until(lambda: workstation.page("two") == "two 1", lambda: "the other copy's link")
     assert workstation.apps() == ["one", "two"]
 
-    shutil.rmtree(workstation.home / ".local/state")  # the runners cannot be reached any more
-    workstation.app("down", one)
-    assert workstation.apps() == ["two"]
-
 
 def test_worktree_made_again(workstation):
     review, moved = workstation.home / "review", workstation.home / "moved"
@@ -85,13 +84,14 @@ def test_worktree_made_again(workstation):
     workstation.app("up -d web", workstation.write(review))
     workstation.git(f"worktree remove --force {review}")
     workstation.git(f"worktree add --detach {review}")
-    workstation.app("up -d web", workstation.write(review))
+    assert "in which it was started is gone" in workstation.app("up -d web", workstation.write(review)).stderr
     assert [part.folder for part in workstation.parts()] == [str(review)]
 
     workstation.app("up -d web", workstation.write(workstation.home / "shop", lock="shop"))
     workstation.git(f"worktree move {review} {moved}")
     assert [(row["app"], row["folder_gone"]) for row in workstation.ps("", moved)] == [("review.shop", True)]
     assert workstation.app("ps --all").stdout.count("(gone)") == 1
+    workstation.kill_runner("review.shop")  # which would refuse a confined command too
     confined = [workstation.command, "run", "--egress-allow", "a.example", "--", workstation.command, "app"]
     for words in (["prune"], ["down", "--all"]):
         assert "cannot control an application" in workstation.run([*confined, *words], status=1).stderr

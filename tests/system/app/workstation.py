@@ -119,8 +119,12 @@ class Workstation:
 
     def log_out(self):
         """Empty the session's directory, as a logout and the next login do."""
-        for path in self.session.iterdir():
-            shutil.rmtree(path) if path.is_dir() else path.unlink()
+
+        def is_empty():  # an idle switch removes its files meanwhile
+            subprocess.run(["rm", "-rf", *self.session.iterdir()], stderr=subprocess.DEVNULL)
+            return not any(self.session.iterdir())
+
+        wait_until(is_empty, lambda: f"the removal of the files in {self.session}")
 
     def parts(self):
         """Return the parts that run, as /proc shows them. No two may have run at the same time."""
