@@ -17,6 +17,7 @@ Files that outlive a switch:
     an application's state   0.3.0                       features/apps/state.py
     a copy's origin          after 0.4.0                 features/apps/state.py
     links to state homes     after 0.4.0                 control/state_homes.py
+    compose.json             after 0.4.0   COMPOSE_FILE  features/containers/supervisor/local_services.py
     an application's sandbox after 0.4.0   SANDBOX_FILE  features/apps/sandbox/store.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
@@ -73,6 +74,8 @@ TRUST_FILES = (1, 2)
 RESERVATIONS_FILE = 1
 #: Written after 0.4.0. Earlier releases do not read the file, and start the application without its sandbox.
 SANDBOX_FILE = 1
+#: Written after 0.4.0. Earlier releases do not read the file.
+COMPOSE_FILE = 1
 
 #: The format of the keeper's documents, and of everything in the run directory that outlives a process: the table,
 #: `state/`, `stats/`, and the connections in listeners' queues. Increment it when the previous version could not read

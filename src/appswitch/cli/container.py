@@ -13,11 +13,13 @@ import shutil
 from functools import partial
 from pathlib import Path
 
+from appswitch.cli.ask import ask_own
 from appswitch.cli.main import warn
 from appswitch.cli.options import RUN_DIR, Option, UsageError, Values, either
 from appswitch.cli.subcommands import ParentCommand, Subcommand
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ChangeLocalServices
 from appswitch.features.containers import install
 from appswitch.features.containers.engines import containerd
 from appswitch.features.containers.engines.settings import ENGINES, edited, installed, runc_of
@@ -31,6 +33,9 @@ _FLAT_NOTICE = (
 _CONTAINERS_FIRST_NOTICE = (
     "On the default bridge, containers' names hide outside names, and `hostname -i` gives a virtual IP. "
     "See --bridge-names outside."
+)
+_SHARED_SERVICES_NOTICE = (
+    "In a cluster, hosts that run a Compose project of the same name share its services. See --service-scope host."
 )
 
 
@@ -70,11 +75,10 @@ def _configure_engine(values: Values, name: str, *, adding: bool) -> None:
     # An existing installation keeps its naming mode (scoped or flat), even if the runtime moves to another folder.
     folders = [folder, Path(previous).parent] if previous else [folder]
     existing = next(filter(install.is_installed, folders), None)
-    scoped = _wants_scoped_names(values, existing)
-    before_naming = existing and (install.has_scoped_names(existing), install.has_outside_first(existing))
-    outside_first = _wants_outside_first(values, existing)
+    before_naming = None if existing is None else install.naming_of(existing)
+    naming = _wanted_naming(values, before_naming)
     runc = _find_runc(values, runc_of(default_runtime), existing) if adding else ""
-    contents = _runtime_files(values, folder, runc, scoped=scoped, outside_first=outside_first) if adding else {}
+    contents = _runtime_files(values, folder, runc, naming) if adding else {}
     if not values.flag("--dry-run"):
         with install.tentatively(contents | changed):
             if program and runtime:
@@ -87,10 +91,12 @@ def _configure_engine(values: Values, name: str, *, adding: bool) -> None:
     if adding and name == "containerd" and not program:
         warn("containerd is not on the path, so these settings are not verified: give it with --containerd")
     if adding:
-        print(_SCOPED_NOTICE if scoped else _FLAT_NOTICE)
-        if scoped and not outside_first and name != "containerd":
+        print(_SCOPED_NOTICE if naming.scoped else _FLAT_NOTICE)
+        if naming.scoped and not naming.outside_first and name != "containerd":
             print(_CONTAINERS_FIRST_NOTICE)
-        if before_naming and before_naming != (scoped, outside_first):
+        if naming.scoped and not naming.local_services and name != "containerd":
+            print(_SHARED_SERVICES_NOTICE)
+        if before_naming not in (None, naming):
             print("Running containers keep their names until they are restarted.")
     if values.flag("--dry-run"):
         print("Nothing was written (--dry-run).")
@@ -105,20 +111,31 @@ def _configure_engine(values: Values, name: str, *, adding: bool) -> None:
         print(f"Remove {folder} when no container uses the runtime any more.")
 
 
-def _wants_scoped_names(values: Values, existing: Path | None) -> bool:
-    if (names := values.one("--names")) is None:
-        return existing is None or install.has_scoped_names(existing)
-    if names not in (install.SCOPED, install.FLAT):
-        raise UsageError(f"--names takes {install.SCOPED} or {install.FLAT}, not {names!r}")
-    return names == install.SCOPED
+def _wanted_naming(values: Values, before: install.Naming | None) -> install.Naming:
+    """Return what the options choose, or else what is installed, or else the defaults."""
+
+    def is_first(option: str, first: str, second: str, *, default: bool) -> bool:
+        if (value := values.one(option)) not in (None, first, second):
+            raise UsageError(f"{option} takes {first} or {second}, not {value!r}")
+        return default if value is None else value == first
+
+    before = before or install.Naming(scoped=True, outside_first=True, local_services=True)
+    return install.Naming(
+        is_first("--names", install.SCOPED, install.FLAT, default=before.scoped),
+        is_first("--bridge-names", install.OUTSIDE, install.CONTAINERS, default=before.outside_first),
+        is_first("--service-scope", install.HOST, install.CLUSTER, default=before.local_services),
+    )
 
 
-def _wants_outside_first(values: Values, existing: Path | None) -> bool:
-    if (first := values.one("--bridge-names")) is None:
-        return existing is None or install.has_outside_first(existing)
-    if first not in (install.OUTSIDE, install.CONTAINERS):
-        raise UsageError(f"--bridge-names takes {install.OUTSIDE} or {install.CONTAINERS}, not {first!r}")
-    return first == install.OUTSIDE
+def _forget(values: Values, args: list[str]) -> int:
+    [name] = args
+    result = ask_own(values, ChangeLocalServices(remove=[name]))
+    if not result["removed"]:
+        raise SwitchError(f"this host has had no Compose service {name[:80]!r}: give its name as SERVICE.PROJECT")
+    if result["problem"]:
+        raise SwitchError(f"{result['problem']}: make that disk writable")
+    print(f"{result['removed'][0]} may now lead to other hosts, unless this host still has a container of it.")
+    return 0
 
 
 def _read_file(file: Path) -> dict[Path, bytes]:
@@ -152,7 +169,7 @@ def _search_path() -> str:
     return f"{os.environ.get('PATH') or os.defpath}:/usr/sbin"
 
 
-def _runtime_files(values: Values, folder: Path, runc: str, *, scoped: bool, outside_first: bool) -> dict[Path, bytes]:
+def _runtime_files(values: Values, folder: Path, runc: str, naming: install.Naming) -> dict[Path, bytes]:
     """Return the runtime's file contents by path. Raises SwitchError if the switch is too old."""
     wait = math.ceil(values.seconds("--wait", _DEFAULT_WAIT, _MAX_WAIT)) if values.one("--wait") else _DEFAULT_WAIT
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid=0)
@@ -163,7 +180,7 @@ def _runtime_files(values: Values, folder: Path, runc: str, *, scoped: bool, out
         raise
     except SwitchError:
         pass  # the runtime may be installed before a switch is up
-    return install.files(folder, run_dir.control, runc, wait, scoped=scoped, outside_first=outside_first)
+    return install.files(folder, run_dir.control, runc, wait, naming)
 
 
 _COMMON_OPTIONS = (
@@ -184,6 +201,11 @@ _INSTALL = Subcommand(
             "--bridge-names",
             "KIND",
             "outside or containers: whose names win on the default bridge (default: as installed, or else outside)",
+        ),
+        Option(
+            "--service-scope",
+            "KIND",
+            "host or cluster: where a Compose service that this host has may lead (default: as installed, or else host)",
         ),
         Option(
             "--runc", "FILE", "the runc or crun that it calls (default: containerd's default, else runc, else crun)"
@@ -208,10 +230,20 @@ _UNINSTALL = Subcommand(
     examples=("docker",),
     details="The runtime's folder stays, because running containers still need it.",
 )
+_FORGET = Subcommand(
+    "forget",
+    "SERVICE.PROJECT",
+    "let a Compose service that has moved lead to its new host",
+    _forget,
+    "Forget that this host has had a Compose service, so that its containers reach that service on other hosts.",
+    (RUN_DIR,),
+    examples=("db.shop",),
+    details="Remove the service's containers from this host first, or the project's next start records it again.",
+)
 COMMAND = ParentCommand(
     "container",
     "Add the runtime `appswitch` to the settings of docker, podman or containerd, or remove it.",
-    (_INSTALL, _UNINSTALL),
+    (_INSTALL, _UNINSTALL, _FORGET),
     details="Run it as root. It shows what it changes, and keeps all other settings. It does not restart the engine.",
     tolerated=_INSTALL.options,
 )

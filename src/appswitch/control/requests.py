@@ -264,6 +264,13 @@ class ServeContainer(ControlRequest, op="container"):
     firewalled: int | None = None  # the cookie (SO_NETNS_COOKIE) of a container's network namespace that has a firewall
 
 
+class ChangeLocalServices(ControlRequest, op="local-services"):
+    """Adds and removes names of the Compose services that never lead this host's containers to another host."""
+
+    add: Sequence[str] = ()
+    remove: Sequence[str] = ()
+
+
 class ReportKubernetes(ControlRequest, op="kubernetes"):
     """Reports the node agent's changes. A value of None removes an entry.
 

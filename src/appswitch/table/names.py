@@ -80,6 +80,8 @@ def exact_match(table: Table, name: str, client: Identity, container: Container 
         vip = table.vip_of(full_name)
         if vip is None or (full_name != name and not _may_answer_to(table, name, _claimants(table, vip))):
             continue
+        if name_visibility.is_stopped_here(table, client, container, name, vip):
+            continue
         if not (container.plain and name_visibility.is_hidden(table, client, container, vip)):
             return Match(full_name, vip)
     return None
@@ -88,7 +90,7 @@ def exact_match(table: Table, name: str, client: Identity, container: Container 
 def full_names(name: str, client: Identity, container: Container | None) -> list[str]:
     """Return the name in each of the client's projects, and then as it is."""
     projects = () if container is None else engine_tags.values(client.tags, engine_tags.PROJECT)
-    return [*(f"{name}.{engine_tags.as_label(project)}" for project in projects), name]
+    return [*(engine_tags.scoped(name, project) for project in projects), name]
 
 
 def _short_name_matches(table: Table, name: str, client: Identity, container: Container | None) -> list[Match]:
@@ -97,6 +99,7 @@ def _short_name_matches(table: Table, name: str, client: Identity, container: Co
         namespace.vip: Match(namespace.name, namespace.vip)
         for namespace in table.engine_namespaces.with_alias(name)
         if name_visibility.sees_short_name(table, client, container, namespace)
+        and not name_visibility.is_stopped_here(table, client, container, name, namespace.vip)
         and _may_answer_to(table, name, [(namespace.host, 0)])  # root runs the containers
     }
     return sorted(by_vip.values())

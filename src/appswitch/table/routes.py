@@ -14,6 +14,7 @@ TCP uses `Routes.connect`. UDP finds the listeners itself, and then calls `looku
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from appswitch.linux.network.routes import is_routed
@@ -127,7 +128,15 @@ class Routes:
         if redirect.vip == client.vip:  # the address names another replica, even if the virtual IP means this one
             container = caller.container and caller.container._replace(exclusive=False)
             listeners = self._table.engine_namespaces.visible(client, container, listeners, redirect.destination)
+        listeners = self._offered(caller, redirect.destination, listeners)
         return Lookup(redirect.destination, port, TCP, listeners, is_vip=True, is_redirected=True)
+
+    def _offered(self, caller: Caller, address: bytes, rows: Sequence[Service]) -> list[Service]:
+        """Return the listeners at a virtual IP, without those that would take a container further than runc does."""
+        if caller.container is None:
+            return list(rows)
+        is_local = partial(self._table.local_services.applies, caller.identity, caller.container)
+        return [row for row in rows if not (row.remote and is_local(row.name, row.tags))]
 
     def _with_servers(self, caller: Caller, to: Lookup, vip: bytes) -> Lookup:
         """Add the inputs of a detour and of a pod's fallback. `vip` is the virtual IP of the destination's rows."""
@@ -160,7 +169,7 @@ class Routes:
         its listeners.
         """
         if known or vip_and_destination(caller.identity, address)[0] == caller.identity.vip:  # or the caller itself
-            return Lookup(address, port, protocol, rows, is_vip=True)
+            return Lookup(address, port, protocol, self._offered(caller, address, rows), is_vip=True)
         if (reservation := self._table.reservations.at(vip_behind(address))) is not None:
             return Lookup(address, port, protocol, reserved_for=reservation.host)
         own = self._table.engine_namespaces.of(caller.container)

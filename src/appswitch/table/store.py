@@ -41,6 +41,7 @@ from appswitch.table.cluster.trust import RECORD_KINDS, TrustTable
 from appswitch.table.codec import decode_service, host_id, pack, read_service, service_key, unpack, vip_of_key
 from appswitch.table.containers.cluster_ips import ClusterIps
 from appswitch.table.containers.engine_namespaces import EngineNamespaceTable
+from appswitch.table.containers.local_services import LocalServiceTable
 from appswitch.table.instance_states import Marks
 from appswitch.table.outside.grants import Grants
 from appswitch.table.outside.recent_addresses import RecentAddresses
@@ -123,6 +124,7 @@ class Table:
         self.policy = PolicyTable(storage, self.records, self._claims)
         self.engine_namespaces = EngineNamespaceTable(storage, self.records, self.program)
         self.cluster_ips = ClusterIps(storage)
+        self.local_services = LocalServiceTable(storage)
         self.trust = TrustTable(storage)
         self.reservations = ReservationTable(storage)
         self.own_ports = OwnPorts(storage)

@@ -197,6 +197,10 @@ def containers(facts: HostFacts) -> Iterator[Finding]:
                 text = f"on {name}'s default bridge, containers' names hide outside names"
                 remedy = f"`{command} --bridge-names outside` with your other options; restart the containers"
                 yield Finding(NOTE, text, remedy)
+            if name != "containerd" and not install.has_local_services(folder):
+                text = f"in a cluster, {name}'s Compose projects share their services with those of the same name elsewhere"
+                remedy = f"`{command} --service-scope host` with your other options; restart the containers"
+                yield Finding(NOTE, text, remedy)
         else:
             text = f"{name} has flat names: projects and namespaces share them, and networks keep no containers apart"
             yield Finding(NOTE, text, f"`{command} --names scoped` with your other options; restart the containers")

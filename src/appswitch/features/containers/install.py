@@ -8,6 +8,7 @@ import stat
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 from appswitch.linux import storage
 from appswitch.model.identity import Refusal
@@ -17,11 +18,20 @@ PROGRAMS = (RUNTIME, "appswitch-init")
 FOLDER = "/usr/local/libexec/appswitch"
 SCOPED, FLAT = "scoped", "flat"  # container names are, or are not, qualified by project or namespace
 OUTSIDE, CONTAINERS = "outside", "containers"  # whose names come first for a plain container on the default bridge
+HOST, CLUSTER = "host", "cluster"  # where the instances of a Compose service that this host has may run
 #: The folder in which tools/build_runtime.py puts the executables.
 BUILT = Path(__file__).with_name("bin")
 
 
-def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool, outside_first: bool) -> dict[Path, bytes]:
+class Naming(NamedTuple):
+    """What an installation has chosen for containers' names, as the functions of the same meaning below return it."""
+
+    scoped: bool
+    outside_first: bool
+    local_services: bool
+
+
+def files(folder: Path, control: str, runc: str, wait: int, naming: Naming) -> dict[Path, bytes]:
     """Return the files of a runtime that waits up to `wait` seconds for a switch at `control`. Raises Refusal."""
     for path in (str(folder), control, runc):
         if re.search(r'["\\]', path) or not path.isprintable():
@@ -29,8 +39,10 @@ def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool, out
     if not all((BUILT / name).exists() for name in PROGRAMS):
         raise Refusal("the container runtime was not built: install gcc and libc6-dev, then reinstall AppSwitch")
     _check_private(folder)
-    first = OUTSIDE if outside_first else CONTAINERS
-    settings = f"{control}\n{runc}\n{wait}\n{SCOPED if scoped else FLAT}\n{first}\n".encode()
+    names = SCOPED if naming.scoped else FLAT
+    first = OUTSIDE if naming.outside_first else CONTAINERS
+    scope = HOST if naming.local_services else CLUSTER
+    settings = f"{control}\n{runc}\n{wait}\n{names}\n{first}\n{scope}\n".encode()
     return {folder / "settings": settings} | {folder / name: (BUILT / name).read_bytes() for name in PROGRAMS}
 
 
@@ -82,6 +94,15 @@ def has_scoped_names(folder: Path) -> bool:
 def has_outside_first(folder: Path) -> bool:
     """Return whether plain containers on the default bridge resolve names as under runc. In older ones they do not."""
     return _read_settings(folder)[4:5] == [OUTSIDE]
+
+
+def has_local_services(folder: Path) -> bool:
+    """Return whether a Compose service of this host never leads to another host's. In older installations it does."""
+    return _read_settings(folder)[5:6] == [HOST]
+
+
+def naming_of(folder: Path) -> Naming:
+    return Naming(has_scoped_names(folder), has_outside_first(folder), has_local_services(folder))
 
 
 def is_installed(folder: Path) -> bool:

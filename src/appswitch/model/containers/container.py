@@ -93,6 +93,10 @@ class Container(NamedTuple):
     first_program: int = 0
     #: True if Docker's DNS server forwards to a server in the container itself.
     is_own_upstream: bool = False
+    #: True if the services of this host's Compose projects never lead it to another host (`--service-scope host`).
+    has_local_services: bool = False
+    #: True if its allow list is that of the container whose network it has joined, and changes with that one.
+    inherits_list: bool = False
 
     @classmethod
     def from_document(cls, document: Sequence[Any]) -> Container:

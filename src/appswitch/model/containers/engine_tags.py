@@ -76,6 +76,11 @@ def as_label(text: str) -> str:
     return f"{re.sub(r'[^a-z0-9_]+', '-', lowered).strip('-')[: _MAX_LABEL_LENGTH - 9]}-{digest}".lstrip("-")
 
 
+def scoped(service: str, project: str) -> str:
+    """Return the name of a Compose project's service: `db.shop` for `db`."""
+    return f"{service}.{as_label(project)}"
+
+
 def unscoped(name: str, tags: Tags) -> str:
     """Return a name without its Compose project: `db` for `db.shop`."""
     if "." in name:

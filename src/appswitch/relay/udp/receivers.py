@@ -19,6 +19,7 @@ from appswitch.relay.other_hosts.remote_conversations import MAX_CANDIDATES
 from appswitch.relay.packets.packets import FourTuple, packed, table_form
 from appswitch.relay.program import RelayProgram
 from appswitch.table import redirects
+from appswitch.table.containers import name_visibility
 from appswitch.table.store import Table
 
 _MAX_DESTINATIONS = 1024
@@ -136,6 +137,11 @@ class Receivers:
         if not program.is_sandboxed or (sandbox := program.caller.sandbox) is None or sandbox.is_audited:
             return True
         return any(sandbox.may_reach(Party(name, vip), port) for name in self._table.names_of(vip) or [""])
+
+    def stays_on_host(self, program: RelayProgram, vip: bytes) -> bool:
+        """Return whether the program is a container that reaches only this host's instances of the virtual IP."""
+        assert program.identity is not None
+        return name_visibility.stays_on_host(self._table, program.identity, program.container, vip)
 
     def may_ask(self, program: RelayProgram, to: Destination) -> bool:
         """Return whether the program may reach what other hosts have at this virtual IP or its loopback."""

@@ -65,6 +65,8 @@ class UnlistedReceivers:
         # An answer opens the conversation without a routing decision. With `only_epoch`, the peer has begun it.
         if not (only_epoch or self._receivers.is_open_to_sandbox(program, to.vip, packet.port)):
             return False
+        if not only_epoch and self._receivers.stays_on_host(program, to.vip):
+            return False
         addresses = header_addresses(program, packet.four_tuple, to.source, to.visible)
         return self.queries.begin(program, packet, to.vip, addresses, only_epoch, only_hosts)
 

@@ -6,6 +6,7 @@ from appswitch.model.containers import engine_tags
 from appswitch.model.containers.container import DEFAULT_BRIDGES, Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Identity
+from appswitch.table.containers.name_visibility import stays_on_host
 from appswitch.table.names import exact_match
 from appswitch.table.store import Table
 
@@ -25,10 +26,12 @@ def overrides_engine(table: Table, name: str, client: Identity, container: Conta
         and networks & _networks(engine_namespace)
         and engine_tags.isolation_reason(client.tags, engine_namespace.tags) is None
     ]
-    return bool(neighbours) and (
-        not all(engine_namespace.plain for engine_namespace in neighbours)
-        or any(claim.host for claim in table.claims(match.vip))
-    )
+    if not neighbours:
+        return False
+    if not all(engine_namespace.plain for engine_namespace in neighbours):
+        return True
+    is_on_other_hosts = any(claim.host for claim in table.claims(match.vip))
+    return is_on_other_hosts and not stays_on_host(table, client, container, match.vip)
 
 
 def _networks(engine_namespace: EngineNamespace) -> set[str]:

@@ -26,6 +26,22 @@ def is_hidden(table: Table, client: Identity, container: Container, vip: bytes) 
     )
 
 
+def stays_on_host(table: Table, client: Identity, container: Container | None, vip: bytes) -> bool:
+    """Return whether a virtual IP is that of a local service (`local_services.py`) for this client."""
+    if container is None or not container.has_local_services:
+        return False
+    holders = table.engine_namespaces.under(vip)
+    return any(table.local_services.applies(client, container, holder.name, holder.tags) for holder in holders)
+
+
+def is_stopped_here(table: Table, client: Identity, container: Container | None, name: str, vip: bytes) -> bool:
+    """Return whether `name` or its virtual IP means a local service, and only other hosts have that virtual IP."""
+    if container is None or not container.has_local_services or table.own_claims(vip):
+        return False
+    is_own_service = table.local_services.applies(client, container, name, client.tags)
+    return is_own_service or stays_on_host(table, client, container, vip)
+
+
 def sees_short_name(table: Table, client: Identity, container: Container | None, target: EngineNamespace) -> bool:
     """Return whether the client may call `target` by its name without the project."""
     # In Kubernetes a container's name is not an address, so it must not stand in for a missing Service.

@@ -18,6 +18,7 @@ from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import ByGateway, ByProxy, Decision, Deny, DirectUnlessServed, Refuse
 from appswitch.model.service import TCP
 from appswitch.table import redirects
+from appswitch.table.containers import name_visibility
 from appswitch.table.own_ports import USED
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.background import DetachedConnect
@@ -47,6 +48,8 @@ def address_to_ask(
     instance = redirects.to_instance(table, destination)
     vip, address = vip_and_destination(program.identity, instance.destination if instance else destination)
     if not any(claim.host for claim in table.claims(vip)):
+        return None
+    if name_visibility.stays_on_host(table, program.identity, program.container, vip):
         return None
     if instance is None and vip == program.identity.vip and _stays_on_host(worker, program, address, port):
         return None

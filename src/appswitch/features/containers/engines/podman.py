@@ -108,6 +108,13 @@ def _read_config(root: Path, container: str) -> Document | None:
     return None
 
 
+def all_configs(store: Path) -> Iterator[Document]:
+    """Yield the database's record of each container in the store, whether it runs or not."""
+    for folder in store.iterdir():
+        if folder.is_dir() and (config := _read_config(store.parent, folder.name)) is not None:
+            yield config
+
+
 def _published_ports(config: Document) -> Iterator[str]:
     """Yield the container's published ports, such as 80/tcp."""
     for mapping in config.get("newPortMappings") or ():

@@ -42,15 +42,19 @@ def find_sibling(
     return None
 
 
-def inherit_list(options: ContainerOptions, path: str | None, running: Sequence[ProgramEntry]) -> ContainerOptions:
-    """Give a container without keys the allow list of the one whose identity it takes, in the namespace at `path`."""
-    if not (options.plain and path and any(entry.options.egress_allow for entry in running)):
+def inherit_limits(options: ContainerOptions, path: str | None, running: Sequence[ProgramEntry]) -> ContainerOptions:
+    """Give a container the allow list and `egress` of the one whose namespace at `path` it joins, unless it has its own."""
+    if not (path and any(entry.options.egress_allow or entry.chose_egress for entry in running)):
         return options
     inode = os.stat(path).st_ino
     first = next((entry for entry in running if namespace.of_socket(entry.fds["engine"][0]) == inode), None)
-    if first is None or first.container is None or first.container.in_pod or not first.options.egress_allow:
+    if first is None or first.container is None or first.container.in_pod:
         return options
-    return options.with_allow_list(first.options.egress_allow, first.options.egress_audit)
+    if first.chose_egress and not first.container.plain and first.options.egress != "allow":
+        options = options.with_egress(first.options.egress)
+    if first.options.egress_allow and not options.request["options"].get("egress_allow"):
+        options = options.with_allow_list(first.options.egress_allow, first.options.egress_audit)
+    return options
 
 
 def open_namespace(sibling: ProgramEntry) -> int:

@@ -26,9 +26,9 @@ from appswitch import formats
 from appswitch.control import client, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.control.requests import AttachDescriptors, Drain, RegisterProgram, ServeContainer
+from appswitch.control.requests import AttachDescriptors, ChangeLocalServices, Drain, RegisterProgram, ServeContainer
 from appswitch.features.containers import install
-from appswitch.features.containers.engines import detection, networks, podman
+from appswitch.features.containers.engines import detection, networks, podman, projects
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime import (
     files,
@@ -174,7 +174,8 @@ class _RuntimeCall:
             facts, scoped=install.has_scoped_names(folder), outside_first=install.has_outside_first(folder)
         )
         config = self._join_engines_namespace(config)
-        container_options = network_sharing.inherit_list(container_options, spec.network_path(config), self._containers)
+        joined = spec.network_path(config)
+        container_options = network_sharing.inherit_limits(container_options, joined, self._containers)
         notes = BundleNotes(container_options, first_fd, "", "", self._mode(container_options, facts, config), facts)
         fds: list[int] = []
         if not notes.mode.native:
@@ -247,6 +248,9 @@ class _RuntimeCall:
             engine_namespace=engine_namespace, attachments=attachments, pod_uid=notes.facts.pod_uid
         )
         described = described._replace(is_own_upstream=placement.is_own_upstream(notes.facts.upstreams, attachments))
+        if notes.options.scoped and install.has_local_services(self._init.parent) and not described.in_pod:
+            described = described._replace(has_local_services=True)
+            self._report_project(notes.facts)
         running = [(entry.identity, entry.container) for entry in self._containers if entry.container]
         request, container = placement.place(notes.options, described, running)
         container = namespace_changes.with_detour(container, (), detours.NET_ADMIN if notes.mode.firewalled else "")
@@ -286,6 +290,13 @@ class _RuntimeCall:
         running = [entry.container for entry in self._containers if entry.container]
         sees_host_processes = os.path.samefile(f"/proc/{pid}/ns/pid", f"/proc/{self._pid}/ns/pid")
         return sharing.may_use_guard(container, running, sees_host_processes=sees_host_processes)
+
+    def _report_project(self, facts: Facts) -> None:
+        """Tell the switch which services the container's Compose project has on this host."""
+        if facts.project:
+            local, shared = projects.services(facts)
+            with self._switch() as switch:
+                switch.request(ChangeLocalServices(add=local, remove=shared))
 
     def _programs(self) -> list[ProgramEntry]:
         return [entry for entry in self._containers if entry.container and entry.container.id == self._args.container]

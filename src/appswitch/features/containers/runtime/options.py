@@ -63,6 +63,7 @@ class ContainerOptions(NamedTuple):
         return self.engine_first and not self.table_first
 
     by_engine: bool = False  # appswitch.path=engine is set
+    inherits_list: bool = False  # its allow list is that of the container whose network it joins
 
     @property
     def is_confined(self) -> bool:
@@ -75,7 +76,14 @@ class ContainerOptions(NamedTuple):
         spec = ProgramSpec({ProgramSpec.egress_allow: [egress_allow], ProgramSpec.egress_audit: egress_audit or None})
         spec.given[ProgramSpec.egress_proxy] = proxy.NONE  # as for every container that runs
         listed = {key: value for key, value in spec.request()["options"].items() if value}
-        return self._replace(request=self.request | {"options": self.request["options"] | listed})
+        return self._with_options(listed)._replace(inherits_list=True)
+
+    def with_egress(self, egress: str) -> ContainerOptions:
+        """Return the options with this value of `egress`, unless the container has one."""
+        return self if self.request["options"].get("egress") else self._with_options({"egress": egress})
+
+    def _with_options(self, more: Mapping[str, Any]) -> ContainerOptions:
+        return self._replace(request=self.request | {"options": self.request["options"] | dict(more)})
 
     def is_stop_signal(self, signal_name: str) -> bool:
         """Return whether this signal is meant to stop the container. The kubelet sends signals for no other purpose."""
@@ -94,6 +102,11 @@ def appswitch_keys(pairs: Mapping[str, str]) -> dict[str, str]:
         if value and key.lower().startswith(_PREFIX) and not key.startswith(_PREFIX):
             raise Refusal(f"{key[:80]} is unknown: write {_PREFIX} in lower case")
     return {key[len(_PREFIX) :]: value for key, value in pairs.items() if key.startswith(_PREFIX)}
+
+
+def has_keys(pairs: Mapping[str, str]) -> bool:
+    """Return whether these labels or annotations set an appswitch.* key. `path` does not count as one."""
+    return any(value and key.startswith(_PREFIX) and key != _PREFIX + "path" for key, value in pairs.items())
 
 
 def decide(facts: Facts, *, scoped: bool = False, outside_first: bool = False) -> ContainerOptions:
@@ -150,8 +163,13 @@ def _scoped_name(facts: Facts) -> tuple[str, list[str]]:
         namespace, _, pod = facts.owner.removeprefix(POD).partition("/")
         return f"{as_label(pod)}.{as_label(namespace)}.pod", [f"{engine_tags.NAMESPACE}={namespace}"]
     tags = [f"{engine_tags.PROJECT}={facts.project}"] if facts.project else []
-    name = facts.name if is_name(facts.name) else as_label(facts.name)
-    return (f"{name}.{as_label(facts.project)}" if facts.owner and facts.project else name), tags
+    name = as_name(facts.name)
+    return (engine_tags.scoped(name, facts.project) if facts.owner and facts.project else name), tags
+
+
+def as_name(text: str) -> str:
+    """Convert an engine's name for a container or service to one that a project's name can be appended to."""
+    return text if is_name(text) else as_label(text)
 
 
 def is_name(text: str) -> bool:

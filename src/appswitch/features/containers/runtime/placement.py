@@ -47,6 +47,7 @@ def place(options: ContainerOptions, base: Container, running: Running) -> Place
         plain=options.plain,
         alias=options.alias,
         group_ports=options.group_ports,
+        inherits_list=options.inherits_list,
     )
     siblings = [(identity, other) for identity, other in running if other.engine_namespace == base.engine_namespace]
     if siblings:
@@ -59,7 +60,7 @@ def place(options: ContainerOptions, base: Container, running: Running) -> Place
             if options.plain:  # without settings of its own, it takes the identity of its sibling
                 request |= {"name": identity.name, "tags": [f"{key}={value}" for key, value in identity.tags]}
                 sibling = sibling._replace(engine_first=options.engine_first, table_first=options.table_first)
-                return Placement(request, sibling._replace(id=base.id))
+                return Placement(request, sibling._replace(id=base.id, inherits_list=options.inherits_list))
             ports = None if options.ports is None else sorted({*options.ports, *(sibling.ports or ())})
             container = container._replace(ports=ports, exclusive=sibling.exclusive)
         if identity.name != check_name(request["name"]):

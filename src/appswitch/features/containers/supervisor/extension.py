@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from appswitch.control.requests import ServeContainer
+from appswitch.control.requests import ChangeLocalServices, ServeContainer
 from appswitch.features.containers.supervisor import containers, lost_containers
 from appswitch.features.containers.supervisor.engine_namespaces import NamespaceTracker
+from appswitch.features.containers.supervisor.local_services import LocalServices
 from appswitch.switch import unserved_programs
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -27,6 +28,8 @@ class Containers(SupervisorExtension):
 
     def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
         dispatcher.on(ServeContainer, partial(containers.serve_runtime, self._context, self.namespaces))
+        self._local_services = LocalServices(self._context, membership_path)
+        dispatcher.on(ChangeLocalServices, self._local_services.handle)
 
     def resume_programs(self) -> None:
         self.namespaces.resume()
@@ -39,6 +42,7 @@ class Containers(SupervisorExtension):
         lost_containers.kill(self._context, unserved_programs.give_up_containers(self._context.run_dir, namespaces))
 
     def start(self, *, is_takeover: bool) -> None:
+        self._local_services.restore()
         if is_takeover:
             lost_containers.resume(self._context)
         lost_containers.restart_missed(self._context)

@@ -86,7 +86,8 @@ class AllowListChanges:
         registry = self._context.registry
         if not (named := selection.matching(table, registry.attached(), target)):
             raise selection.unknown_program_error(registry.attached(), target)
-        entries = [entry for entry in selection.with_siblings(registry, named) if entry.options.egress_allow]
+        sharing = selection.with_inheritors(registry, selection.with_siblings(registry, named))
+        entries = [entry for entry in sharing if entry.options.egress_allow]
         selection.check_owner(client, entries, "change its allow list")
         if not entries:
             raise SwitchError(

@@ -29,6 +29,20 @@ def with_siblings(registry: Registry, entries: Sequence[ProgramEntry]) -> list[P
     return [entry for entry in registry.attached() if entry.number in numbers]
 
 
+def with_inheritors(registry: Registry, entries: Sequence[ProgramEntry]) -> list[ProgramEntry]:
+    """Add the containers that have joined the network of one of these, and have taken its allow list."""
+    first: dict[int, ProgramEntry] = {}
+    for entry in registry.attached():
+        if entry.container is not None:
+            first.setdefault(entry.container.engine_namespace, entry)
+    numbers = {entry.number for entry in entries}
+    for entry in registry.attached():
+        if entry.container and entry.container.inherits_list:
+            if first[entry.container.engine_namespace].number in numbers:
+                numbers.add(entry.number)
+    return [entry for entry in registry.attached() if entry.number in numbers]
+
+
 def check_owner(client: ControlClient, entries: Sequence[ProgramEntry], action: str) -> None:
     """Raise SwitchError if the client may not change one of these programs. `action` is a phrase such as "tag it"."""
     for entry in entries:
