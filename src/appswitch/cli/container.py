@@ -205,7 +205,7 @@ _INSTALL = Subcommand(
         Option(
             "--service-scope",
             "KIND",
-            "host or cluster: where a Compose service that this host has may lead (default: as installed, or else host)",
+            "host or cluster: where a Compose service of this host may lead (default: as installed, or else host)",
         ),
         Option(
             "--runc", "FILE", "the runc or crun that it calls (default: containerd's default, else runc, else crun)"

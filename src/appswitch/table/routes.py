@@ -18,6 +18,7 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from appswitch.linux.network.routes import is_routed
+from appswitch.model.containers import detours
 from appswitch.model.containers.container import grantee
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import vip_behind
@@ -136,7 +137,16 @@ class Routes:
         if caller.container is None:
             return list(rows)
         is_local = partial(self._table.local_services.applies, caller.identity, caller.container)
-        return [row for row in rows if not (row.remote and is_local(row.name, row.tags))]
+        rows = [row for row in rows if not (row.remote and is_local(row.name, row.tags))]
+        namespaces = self._table.engine_namespaces
+        if not rows or (own := namespaces.of(caller.container)) is None or own.detour != detours.HOST_RULES:
+            return rows
+        vip = rows[0].vip
+        is_own_vip = vip == caller.identity.vip
+        closed = [
+            each for each in namespaces.under(vip) if detours.would_bypass(own, each, address, is_own_vip=is_own_vip)
+        ]
+        return [row for row in rows if not any(namespaces.owns(each, row) for each in closed)]
 
     def _with_servers(self, caller: Caller, to: Lookup, vip: bytes) -> Lookup:
         """Add the inputs of a detour and of a pod's fallback. `vip` is the virtual IP of the destination's rows."""

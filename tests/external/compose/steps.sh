@@ -23,6 +23,12 @@ prints() { "${@:2}" | grep -Eo "$1"; }
 
 address() { docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$P-$1-1"; }
 
+# port SERVICE: the host's end of its veth pair.
+port() { ip -o link | awk -F'[:@ ]+' "\$1 == $(x "$1" cat /sys/class/net/eth0/iflink) {print \$2}"; }
+
+# inside SERVICE COMMAND...: run a command of the host in its network namespace.
+inside() { nsenter -n -t "$(docker inspect -f '{{.State.Pid}}' "$P-$1-1")" "${@:2}"; }
+
 health() { docker inspect -f '{{.State.Health.Status}}' "$P-$1"; }
 
 policy() { echo "$1" >policy.toml && appswitch policy apply policy.toml &>/dev/null; }

@@ -124,15 +124,31 @@ def test_an_existing_installation_keeps_its_names_on_the_default_bridge(tmp_path
 
     def outside_first(*words: str) -> set[bool]:
         said = container(tmp_path, "install", "docker", *words).stdout
-        has_note = any(finding.state == "note" for finding in checks.containers(None))
+        has_note = any("--bridge-names" in str(finding) for finding in checks.containers(None))
         return {install.has_outside_first(tmp_path / "runtime"), "--bridge-names" not in said, not has_note}
 
     assert outside_first() == {True}
     settings = tmp_path / "runtime/settings"
-    settings.write_text(settings.read_text().removesuffix("outside\n"))  # as released versions wrote it
+    settings.write_text(settings.read_text().removesuffix("outside\nhost\n"))  # as released versions wrote it
     assert outside_first() == {False}
     assert outside_first("--bridge-names", "outside") == outside_first() == {True}
     assert "outside or containers" in container(tmp_path, "install", "docker", "--bridge-names", "x").stderr
+
+
+def test_an_existing_installation_keeps_sharing_its_services_with_a_warning(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(checks, "ENGINES", {"docker": ENGINES["docker"]._replace(file=str(tmp_path / "daemon.json"))})
+
+    def is_local(*words: str) -> set[bool]:
+        said = container(tmp_path, "install", "docker", *words).stdout
+        has_note = any("--service-scope" in str(finding) for finding in checks.containers(None))
+        return {install.has_local_services(tmp_path / "runtime"), "--service-scope" not in said, not has_note}
+
+    assert is_local() == {True}
+    settings = tmp_path / "runtime/settings"
+    settings.write_text(settings.read_text().removesuffix("host\n"))  # as version 0.4.0 wrote it
+    assert is_local() == {False}
+    assert is_local("--service-scope", "host") == is_local() == {True}
+    assert is_local("--service-scope", "cluster") == is_local() == {False}
 
 
 @pytest.mark.parametrize("engine", FILES)

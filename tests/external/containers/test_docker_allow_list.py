@@ -50,6 +50,15 @@ def test_the_engines_resolver_and_network_are_no_way_out(machine: Machine) -> No
     assert probe(machine, "plain", *asked, "look_up evil.test") == [*held, "unknown"]
     machine.sh("appswitch allow bridged good.test:8")  # a change reaches all of them, and later execs
     assert probe(machine, "plain", *asked[2:]) == held[:2]
+    # So does one with a key that has nothing to do with the list, although it has a namespace of its own.
+    machine.sh(f"{RUN} -d --name tagged --network container:bridged -l appswitch.tag.role=logs {BOX}")
+    actions = ["look_up evil.test", "look_up good.test", f"ask tcp {SITE} 8", f"ask tcp {GATEWAY} 8"]
+    assert probe(machine, "tagged", *actions) == ["unknown", SITE, held[0], "EACCES"]
+    machine.sh(f"appswitch allow bridged {GATEWAY}:8")
+    assert probe(machine, "tagged", actions[-1]) == [f"{own} {GATEWAY}"]
+    machine.sh(f"{RUN} -d --name denied -l appswitch.egress=deny {BOX}")
+    sidecar = f"{RUN} --rm --network container:denied -l appswitch.tag.role=logs {BOX}"
+    assert machine.sh(f"{sidecar} probe ask tcp {SITE} 7") == "EACCES"
     twin = f"{RUN} -d -l appswitch.name=twin"
     machine.sh(f"{twin} --name free {BOX}")
     machine.sh(f"{twin} --name joined --network container:free --pid container:free {LIST} {BOX}")

@@ -324,6 +324,7 @@ def test_one_project_on_two_hosts(docker: Machine, hosts: Hosts) -> None:
     with Machine(hosts[1].namespace.enter()) as far:
         far.up(f"--join {docker.sh('appswitch token 2>/dev/null')} --node-name far")
         dockerd.set_up(far)
+        far.install("docker", "--wait 80 --service-scope cluster")
         far.sh(f"docker network create back; {RUN} -d --network back {service('shop', 'cache')} {SERVE}")
         far.sh(f"{RUN} -d --network back {service('shop', 'db')} {BOX}")
         vip = docker.wait_service("cache.shop", 2)[0]["vip"]

@@ -198,7 +198,7 @@ def containers(facts: HostFacts) -> Iterator[Finding]:
                 remedy = f"`{command} --bridge-names outside` with your other options; restart the containers"
                 yield Finding(NOTE, text, remedy)
             if name != "containerd" and not install.has_local_services(folder):
-                text = f"in a cluster, {name}'s Compose projects share their services with those of the same name elsewhere"
+                text = f"in a cluster, {name}'s Compose projects share services with other hosts' of the same name"
                 remedy = f"`{command} --service-scope host` with your other options; restart the containers"
                 yield Finding(NOTE, text, remedy)
         else:

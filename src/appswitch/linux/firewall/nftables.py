@@ -45,6 +45,7 @@ _MAX_COPY_SIZE = 8 << 20
 _OWN_TABLE = b"appswitch-loopback\0"
 _OWN_CHAIN = b"input\0"
 _CHAIN_HOOK = 4
+_CHAIN_TYPE = 7
 _INPUT_HOOK = 1
 #: This is after a program's own firewall, and before connection tracking confirms the packet.
 _OWN_PRIORITY = 2**31 - 2
@@ -60,6 +61,21 @@ class NftItem(NamedTuple):
     @property
     def table(self) -> tuple[int, bytes]:
         return self.family, self.attributes[_TABLE_NAME]
+
+
+class BaseChain(NamedTuple):
+    """A chain that is attached to a hook. Like all names here, `table` and `name` end with a NUL."""
+
+    family: int
+    table: bytes
+    name: bytes
+    hook: int
+    is_nat: bool
+    drops_by_default: bool
+
+
+#: The name of a rule's expression, and its fields by their number.
+Expression = tuple[bytes, dict[int, bytes]]
 
 
 def watch() -> socket.socket:
@@ -95,6 +111,38 @@ def read() -> list[NftItem]:
             if elements := _decode(part.attributes.get(_ELEMENT_LIST, b"")):
                 items.append(part._replace(attributes=part.attributes | {_ELEMENT_LIST: _encode(reversed(elements))}))
     return [*items, *_get(_RULE)]
+
+
+def base_chains() -> list[BaseChain]:
+    """Return the chains that are attached to a hook. Raises OSError."""
+    return [
+        BaseChain(
+            *chain.table,
+            chain.attributes[_CHAIN_NAME],
+            int.from_bytes(dict(_decode(chain.attributes[_CHAIN_HOOK]))[1]),
+            chain.attributes.get(_CHAIN_TYPE) == b"nat\0",
+            chain.attributes.get(_CHAIN_POLICY) == _DROP,
+        )
+        for chain in _get(_CHAIN)
+        if _CHAIN_HOOK in chain.attributes
+    ]
+
+
+def rules_of(family: int, table: bytes, chain: bytes) -> list[list[Expression]]:
+    """Return the expressions of each rule in one chain. Raises OSError."""
+    selector = _encode([(_TABLE_NAME, table), (_RULE_CHAIN, chain)])
+    return [list(_expressions(rule)) for rule in _get(_RULE, family, selector)]
+
+
+def elements_of(family: int, table: bytes, name: bytes) -> list[dict[int, bytes]]:
+    """Return the attributes of each element of a set or map. Raises OSError."""
+    parts = _get(_ELEMENTS, family, _encode([(_TABLE_NAME, table), (2, name)]))
+    return [nested(element) for part in parts for _, element in _decode(part.attributes.get(_ELEMENT_LIST, b""))]
+
+
+def nested(data: bytes) -> dict[int, bytes]:
+    """Return the attributes inside an attribute, by their number."""
+    return dict(_decode(data))
 
 
 def replace_copy(items: list[NftItem], prefix: bytes) -> None:
@@ -184,7 +232,7 @@ def _iptables_rule(rule: NftItem, prefix: bytes) -> dict[int, bytes]:
     }
 
 
-def _expressions(item: NftItem) -> Iterator[tuple[bytes, dict[int, bytes]]]:
+def _expressions(item: NftItem) -> Iterator[Expression]:
     """Yield the name and the fields of each expression, if the item is a rule."""
     for _, expression in _decode(item.attributes.get(_RULE_EXPRESSIONS, b"") if item.kind == _RULE else b""):
         parts = dict(_decode(expression))

@@ -9,7 +9,7 @@ import ctypes
 import hashlib
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import NamedTuple
 
 from appswitch.linux import libc
@@ -35,7 +35,7 @@ class _Layout(NamedTuple):
     matches: int
 
 
-_LAYOUTS = {
+LAYOUTS = {
     socket.AF_INET: _Layout(socket.IPPROTO_IP, 88, 112),
     socket.AF_INET6: _Layout(socket.IPPROTO_IPV6, 140, 168),
 }
@@ -56,7 +56,7 @@ class LegacyTable(NamedTuple):
 
     def rules(self) -> Iterator[bytes]:
         """Yield the entries, except those that only name a chain, end it, or accept by default."""
-        layout = _LAYOUTS[self.family]
+        layout = LAYOUTS[self.family]
         for entry in self.entries:
             (target_offset,) = struct.unpack_from("=H", entry, layout.offsets)
             name, verdict = _TARGET.unpack_from(entry.ljust(target_offset + _TARGET.size, b"\0"), target_offset)
@@ -66,18 +66,19 @@ class LegacyTable(NamedTuple):
                 yield entry
 
 
-def tables() -> list[LegacyTable]:
-    """Return the tables in use. Raises OSError."""
+def tables(left_out: Container[str] = ()) -> list[LegacyTable]:
+    """Return the tables in use, except those with these names. Raises OSError."""
     return [
         read(family, name)
         for family, file in NAME_FILES.items()
         for name in procfs.read_text(f"/proc/thread-self/net/{file}").split()
+        if name not in left_out
     ]
 
 
 def read(family: socket.AddressFamily, name: str) -> LegacyTable:
     """Return a table. The kernel creates it if it is not in use. Raises OSError, with EAGAIN if it has just changed."""
-    layout = _LAYOUTS[family]
+    layout = LAYOUTS[family]
     with socket.socket(family, socket.SOCK_DGRAM) as sock:
         info = _get(sock, layout.level, _GET_INFO, name.encode(), _INFO.size)
         _, hooks, hook_offsets, _, size = _INFO.unpack(info)
@@ -100,7 +101,7 @@ def replace(old: LegacyTable, new: LegacyTable) -> None:
         new.name.encode(), new.hooks, *sizes, new.hook_offsets, len(old.entries), ctypes.addressof(counters)
     )
     with socket.socket(new.family, socket.SOCK_DGRAM) as sock:
-        sock.setsockopt(_LAYOUTS[new.family].level, _SET_REPLACE, header + data)
+        sock.setsockopt(LAYOUTS[new.family].level, _SET_REPLACE, header + data)
 
 
 def _get(sock: socket.socket, level: int, option: int, request: bytes, size: int) -> bytes:

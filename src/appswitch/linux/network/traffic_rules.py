@@ -75,7 +75,7 @@ def in_program(devices: Mapping[int, int]) -> list[Message]:
     messages = [*_disciplines(devices)]
     for header, fields in _routes():
         family, prefix, _, tos, table, protocol, scope, kind, flags = header
-        if protocol == _RTPROT_KERNEL or _is_switchs(header, fields):
+        if protocol == _RTPROT_KERNEL or is_switchs(header, fields):
             continue
         body = RTMSG.pack(family, prefix, 0, tos, table, protocol, scope, kind, flags & RTNH_F_ONLINK)
         body += b"".join(attribute(key, fields[key]) for key in (RTA_DST, RTA_GATEWAY, _RTA_METRICS) if key in fields)
@@ -97,7 +97,7 @@ def no_default_route() -> list[Message]:
 
 def has_switchs_default_route() -> bool:
     """Return whether the first IPv4 default route of the current namespace is the switch's. Raises OSError."""
-    return next((_is_switchs(*route) for route in _routes() if route[0][:2] == (socket.AF_INET, 0)), False)
+    return next((is_switchs(*route) for route in _routes() if route[0][:2] == (socket.AF_INET, 0)), False)
 
 
 def remove(messages: Sequence[Message]) -> None:
@@ -135,7 +135,8 @@ def _routes() -> Iterator[tuple[tuple[int, ...], dict[int, bytes]]]:
             yield header, frames.attributes(body, RTMSG.size)
 
 
-def _is_switchs(header: tuple[int, ...], fields: Mapping[int, bytes]) -> bool:
+def is_switchs(header: tuple[int, ...], fields: Mapping[int, bytes]) -> bool:
+    """Return whether a route in the main table of a program's namespace is one that the switch has set up."""
     _, prefix, *_, kind, flags = header
     if kind == RTN_THROW:
         return fields.get(RTA_DST, b"\0")[0] >= 224

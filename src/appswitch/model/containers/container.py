@@ -97,6 +97,8 @@ class Container(NamedTuple):
     has_local_services: bool = False
     #: True if its allow list is that of the container whose network it has joined, and changes with that one.
     inherits_list: bool = False
+    #: The addresses of its `attachments` whose link is down.
+    down_addresses: Sequence[str] = ()
 
     @classmethod
     def from_document(cls, document: Sequence[Any]) -> Container:
@@ -107,6 +109,11 @@ class Container(NamedTuple):
     @property
     def in_pod(self) -> bool:
         return self.owner.startswith(POD)
+
+    @property
+    def connected(self) -> list[Attachment]:
+        """The attachments whose link is up."""
+        return [attached for attached in self.attachments if attached.address not in self.down_addresses]
 
     @property
     def has_engine_names(self) -> bool:

@@ -21,19 +21,22 @@ from appswitch.model.containers.engine_tags import has_rules
 #: The causes of a detour. They are stored, and sent to other hosts.
 UNCOPIED_RULES, FIREWALL, NET_ADMIN, TRAFFIC_RULES = "uncopied-rules", "firewall", "net-admin", "traffic-rules"
 NETWORK_POLICY, OTHER_POLICY, BANDWIDTH, CHOSEN = "network-policy", "other-policy", "bandwidth", "chosen"
+LINK_DOWN, HOST_RULES = "link-down", "host-rules"
 #: Their explanations, the most restrictive first.
 EXPLANATIONS = {
     UNCOPIED_RULES: "its rules or routes cannot be applied to TCP, so it has none: see `appswitch logs`",
     FIREWALL: "its network namespace has firewall rules",
+    LINK_DOWN: "its link is down",
     NETWORK_POLICY: "a NetworkPolicy selects it",
     OTHER_POLICY: "the cluster has network policies of a kind that AppSwitch cannot evaluate",
     NET_ADMIN: "it, or a process that shares its network, may set firewall rules (CAP_NET_ADMIN)",
+    HOST_RULES: "the host's firewall has rules for traffic to its neighbours",
     BANDWIDTH: "it has a bandwidth annotation",
     CHOSEN: "it has appswitch.path=engine",
     TRAFFIC_RULES: "its network namespace has added routes or qdiscs",
 }
 #: With these, rules that the switch does not know may forbid a connection.
-STRICT = frozenset({UNCOPIED_RULES, FIREWALL, NETWORK_POLICY, OTHER_POLICY})
+STRICT = frozenset({UNCOPIED_RULES, FIREWALL, LINK_DOWN, NETWORK_POLICY, OTHER_POLICY})
 #: With these, rules in the engine namespace may match the owner of a socket.
 FILTERED = frozenset({UNCOPIED_RULES, FIREWALL, NET_ADMIN})
 #: The causes that the node agent reports.
@@ -95,6 +98,16 @@ def connects(own: EngineNamespace | None, target: EngineNamespace) -> bool:
     """Return whether the two reach each other by a detour."""
     likes = (pack(each.address) for each in target.attachments)
     return applies(own, target) and any(engine_address(own, target, like) for like in likes)
+
+
+def would_bypass(own: EngineNamespace, target: EngineNamespace, destination: bytes, *, is_own_vip: bool) -> bool:
+    """Return whether a connection to a neighbour's virtual IP would stay direct, despite the host's rules.
+
+    No detour stands in for the client's own virtual IP, or for an address of a family that their network lacks.
+    """
+    if own.detour != HOST_RULES or not connects(own, target):
+        return False
+    return is_own_vip or engine_address(own, target, destination) is None
 
 
 def comes_by_detour(client: EngineNamespace | None, server: EngineNamespace | None) -> bool:

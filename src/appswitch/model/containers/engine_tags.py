@@ -57,7 +57,8 @@ def isolation_reason(client: Tags, server: Tags) -> str | None:
         return None
     if ISOLATED in client_access | server_access:
         side = "client" if ISOLATED in client_access else "service"
-        return f"the {side} has a NetworkPolicy or a firewall of its own, and no network of its engine connects the two"
+        cause = "a NetworkPolicy or a firewall of its own, or its link is down"
+        return f"the {side} has {cause}, and no network of its engine connects the two"
     if values(client, NETWORK) & values(server, NETWORK):
         return None
     if INTERNAL in client_access:

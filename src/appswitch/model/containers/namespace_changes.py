@@ -76,7 +76,7 @@ def tags(before: Tags, container: Container, pod: PodFacts | None) -> Retagged:
     elif not container.access:
         network_state = []
     else:
-        networks = container.attachments
+        networks = container.connected
         is_internal = container.plain and not container.in_pod and all(attached.internal for attached in networks)
         network_state = [(ACCESS, INTERNAL if is_internal else container.access), *network_tags(networks)]
     retained = [(key, value) for key, value in before if not (container.access and key in (ACCESS, NETWORK))]

@@ -47,15 +47,16 @@ def classify(project: str, members: Iterable[ProjectMember]) -> ProjectServices:
     """Sort the names of those containers that are services of this project."""
     local: set[str] = set()
     shared: set[str] = set()
-    for labels, annotations, aliases in members:
+    for member in members:
+        labels = member.labels
         service = labels.get(_COMPOSE + "service")
         is_member = labels.get(_COMPOSE + "project") == project and any(labels.get(key) for key in _MARKERS)
         if not (service and is_member) or labels.get(_COMPOSE + "oneoff") == "True":
             continue
         # The names that Compose generates for containers exist on no other host as a service.
-        chosen = [alias for alias in aliases if alias and not alias.startswith((f"{project}-", f"{project}_"))]
+        chosen = [alias for alias in member.aliases if alias and not alias.startswith((f"{project}-", f"{project}_"))]
         names = {engine_tags.scoped(options.as_name(name), project) for name in (service, *chosen)}
-        has_keys = options.has_keys(labels) or options.has_keys(annotations)
+        has_keys = options.has_keys(labels) or options.has_keys(member.annotations)
         (shared if has_keys else local).update(map(check_name, names))
     return ProjectServices(sorted(local), sorted(shared - local))
 

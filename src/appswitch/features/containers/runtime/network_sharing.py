@@ -43,7 +43,7 @@ def find_sibling(
 
 
 def inherit_limits(options: ContainerOptions, path: str | None, running: Sequence[ProgramEntry]) -> ContainerOptions:
-    """Give a container the allow list and `egress` of the one whose namespace at `path` it joins, unless it has its own."""
+    """Give a container the allow list and `egress` of the one that it joins at `path`, unless it has its own."""
     if not (path and any(entry.options.egress_allow or entry.chose_egress for entry in running)):
         return options
     inode = os.stat(path).st_ino

@@ -8,6 +8,10 @@ the program's namespace to the engine namespace, and `linux/network/traffic_rule
 `model/containers/detours.py` then turns virtual IPs into engine addresses. That is a *detour*: the container's traffic
 crosses its engine's network, because a rule there may apply.
 
+`outside_limits` combines that with the other causes of a detour. `link_watch` notices a link that is down, and
+`link_mirror` copies that state from the program's namespace. `host_rules/` reads the host's own firewall.
+`local_services` saves which Compose services must not lead to other hosts.
+
 After the whole switch was killed, `lost_containers` kills the containers that have lost their network, so that their
 engine restarts them. It also restarts those that found no switch (`features/containers/engines/missed_starts.py`).
 """

@@ -1,6 +1,6 @@
 """Closes a container's TCP connections when its engine disconnects it from a network, as by `network disconnect`.
 
-Its direct connections are also closed when it gets firewall rules.
+Its direct connections are also closed when it gets firewall rules, or its link goes down.
 
 Under plain runc these connections would stop working. Ours bypass the engine's network, so they are closed explicitly.
 An *engine namespace* is the network namespace that the engine made for the container. An *end* is one side of a
@@ -41,7 +41,7 @@ def close_lost_connections(view: View, removed: Collection[bytes]) -> None:
                 count += 1
     if count:
         log.info(
-            "%s has left a network, or has new firewall rules: %d connections were closed",
+            "%s has left a network, lost its link, or has new firewall rules: %d connections were closed",
             view.entries[0].identity.label,
             count,
         )

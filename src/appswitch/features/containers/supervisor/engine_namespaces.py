@@ -21,8 +21,8 @@ from dataclasses import replace
 from functools import partial
 
 from appswitch.features.containers.runtime import network
-from appswitch.features.containers.supervisor import disconnect
-from appswitch.features.containers.supervisor.firewall_watch import FirewallWatch
+from appswitch.features.containers.supervisor import disconnect, outside_limits
+from appswitch.features.containers.supervisor.outside_limits import FoundLimits, OutsideLimits
 from appswitch.launch import engine_devices
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.isolation import other_namespace
@@ -45,8 +45,10 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds until an engine namespace whose update has failed is tried again.
 _RETRY_DELAY = 1.0
-_BY_FIREWALL = (detours.FIREWALL, detours.UNCOPIED_RULES)
-_BY_RULES = (*_BY_FIREWALL, detours.TRAFFIC_RULES)
+#: Seconds for which the host's rules must last before they end connections. An engine that restarts rewrites its own.
+_HOST_RULES_GRACE = 2.0
+#: These causes also end the direct connections that remain during another detour.
+_CUTTING = (detours.FIREWALL, detours.UNCOPIED_RULES, detours.LINK_DOWN)
 
 
 class NamespaceTracker:
@@ -55,10 +57,10 @@ class NamespaceTracker:
     def __init__(self, context: SupervisorContext, programs: ProgramControl) -> None:
         self._context = context
         self._programs = programs
-        #: For each engine namespace, the netlink socket that reports changes of its addresses and routes.
+        #: For each engine namespace, the netlink socket that reports changes of its addresses, routes and devices.
         self._watches: dict[int, int] = {}
         self._pods: Mapping[str, PodFacts] = {}
-        self._firewalls = FirewallWatch(context.loop, context.run_dir.state, lambda id_: self._refresh([id_]))
+        self._limits = OutsideLimits(context.loop, context.run_dir.state, lambda id_: self._refresh([id_]))
         #: The networks of each engine namespace that takes a detour.
         self._detoured: dict[int, frozenset[str]] = {}
 
@@ -151,28 +153,35 @@ class NamespaceTracker:
         if not (members := self._members(id_)):
             if id_ in self._watches:
                 self._context.loop.close_later([self._watches.pop(id_)])
-            self._firewalls.forget(id_)
+            self._limits.forget(id_)
             table.engine_namespaces.put(id_, None)
             self._set_detoured(table, id_, frozenset())
             return
         [engine] = members[0].fds["engine"]
         if id_ not in self._watches:
             with other_namespace.of_socket(engine):
-                self._watches[id_] = addresses.watch(routes=True).detach()
+                self._watches[id_] = addresses.watch(routes=True, devices=True).detach()
             self._context.loop.watch(self._watches[id_], select.EPOLLIN, partial(self._on_addresses, id_))
+        old_addresses = {each.address for entry in members if entry.container for each in entry.container.connected}
+        limits = self._limits.find(id_, members)
         attachments, gateway = network.attachments(engine), network.gateway(engine)
-        old_addresses = {each.address for entry in members if entry.container for each in entry.container.attachments}
-        namespaces = [entry.diags.queries for entry in members]
-        rules = self._firewalls.cause(id_, members[0].identity.label, engine, namespaces)
+        had_attachments = members[0].container and members[0].container.attachments
         for entry in members:
-            self._update_container(table, entry, attachments, gateway, rules)
+            self._update_container(table, entry, attachments, gateway, limits)
+        if members[0].container and members[0].container.attachments != had_attachments:
+            limits = self._limits.find(id_, members)  # the host's rules may apply on a new network
+            for entry in members:
+                self._update_container(table, entry, attachments, gateway, limits)
         old, new = table.engine_namespaces.get(id_), self._put(table, id_, members)
-        removed = old_addresses - {each.address for each in attachments}
+        removed = old_addresses - ({each.address for each in attachments} - set(limits.down_addresses))
         # Direct connections would bypass the rules.
-        if old is not None and rules and (not old.detour or (rules in _BY_FIREWALL and old.detour not in _BY_FIREWALL)):
-            kind = "firewall rules" if rules in _BY_FIREWALL else "added routes or qdiscs"
-            log.info("%s has %s, so it takes its engine's network", members[0].identity.label, kind)
-            removed = {*old_addresses, unpack(new.vip)}
+        cause = limits.cause
+        if old is not None and cause and (not old.detour or (cause in _CUTTING and old.detour not in _CUTTING)):
+            log.info("%s takes its engine's network: %s", members[0].identity.label, detours.EXPLANATIONS[cause])
+            if cause == detours.HOST_RULES:
+                self._context.loop.call_later(_HOST_RULES_GRACE, partial(self._close_if_detoured, id_))
+            else:
+                removed = {*old_addresses, unpack(new.vip)}
         if removed:
             # Deferred, because this process must not fork while the table is open.
             self._context.loop.call_later(0, partial(self._close_lost_connections, id_, removed))
@@ -202,6 +211,13 @@ class NamespaceTracker:
                 if table.engine_namespaces.get(other) is not None:
                     self._put(table, other, self._members(other))
 
+    def _close_if_detoured(self, id_: int) -> None:
+        """Close an engine namespace's direct connections, unless it has returned to the direct path."""
+        members = self._members(id_)
+        if members and (container := members[0].container) is not None and container.detours:
+            own = {unpack(members[0].identity.vip), *(each.address for each in container.attachments)}
+            self._close_lost_connections(id_, own)
+
     def _close_lost_connections(self, id_: int, removed: set[str]) -> None:
         """Close, in a forked process, the connections that the engine namespace has lost with these addresses."""
         if not (members := self._members(id_)):
@@ -214,7 +230,7 @@ class NamespaceTracker:
             log.error("%s has left a network, but its connections stay open: %s", members[0].identity.label, error)
 
     def _update_container(
-        self, table: Table, entry: ProgramEntry, attachments: list[Attachment], gateway: str, rules: str
+        self, table: Table, entry: ProgramEntry, attachments: list[Attachment], gateway: str, limits: FoundLimits
     ) -> None:
         before = entry.container
         assert before is not None
@@ -225,7 +241,9 @@ class NamespaceTracker:
             container = before._replace(
                 attachments=namespace_changes.attachments(before.attachments, attachments, neighbours)
             )
-        container = namespace_changes.with_detour(container, _BY_RULES, rules)
+        container = namespace_changes.with_detour(container, outside_limits.CAUSES, limits.cause)
+        if limits.down_addresses != list(container.down_addresses):
+            container = container._replace(down_addresses=limits.down_addresses)
         try:
             tags, dropped = namespace_changes.tags(entry.identity.tags, container, self._pod(before))
         except Refusal as refusal:
@@ -272,12 +290,13 @@ def _record(id_: int, members: list[ProgramEntry]) -> EngineNamespace:
     non_execs = [number for number, container in containers.items() if not container.is_exec]
     identity, first = members[0].identity, containers[members[0].number]
     detour = namespace_changes.detour(containers.values())
+    direct = [] if detour else first.connected
     return EngineNamespace(
         id_,
         identity.name or "",
         identity.vip,
         identity.tags,
-        tuple(each._replace(isolated=each.isolated or bool(detour)) for each in first.attachments),
+        tuple(each._replace(isolated=each.isolated or each not in direct) for each in first.attachments),
         tuple(non_execs),
         tuple(sorted({containers[number].alias for number in non_execs} - {""})),
         first.private,

@@ -48,10 +48,16 @@ class _WatchedNamespace:
 
 
 class FirewallWatch:
-    """`on_change` gets the ID of an engine namespace whose rules may have changed, and should call `cause`."""
+    """`on_change` gets the ID of an engine namespace whose rules may have changed, and should call `cause`.
 
-    def __init__(self, loop: SupervisorLoop, state_dir: str, on_change: Callable[[int], None]) -> None:
+    `on_poll` is called whenever the legacy tables are polled, so that other polls need no wake-up of their own.
+    """
+
+    def __init__(
+        self, loop: SupervisorLoop, state_dir: str, on_change: Callable[[int], None], on_poll: Callable[[], None]
+    ) -> None:
         self._loop, self._state_dir, self._on_change = loop, state_dir, on_change
+        self._on_poll = on_poll
         self._engine_namespaces: dict[int, dict[int, _WatchedNamespace]] = {}
         self._timer = Timer(loop, self._poll)
 
@@ -134,6 +140,7 @@ class FirewallWatch:
     def _poll(self) -> None:
         if self._engine_namespaces:
             self._timer.start(_POLL_INTERVAL)
+        self._on_poll()
         files = [name for name in xtables.NAME_FILES.values() if os.path.exists(f"/proc/self/net/{name}")]
         for id_, namespaces in list(self._engine_namespaces.items()) if files else ():
             for watched in namespaces.values():

@@ -56,7 +56,9 @@ class LocalServices:
         self._write_table(names)
         before, self._names = set(self._names), names
         problem = self._save() if set(names) != before or not self._is_saved else ""
-        self._context.control.reply(client, {"ok": True, "result": {"removed": sorted(removed & before), "problem": problem}})
+        self._context.control.reply(
+            client, {"ok": True, "result": {"removed": sorted(removed & before), "problem": problem}}
+        )
 
     def _write_table(self, names: list[str]) -> None:
         try:
@@ -87,7 +89,7 @@ def changed(names: list[str], added: list[str], removed: set[str]) -> list[str]:
 
 
 def load(path: str) -> list[str]:
-    """Return the saved names. If the file is damaged, log that and return none, because the runtime reports them anew."""
+    """Return the saved names. A damaged file is logged, and the runtime then reports the existing services anew."""
     try:
         document = json.loads(Path(path).read_bytes())
         if document["version"] != formats.COMPOSE_FILE:

@@ -37,9 +37,9 @@ def with_inheritors(registry: Registry, entries: Sequence[ProgramEntry]) -> list
             first.setdefault(entry.container.engine_namespace, entry)
     numbers = {entry.number for entry in entries}
     for entry in registry.attached():
-        if entry.container and entry.container.inherits_list:
-            if first[entry.container.engine_namespace].number in numbers:
-                numbers.add(entry.number)
+        container = entry.container
+        if container and container.inherits_list and first[container.engine_namespace].number in numbers:
+            numbers.add(entry.number)
     return [entry for entry in registry.attached() if entry.number in numbers]
 
 
