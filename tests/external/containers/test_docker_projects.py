@@ -1,5 +1,6 @@
 """Two hosts of a cluster run a Compose project of the same name, and keep their services apart."""
 
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -8,8 +9,10 @@ from external.containers import dockerd
 from external.containers.dockerd import RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
-from external.containers.probing import hosts
+from external.containers.probing import PROBE, hosts
 from support.hosts import Hosts
+
+__all__ = ["hosts"]
 
 SERVE = f"{BOX} probe serve 7"
 REFUSED = ["ECONNREFUSED"] * 2
@@ -45,6 +48,7 @@ def staging(hosts: Hosts) -> Iterator[Machine]:
             machine.sh("docker network create back")
         for name in ("db", "cache", "store", "api"):
             far.sh(f"{RUN} -d {service(name)} {SERVE}")
+        near.sh(f"{sys.executable} {PROBE} empty_resolver 172.17.0.1 &>/dev/null &")  # Docker's DNS forwards there
         near.wait_service("api.shop", 2)
         yield near
 

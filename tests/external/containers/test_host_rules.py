@@ -1,4 +1,4 @@
-"""Which of the host's firewall rules keep a container on its engine's network. The rules are real, the bridge is not."""
+"""Which of the host's firewall rules keep a container on its engine's network. The kernel stores each rule set."""
 
 import ipaddress
 import os

@@ -130,3 +130,22 @@ def test_crun(machine: Machine, run: str) -> None:
     assert machine.sh(f"{run} --rm --preserve-fds 1 {BOX} sh -c 'cat <&3' 3<<<passed") == "passed"
     assert machine.sh("podman exec --preserve-fds 1 light sh -c 'cat <&3' 3<<<passed") == "passed"
     assert machine.sh("podman stop -t 80 light; podman wait light").split() == ["light", "7"]
+
+
+def test_the_administrators_rules_hold_between_neighbours_but_podmans_own_change_no_path(
+    machine: Machine, run: str
+) -> None:
+    machine.sh(f"{run} -d --name neighbour {GROUP}=1 {BOX}")
+    assert "no rule of its engine" in machine.sh("appswitch inspect neighbour")
+    rule = "CNI-ADMIN -p tcp --dport 80 -j REJECT"
+    machine.sh(f"sysctl -qw net.bridge.bridge-nf-call-iptables=1; iptables -I {rule}")
+    machine.until('appswitch inspect neighbour | grep "host\'s firewall"')
+    assert "refused" in machine.refusal("podman exec neighbour wget -qO- http://web/")
+    machine.sh(f"iptables -D {rule}")
+    machine.until("appswitch inspect neighbour | grep 'no rule of its engine'")
+
+
+def test_a_service_that_was_only_created_is_recorded_for_this_host(machine: Machine, run: str) -> None:
+    labels = "-l io.podman.compose.config-hash=1 -l com.docker.compose.project=shop -l com.docker.compose.service"
+    machine.sh(f"{run.replace(' run ', ' create ')} {labels}=db {BOX}; {run} --rm {labels}=app {BOX} true")
+    assert machine.sh("appswitch container forget db.shop").startswith("db.shop may now lead")
