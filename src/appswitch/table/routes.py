@@ -33,6 +33,7 @@ from appswitch.model.routing.results import ByProxy, Decision, GoOutside
 from appswitch.model.routing.route import Caller, Lookup, detour, route, route_address
 from appswitch.model.service import TCP, Service
 from appswitch.table import redirects
+from appswitch.table.containers.neighbour_names import has_only_pods
 from appswitch.table.outside.outside_names import NameDependency, OutsideNames
 from appswitch.table.store import Table
 
@@ -110,8 +111,12 @@ class Routes:
             listeners, _ = table.lookup(target.vip, port, client=client)
             listeners = [row for row in filter(is_live, listeners) if table.engine_namespaces.owns(target, row)]
             to = self._with_servers(caller, to._replace(rows=listeners), target.vip)
-        elif to.caller_namespace is not None and to.caller_namespace.pod:
+        elif (own := to.caller_namespace) is not None and own.pod:
             to = to._replace(cluster_ip=table.cluster_ips.get(address, port))
+            is_left_to_proxy = to.cluster_ip is None and caller.restriction is not None
+            if is_left_to_proxy and (last := table.cluster_ips.last_reported(address, port)) and last.endpoints:
+                depends_on += [endpoint for endpoint, _ in last.endpoints]
+                to = to._replace(is_service_of_pods=has_only_pods(table, own, last))
         to = to._replace(names=(name,) if name else (), is_redirected=redirect is not None)
         decision, by_names = self._with_names(route, caller, to, access)
         # Changes of gateways are not recorded under any address.

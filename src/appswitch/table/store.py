@@ -228,7 +228,7 @@ class Table:
             databases += [
                 part.database for part in (self._generations, self.records, self.engine_namespaces, self.cluster_ips)
             ]
-            stats = [txn.stat(database) for database in (*databases, *self._claims.databases)]
+            stats = [txn.stat(database) for database in (*databases, self.cluster_ips.by_name, *self._claims.databases)]
         if sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats) >= self._max_pages:
             raise OSError(errno.ENOSPC, "it is full")
 

@@ -84,15 +84,20 @@ class Kubelet:
         except Refused:  # not ready yet
             return False
 
-    def pod(self, name: str, annotations: Mapping[str, str], handler: str = "appswitch") -> Pod:
+    def pod(self, name: str, annotations: Mapping[str, str], handler: str = "appswitch", dns: str = "") -> Pod:
+        """With `dns`, the pod asks that server, and has the usual search domains."""
         pairs = [{1: key, 2: value} for key, value in annotations.items()]
         config = {1: {1: name, 2: name, 3: "default"}, 2: name, 7: pairs, 8: {1: self._machine.cgroup}}
+        if dns:
+            search = ["default.svc.cluster.local", "svc.cluster.local", "cluster.local"]
+            config[4] = {1: dns, 2: search, 3: "ndots:5"}
         id_ = self._call("RunPodSandbox", {1: config, 2: handler})[1].decode()
         status = _decode(self._call("PodSandboxStatus", {1: id_})[1])
         return Pod(id_, config, _decode(status[5])[1].decode())
 
-    def start(self, pod: Pod, name: str, command: str = "sleep inf") -> str:
-        config = {1: {1: name}, 2: {1: BOX}, 3: shlex.split(command), 7: {1: "/usr", 2: "/usr"}}
+    def start(self, pod: Pod, name: str, command: str = "sleep inf", hosts: Path | None = None) -> str:
+        mounts = [{1: "/usr", 2: "/usr"}, *([{1: "/etc/hosts", 2: str(hosts)}] if hosts else [])]
+        config = {1: {1: name}, 2: {1: BOX}, 3: shlex.split(command), 7: mounts}
         id_ = self._call("CreateContainer", {1: pod.id, 2: config, 3: pod.config})[1].decode()
         self._call("StartContainer", {1: id_})
         return id_

@@ -1,11 +1,15 @@
 """A container's allow list holds on its engine's network, against resolvers, and for all that share its network."""
 
+from pathlib import Path
+
+import pytest
+
 from external.containers import dockerd
 from external.containers.dockerd import RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
-GATEWAY, CLIENT, SITE = "10.91.0.1", "10.91.0.10", "192.0.2.1"
+GATEWAY, CLIENT, SITE, GIVEN = "10.91.0.1", "10.91.0.10", "192.0.2.1", "192.0.2.53"
 LIST = "-l appswitch.egress-allow=good.test:7"
 UDP6 = "from socket import *; c = socket(AF_INET6, SOCK_DGRAM); c.connect(('fd00:91::1', 8)); c.send(b''); c.recv(1)"
 
@@ -15,9 +19,13 @@ def probe(machine: Machine, container: str, *actions: str) -> list[str]:
     return machine.sh(f"docker exec {container} sh -c '{script}'").splitlines()
 
 
-def test_the_engines_resolver_and_network_are_no_way_out(machine: Machine) -> None:
+@pytest.fixture(scope="module", autouse=True)
+def engine(machine: Machine) -> None:
     dockerd.set_up(machine, {"dns": [GATEWAY]})
     machine.sh("docker network create --subnet 10.91.0.0/24 --ipv6 --subnet fd00:91::/64 shop")
+
+
+def test_the_engines_resolver_and_network_are_no_way_out(machine: Machine) -> None:
     label = f"appswitch.egress-allow='good.test {GATEWAY}:7'"
     machine.sh(f"{RUN} -d --name client --network shop --ip {CLIENT} -l {label} {BOX}; docker cp client:/bin/probe .")
     machine.sh(f"ip address add {SITE}/32 dev lo")
@@ -36,8 +44,11 @@ def test_the_engines_resolver_and_network_are_no_way_out(machine: Machine) -> No
     assert (unlisted, resolver) == ("EACCES", "ECONNREFUSED")
     assert "Permission denied" in machine.refusal(f'docker exec client /usr/bin/python3 -c "{UDP6}"')
 
-    # On the default bridge, the host's resolver answers. An exec's grant is the container's, and outlives that exec.
-    machine.sh(f"echo nameserver {SITE} >/etc/resolv.conf; {RUN} -d --name bridged {LIST} {BOX}")
+    # On the default bridge, the server of --dns answers. An exec's grant is the container's, and outlives that exec.
+    machine.sh(f"echo nameserver {SITE} >/etc/resolv.conf; ip address add {GIVEN}/32 dev lo")
+    machine.sh(f"./probe zone {GIVEN} good.test={SITE} evil.test={SITE} &>/dev/null &")
+    machine.until(f"ss -Hlnu src {GIVEN} | grep -q .")
+    machine.sh(f"{RUN} -d --name bridged --dns {GIVEN} {LIST} {BOX}")
     actions = [f"ping {SITE}", f"ask tcp {SITE} 7", "look_up evil.test", "look_up good.test"]
     assert probe(machine, "bridged", *actions) == ["EHOSTUNREACH", "EACCES", "unknown", SITE]
     asked = [f"ask {protocol} {SITE} {port}" for port in (7, 8) for protocol in ("tcp", "udp")]
@@ -73,3 +84,32 @@ def test_the_engines_resolver_and_network_are_no_way_out(machine: Machine) -> No
 
     for command in (f"{RUN} --cap-add NET_ADMIN --network container:bridged {BOX}", "docker exec --privileged bridged"):
         assert "cannot be enforced with CAP_NET_ADMIN" in machine.refusal(f"{command} true")
+
+
+def test_aliases_need_no_entry_and_extra_hosts_can_be_listed(machine: Machine) -> None:
+    upstream, added, forged, bridge = "192.0.2.54", "192.0.2.7", "192.0.2.8", "172.17.0.1"
+    machine.sh(f"for each in {upstream} {added} {forged}; do ip address add $each/32 dev lo; done")
+    machine.sh(f"python3 {Path(__file__).parent}/src/probe.py zone {upstream} >asked.log &")
+    machine.sh("docker network create --subnet 10.92.0.0/24 back")
+    machine.sh(f"{RUN} -d --name shop_db --network shop --network-alias store --ip 10.91.0.20 {BOX} probe serve 7")
+    machine.sh(f"{RUN} -d --name apart --network back --network-alias hidden {BOX}")
+    hosts = f"--add-host host.docker.internal:host-gateway --add-host added.test:{added}"
+    label = "appswitch.egress-allow='host.docker.internal:9 added.test'"
+    machine.sh(f"{RUN} -d --init --name app --network shop --dns {upstream} {hosts} -l {label} {BOX}")
+    machine.wait_service("shop_db", 2)
+
+    names = ["store", "shop_db", "store.shop", "hidden"]
+    assert probe(machine, "app", *(f"look_up {name}" for name in names)) == [*["10.91.0.20"] * 3, "unknown"]
+    assert probe(machine, "app", "ask tcp store 7")[0].endswith("10.91.0.20")
+    # Nothing listens there, so a refusal means that the list has let the connection out.
+    actions = ["ask tcp host.docker.internal 9", "ask udp added.test 9", "ask tcp host.docker.internal 10"]
+    assert probe(machine, "app", *actions) == ["ECONNREFUSED", "ECONNREFUSED", "EACCES"]
+    denials = {(row["destination"], row["dns_name"]) for row in machine.ask("denials") if row["client"] == "app"}
+    assert denials == {("hidden", "hidden"), (bridge, "host.docker.internal")}
+
+    machine.sh(f"docker exec app sh -c 'echo {forged} added.test >/etc/hosts'")
+    assert probe(machine, "app", "ask tcp added.test 9") == ["EACCES"]
+    machine.sh("docker rm -f shop_db")
+    machine.wait_service("shop_db", 0)
+    machine.until("docker exec app probe look_up store | grep unknown")
+    assert (machine.folder / "asked.log").read_text() == ""

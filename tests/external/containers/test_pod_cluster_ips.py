@@ -4,6 +4,7 @@ import json
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -52,7 +53,7 @@ class Node:
 
     def report(self, *names: str, selected: str = "", limited: str = "", **more: Any) -> None:
         services = {f"{SERVICE} 80": ("web.default.svc", [f"{ADDRESS[name]} 8080" for name in names]), **more}
-        pods = {f"default/{name}": ([f"k8s.label.app={name}"], name == selected, name) for name in PODS}
+        pods = {f"default/{name}": ([f"k8s.label.app={name}"], name == selected, name) for name in self.pods}
         if limited:
             pods[f"default/{limited}"] += ("bandwidth",)
         self._report = {"services": services, "pods": pods}
@@ -178,6 +179,48 @@ def test_resolve_explains_a_cluster_ip(node: Node) -> None:
         _, output = node.machine.attempt(f"appswitch resolve {SERVICE}:80 --as client.default.pod")
         assert outcome in output
         assert "web.default.svc" in output
+
+
+def test_an_allow_list_judges_a_service_by_its_name_with_and_without_the_agent(node: Node) -> None:
+    machine, zone = node.machine, "default.svc.cluster.local"
+    cache, aliased, forged = "192.0.2.53", "192.0.2.7", "192.0.2.8"  # the first is a DNS cache on the node
+    listed, unlisted, of_pods = "10.96.1.1", "10.96.1.2", "10.96.1.3"
+    hosts = machine.folder / "listed/etc-hosts"
+    hosts.parent.mkdir()
+    hosts.write_text(f"{aliased} aliased.test\n")
+    pod = node.kubelet.pod("listed", {"appswitch.egress-allow": f"db.{zone}:80 aliased.test good.test"}, dns=cache)
+    main = node.kubelet.start(pod, "main", hosts=hosts)
+    probe = f"python3 {Path(__file__).parent}/src/probe.py"
+    machine.sh(f"for each in {cache} {aliased} {forged}; do ip address add $each/32 dev lo; done")
+    machine.sh(f"{probe} zone {cache} db.{zone}={listed} >asked.log &")
+    machine.sh(f"{probe} zone {forged} good.test={forged} &>/dev/null &")
+    machine.until("test $(ss -Hlnu sport 53 src 192.0.2.0/24 | wc -l) = 2")
+
+    def ask(*targets: str, container: str = main) -> list[str]:
+        """The server's name, or the error. ECONNREFUSED means that the list has let the connection out."""
+        return [node.kubelet.exec(container, endpoint(f"ask {each} 80 2")).split()[0] for each in targets]
+
+    services = {listed: ("db", "plain"), unlisted: ("other", "plain"), of_pods: ("pods", "a")}
+    node.pods["listed"] = pod
+    node.report(**{f"{ip} 80": (f"{name}.default.svc", [f"{ADDRESS[to]} 8080"]) for ip, (name, to) in services.items()})
+    assert ask("db", "pods", "pods.default", "aliased.test") == ["plain", "a", "a", "ECONNREFUSED"]
+    assert ask(unlisted, ADDRESS["plain"], "other", "evil.test") == ["EACCES", "EACCES", "[Errno", "[Errno"]
+    denials = [row for row in machine.ask("denials") if row["client"] == "listed.default.pod"]
+    assert {row["destination"] for row in denials} == {unlisted, ADDRESS["plain"], f"other.{zone}", "evil.test"}
+    suggested = machine.sh("appswitch policy suggest --allow-list listed.default.pod")
+    assert f"\ndb.{zone}:80\n" in suggested
+    assert ":8080" not in suggested
+
+    node.stop_agent()
+    wait_until(lambda: ask("db") == ["ECONNREFUSED"], machine.logs)
+    assert ask("pods", unlisted) == ["ECONNREFUSED", "EACCES"]
+    assert set((machine.folder / "asked.log").read_text().split()) == {f"db.{zone}"}
+
+    # Its edits reach the pod's next container, and allow nothing there.
+    edits = f"echo {forged} aliased.test >/etc/hosts; echo nameserver {forged} >/etc/resolv.conf"
+    assert node.kubelet.exec(main, f"sh -c '{edits}'") == ""
+    restarted = node.kubelet.start(pod, "restarted", hosts=hosts)
+    assert ask("aliased.test", "good.test", forged, container=restarted) == ["EACCES", "[Errno", "EACCES"]
 
 
 def test_a_cut_judges_a_connection_by_its_endpoint(node: Node) -> None:

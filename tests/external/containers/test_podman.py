@@ -43,6 +43,16 @@ def test_by_name_by_group_and_by_published_port(machine: Machine, run: str) -> N
     assert machine.sh("curl -sS http://127.0.0.1:8080/") == "hello"
 
 
+def test_an_allow_list_takes_the_names_of_add_host(machine: Machine, run: str) -> None:
+    """Nothing listens there, so a refusal means that the list has let the connection out."""
+    listed = "--annotation appswitch.egress-allow='added.test:9 host.containers.internal:9'"
+    script = "for name in added.test host.containers.internal other.test; do probe ask tcp $name 9; done"
+    machine.sh("ip address add 192.0.2.7/32 dev lo; ip address add 192.0.2.8/32 dev lo")
+    hosts = "--add-host added.test:192.0.2.7 --add-host other.test:192.0.2.8"
+    said = machine.sh(f"{run} --rm {listed} {hosts} {BOX} sh -c '{script}'")
+    assert said.split() == ["ECONNREFUSED", "ECONNREFUSED", "EACCES"]
+
+
 def test_an_exec_has_the_same_rights_as_with_runc(machine: Machine, run: str) -> None:
     machine.sh(f"{run} --runtime runc -d --name plain {BOX}")
     assert machine.sh("podman exec web probe rights 0") == machine.sh("podman exec plain probe rights 0")

@@ -12,14 +12,13 @@ import pytest
 from appswitch.dns import addresses, answers
 from appswitch.dns import message as dns
 from appswitch.model.address import pack
-from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity
 from appswitch.model.routing import granting
 from appswitch.model.routing.results import Deny, Direct
 from appswitch.model.routing.route import Caller
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.relay.dns.filtering import DnsFilter
-from appswitch.relay.dns.grants import DnsGrants, is_trusted, needs_grant
+from appswitch.relay.dns.grants import DnsGrants
 from appswitch.relay.dns.queries import DnsQueries
 from appswitch.table.outside import grant_writer
 from appswitch.table.outside.grant_writer import GrantWriter
@@ -152,15 +151,3 @@ def test_a_namespace_keeps_its_grants_across_a_restart_when_its_first_program_ha
     table.put_program(3, {"grantee": 1})
     DnsGrants(Mock(), table, DEFAULT_RANGE)
     assert (names(table, 1, A), names(table, 2, A)) == (["a.test"], [])
-
-
-def test_a_resolver_that_a_container_may_have_chosen_grants_nothing(table):
-    def asker(resolver, **fields):
-        container = Container("id", "", "", None, [resolver], **fields)
-        return SimpleNamespace(container=container, engine_first=True, restriction=granting.restriction("a.test", True))
-
-    assert is_trusted(table, asker("127.0.0.11"), pack("127.0.0.11"))
-    assert not is_trusted(table, asker("127.0.0.11"), A)
-    assert not is_trusted(table, asker("127.0.0.11", is_own_upstream=True), pack("127.0.0.11"))
-    assert not is_trusted(table, asker("192.0.2.1"), A)
-    assert [needs_grant(table, asker("192.0.2.1"), name) for name in ("a.test", "b.test")] == [True, False]

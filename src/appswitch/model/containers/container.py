@@ -99,6 +99,15 @@ class Container(NamedTuple):
     inherits_list: bool = False
     #: The addresses of its `attachments` whose link is down.
     down_addresses: Sequence[str] = ()
+    #: The DNS servers by its engine's settings, which it cannot edit, unlike `resolvers`. None if they are not known.
+    given_resolvers: Sequence[str] | None = None
+    #: The search domains that it has started with, and those that belong to its engine (`engine_dns.py`).
+    search_domains: Sequence[str] = ()
+    engine_domains: Sequence[str] = ()
+    #: If it has an allow list, each name and address that its engine's settings add to its /etc/hosts.
+    extra_hosts: Sequence[Sequence[str]] = ()
+    #: Each network and name by which its engine's DNS server knows it. The network "" stands for all.
+    engine_names: Sequence[Sequence[str]] = ()
 
     @classmethod
     def from_document(cls, document: Sequence[Any]) -> Container:

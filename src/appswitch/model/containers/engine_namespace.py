@@ -37,6 +37,7 @@ class EngineNamespace(NamedTuple):
     with no other. `plain` means that it has no `appswitch.*` label, and `owner` is its pod or Compose project.
     `detour` is why it takes its engine's network (`detours.py`), or "". With `open_to_members`, it or a neighbour does,
     so its closed ports must be reachable there for the containers that would otherwise connect directly.
+    `engine_names` are those of `Container`.
     """
 
     id: int
@@ -52,6 +53,7 @@ class EngineNamespace(NamedTuple):
     owner: str = ""
     detour: str = ""
     open_to_members: bool = False
+    engine_names: tuple[tuple[str, str], ...] = ()
     host: str = ""
 
     def value(self) -> list[Any]:
@@ -63,7 +65,8 @@ class EngineNamespace(NamedTuple):
         """Parse the record of any host. Return None if it is malformed."""
         try:
             id_, name, vip, tags, attachments, programs, aliases, private, plain, pod, owner, *newer = value
-            detour, open_to_members, *_ = newer or ("", False)
+            detour, open_to_members, *newest = newer or ("", False)
+            names = tuple((str(network), str(each)) for network, each in (newest[0] if newest else ()))
             pairs = tuple((str(key), str(text)) for key, text in tags)
             lists = tuple(map(_parse_attachment, attachments)), tuple(map(int, programs)), tuple(map(str, aliases))
         except (TypeError, ValueError, OverflowError):
@@ -71,7 +74,7 @@ class EngineNamespace(NamedTuple):
         if not (isinstance(id_, int) and isinstance(name, str) and isinstance(vip, bytes) and len(vip) == 16):
             return None
         flags = bool(private), bool(plain), bool(pod)
-        return cls(id_, name, vip, pairs, *lists, *flags, str(owner), str(detour), bool(open_to_members), host)
+        return cls(id_, name, vip, pairs, *lists, *flags, str(owner), str(detour), bool(open_to_members), names, host)
 
     def attachment(self, address: bytes) -> Attachment | None:
         return next((attached for attached in self.attachments if pack(attached.address) == address), None)

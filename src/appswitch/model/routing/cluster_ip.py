@@ -5,18 +5,20 @@ A virtual IP whose connections must cross the network of a container engine is t
 A pod that stays on the pod network sends to the ClusterIP itself, if policy allows the endpoints. So does a pod that is
 one of the endpoints, unless there is a policy or it has keys, because kube-proxy masquerades a connection that leads
 back.
+
+An allow list judges the endpoints outside AppSwitch by the ClusterIP, to which the pod has resolved the name.
 """
 
 from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from appswitch.model.address import is_v4, pack
 from appswitch.model.containers.engine_namespace import PODS, EngineNamespace
-from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Reach, Refuse
+from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, GoOutside, Reach, Refuse
 from appswitch.model.telemetry.flow import NO_LISTENER
 
 #: A larger Service is left to kube-proxy.
@@ -47,6 +49,8 @@ class Translate:
     by_proxy: bool = False
     #: True if the destination is a virtual IP, and the endpoints are its instances' addresses on an engine's network.
     is_vip: bool = False
+    #: What the pod's allow list says to the ClusterIP, as `granting.check` returns it. None if there is no list.
+    listed: str | Deny | None = None
 
 
 #: A ClusterIP, and the index of the endpoint that a connect has tried first.
@@ -100,7 +104,7 @@ def choices(
     denied = []
     count = len(service.endpoints)
     for index in range(first, first + count):
-        choice = _choice(service.endpoints[index % count], decide)
+        choice = _choice(translate, at, service.endpoints[index % count], decide)
         if isinstance(choice.decision, Deny):
             denied.append(choice)
         elif isinstance(choice.decision, ByEngine) and choice.decision.no_listener:
@@ -119,9 +123,23 @@ def later_choices(
     return (choice for choice in choices(translate, at, first, decide) if (choice.address, choice.port) != tried)
 
 
-def _choice(endpoint: Address, decide: Callable[[bytes, int], Decision | Translate]) -> Choice:
-    decision = decide(*endpoint)
-    return Choice(*endpoint, decision.untranslated if isinstance(decision, Translate) else decision)
+def _choice(
+    translate: Translate, at: Address, endpoint: Address, decide: Callable[[bytes, int], Decision | Translate]
+) -> Choice:
+    """Decide for one endpoint. Where an allow list lacks the endpoint itself, its verdict on the ClusterIP counts."""
+    result = decide(*endpoint)
+    decision = result.untranslated if isinstance(result, Translate) else result
+    if (listed := translate.listed) is None:
+        return Choice(*endpoint, decision)
+    if isinstance(decision, Deny) and decision.without_list is not None:
+        if isinstance(listed, Deny):
+            return Choice(*at, listed)
+        decision = decision.without_list
+    elif not (isinstance(decision, GoOutside) and decision.unenforced):
+        return Choice(*endpoint, decision)
+    if isinstance(decision, GoOutside):
+        decision = replace(decision, unenforced=listed if isinstance(listed, Deny) else None, listed_as=at)
+    return Choice(*endpoint, decision)
 
 
 def _by_proxy(translate: Translate, at: Address, decide: Callable[[bytes, int], Decision | Translate]) -> Choice:
@@ -130,9 +148,10 @@ def _by_proxy(translate: Translate, at: Address, decide: Callable[[bytes, int], 
     A pod of AppSwitch refuses a client that policy denies. Any other endpoint would not, so its denial holds for all.
     """
     allowed: ByEngine | None = None
+    by_list: GoOutside | None = None
     denied = None
     for endpoint in translate.service.endpoints:
-        match (choice := _choice(endpoint, decide)).decision:
+        match (choice := _choice(translate, at, endpoint, decide)).decision:
             case Deny(outside=True):
                 return choice
             case Deny():
@@ -142,6 +161,10 @@ def _by_proxy(translate: Translate, at: Address, decide: Callable[[bytes, int], 
             case Reach(client=client, verdicts=[verdict, *_]) | ByEngine(client, verdict) | Direct(client, verdict):
                 if allowed is None or verdict.audit:
                     allowed = ByEngine(client, verdict, translate.service.name)
+        if isinstance(choice.decision, GoOutside) and choice.decision.listed_as:
+            by_list = choice.decision
+    if allowed is not None and by_list is not None:  # it needs an entry, so it is recorded as an outside address
+        allowed = replace(allowed, service="", unenforced=by_list.unenforced)
     return Choice(*at, allowed) if allowed else denied or Choice(*at, translate.untranslated)
 
 

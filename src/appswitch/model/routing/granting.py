@@ -8,6 +8,8 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from appswitch.model.address import pack, show, unpack
+from appswitch.model.containers import engine_dns
+from appswitch.model.containers.container import Container
 from appswitch.model.domains import may_stand_for
 from appswitch.model.options.allow_list import AllowList, NameMatch, parse_entry
 from appswitch.model.routing.egress import OUTSIDE
@@ -31,21 +33,39 @@ def restriction(egress_allow: str, egress_audit: bool) -> Restriction | None:
     return Restriction(AllowList(egress_allow), egress_audit) if egress_allow else None
 
 
-def check(allowed: AllowList, address: bytes, port: int, names: Sequence[str]) -> str | Deny:
+def match(allowed: AllowList, name: str, container: Container | None, port: int | None = None) -> NameMatch:
+    """Return how a list matches a name that a program has resolved. `container` is the program's, if any.
+
+    Below an engine's domain, the entry may be the short name that the container has asked for. A wildcard counts as
+    exact there, because the engine chooses those addresses.
+    """
+    found = allowed.match_name(name, port)
+    if short_names := engine_dns.short_names(container, name):
+        is_listed = found or any(allowed.match_name(each, port) is NameMatch.EXACT for each in short_names)
+        return NameMatch.EXACT if is_listed else NameMatch.NONE
+    return found
+
+
+def check(
+    allowed: AllowList, address: bytes, port: int, names: Sequence[str], container: Container | None = None
+) -> str | Deny:
     """Return the name that allows a destination, "" if its address is listed, or else the denial.
 
     `names` has the most recently used first. The port of a ping is 0.
     """
     if allowed.has_address(address, port):
         return ""
-    name = names[0] if names else ""
+    from_hosts = engine_dns.hosts_names(container, address)
+    if granting := next((each for each in from_hosts if allowed.match_name(each, port)), None):
+        return granting
+    name = next(iter((*names, *from_hosts)), "")
     reason = NOT_LISTED
     entry = show(address, port) if port else unpack(address)
     if name and not may_stand_for(address, exact=True):
         reason += ", and no name grants a local or reserved address"
     elif name:
         required = NameMatch.WILDCARD if may_stand_for(address, exact=False) else NameMatch.EXACT
-        if granting := next((each for each in names if allowed.match_name(each, port) >= required), None):
+        if granting := next((each for each in names if match(allowed, each, container, port) >= required), None):
             return granting
         entry = f"{name}:{port}" if port else name
         if allowed.match_name(name, port):

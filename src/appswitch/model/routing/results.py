@@ -53,6 +53,8 @@ class GoOutside:
     names: tuple[str, ...] = field(default=(), kw_only=True)
     #: The denial that an audited allow list has not enforced.
     unenforced: Deny | None = field(default=None, kw_only=True)
+    #: The ClusterIP and port by which the allow list has judged this endpoint. Flows and denials show them instead.
+    listed_as: tuple[bytes, int] | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +105,8 @@ class Deny:
     outside: bool = False
     #: The DNS name by which the program has found the outside address, if known, or that of an unlisted program.
     name: str = ""
+    #: If a pod's allow list has denied it, the decision without that list. It applies behind a listed Service.
+    without_list: Decision | None = field(default=None, kw_only=True, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from appswitch.model.address import is_link_local, is_multicast, is_v4
 from appswitch.model.cluster.gateway import ALL_DRAINED, NO_EGRESS_GATEWAY
-from appswitch.model.containers import detours, engine_namespace
+from appswitch.model.containers import detours, engine_dns, engine_namespace
 from appswitch.model.containers.container import Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Identity
@@ -104,6 +104,9 @@ class Lookup(NamedTuple):
     is_secure: bool = False
     #: The Kubernetes Service whose ClusterIP and port this is.
     cluster_ip: ClusterIp | None = None
+    #: True if it is a ClusterIP that is left to kube-proxy while the node agent is away, and whose last reported
+    #: endpoints all run under AppSwitch. It matters only for an allow list.
+    is_service_of_pods: bool = False
     #: True if the caller gave an address that stands for a part of a virtual IP (`redirect.py`). If `is_vip` is false
     #: too, that is another host of its application, which has no listener at the port so far.
     is_redirected: bool = False
@@ -123,7 +126,7 @@ def route(caller: Caller, to: Lookup, access: Access) -> Decision | Translate:
     if to.cluster_ip is not None and to.target is None and own is not None and own.pod:
         is_judged = access.has_policy or bool(groups(caller.identity.tags))
         by_proxy = is_left_to_proxy(own, to.cluster_ip, is_judged=is_judged)
-        return Translate(to.cluster_ip, _with_path(caller, to, decision), by_proxy)
+        return Translate(to.cluster_ip, _with_path(caller, to, decision), by_proxy, listed=_listed(caller, to))
     return _with_path(caller, to, decision)
 
 
@@ -206,8 +209,9 @@ def takes_range_as_outside(container: Container | None, address: bytes) -> bool:
 def _is_real(caller: Caller, to: Lookup) -> bool:
     """Return whether a virtual address that no name holds leads to a real server for this caller."""
     listed = None if caller.restriction is None else caller.restriction.allowed
+    names = (*to.names, *engine_dns.hosts_names(caller.container, to.address))
     return takes_range_as_outside(caller.container, to.address) or egress.is_opened(
-        to.address, to.port, listed, to.names, was_virtual_ip=to.was_virtual_ip, is_sandboxed=caller.is_sandboxed
+        to.address, to.port, listed, names, was_virtual_ip=to.was_virtual_ip, is_sandboxed=caller.is_sandboxed
     )
 
 
@@ -228,13 +232,11 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     verdict, ruled_name = _policy_verdict(client, to, access)
     if not verdict.allowed:
         return Deny(verdict.rule, OUTSIDE, verdict.line, outside=True, name=ruled_name or next(iter(to.names), ""))
-    listed: str | Deny = ""
-    if caller.restriction is not None:
-        listed = granting.check(caller.restriction.allowed, to.address, to.port, to.names)
-        if isinstance(listed, Deny) and (advice := for_destination(caller.proxies, to.address, to.port, to.names)):
-            listed = replace(listed, rule=f"{granting.NOT_LISTED}: {advice}")
-        if isinstance(listed, Deny) and not caller.restriction.audit:
-            return listed
+    listed = None if to.is_service_of_pods else _listed(caller, to)
+    if isinstance(listed, Deny) and caller.restriction is not None and not caller.restriction.audit:
+        if caller.container is not None and caller.container.in_pod:
+            return replace(listed, without_list=_outside(caller._replace(restriction=None), to, access))
+        return listed
     # This comes last, because a container's relay sends all multicast that is not denied.
     if to.protocol == UDP and is_multicast(to.address):
         return _NO_OWNER
@@ -254,6 +256,16 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     if usable := balance.usable(to.gateways):
         return ByGateway(client, verdict, usable, names=names, unenforced=unenforced)
     return Refuse(ALL_DRAINED, errno.ENETUNREACH) if to.gateways else NO_GATEWAY
+
+
+def _listed(caller: Caller, to: Lookup) -> str | Deny | None:
+    """Return what the caller's allow list says to an outside address, as `granting.check` does, or None without one."""
+    if caller.restriction is None:
+        return None
+    listed = granting.check(caller.restriction.allowed, to.address, to.port, to.names, caller.container)
+    if isinstance(listed, Deny) and (advice := for_destination(caller.proxies, to.address, to.port, to.names)):
+        return replace(listed, rule=f"{granting.NOT_LISTED}: {advice}")
+    return listed
 
 
 def _behind_proxy(caller: Caller, to: Lookup, access: Access, direct: Direct) -> Decision:

@@ -63,6 +63,8 @@ class Flow(NamedTuple):
             verdict = FAILED if decision.error == errno.ENETUNREACH else REFUSED
             return flow._replace(verdict=verdict, rule=decision.reason)
         flow = self._replace(service=decision.service) if isinstance(decision, ByEngine) and decision.service else self
+        if decision.listed_as is not None:
+            flow = flow._replace(destination=unpack(decision.listed_as[0]), port=decision.listed_as[1])
         allowing = Verdict(True, decision.unenforced.rule, audit=True) if decision.unenforced else decision.verdict
         return flow.with_verdict(allowing, _transport(decision))
 

@@ -7,22 +7,23 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model import domains
+from appswitch.model.containers import engine_dns
 from appswitch.model.options import proxy_warnings
 from appswitch.model.options.allow_list import NameMatch
 from appswitch.model.policy import by_name
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import EGRESS_DENIED
+from appswitch.relay.dns.searches import SEARCH_TIME, EngineSearches
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
 
 #: In _INTERVAL seconds, a program gets at most one denial for each name, and _MAX_DENIALS in total.
 _INTERVAL, _MAX_DENIALS = 1.0, 200
-#: The seconds within which queries count as steps of one search.
-_SEARCH_TIME = 10.0
 _BY_POLICY = "the policy allows no connection to this name, and the switch has --dns-forward allowed"
 _BY_EGRESS = f"{EGRESS_DENIED.rule}, and the switch has --dns-forward allowed"
 
@@ -37,7 +38,13 @@ class DnsFilter:
         self._limiter = LogLimiter(_INTERVAL, _MAX_DENIALS)
         #: The recent listed names that do not exist, and the recent denied names. Resolvers try a name with and without
         #: a search domain in either order, depending on `ndots`.
-        self._missing, self._denied = LogLimiter(_SEARCH_TIME, _MAX_DENIALS), LogLimiter(_SEARCH_TIME, _MAX_DENIALS)
+        self._missing, self._denied = LogLimiter(SEARCH_TIME, _MAX_DENIALS), LogLimiter(SEARCH_TIME, _MAX_DENIALS)
+        self._searches = EngineSearches()
+        self._exemptions: list[Callable[[RelayProgram, str], bool]] = []
+
+    def exempt(self, resolves: Callable[[RelayProgram, str], bool]) -> None:
+        """Add a test for valid names that resolve on this host without an entry. Their lookups are no denials."""
+        self._exemptions.append(resolves)
 
     def applies_to(self, program: int) -> bool:
         """Return whether the queries of a program that is not attached yet may need filtering."""
@@ -45,7 +52,7 @@ class DnsFilter:
 
     def denial(self, asker: RelayProgram, name: str) -> str | None:
         """Return why a query must not leave the host, or None if it may."""
-        if asker.is_confined and not _is_listed(asker, name):
+        if asker.is_confined and not is_listed(asker, name):
             return _list_rule(asker, name)
         if not self._is_strict or asker.identity is None:
             return None
@@ -56,33 +63,44 @@ class DnsFilter:
 
     def record_denial(self, asker: RelayProgram, name: str, rule: str) -> None:
         """Record a denied lookup, unless it is only a step of a resolver's search for another name."""
-        now, suffixes = time.monotonic(), self._suffixes()
+        now, suffixes = time.monotonic(), self._suffixes(asker)
+        if asker.container is not None and engine_dns.short_names(asker.container, name):
+            is_allowed = partial(self._is_allowed, asker)
+            if denied := self._searches.denied_name(asker.id, asker.container, name, now, is_allowed):
+                self._record(asker, denied, self.denial(asker, denied) or rule)
+            return
         if "." not in name and any(self._denied.has_logged(asker.id, name + suffix, now) for suffix in suffixes):
             return
         for stem in (name.removesuffix(suffix) for suffix in suffixes if name.endswith(suffix)):
             if self._denied.has_logged(asker.id, stem, now):
                 return
+            if self._is_exempt(asker, stem):
+                return
             if self.denial(asker, stem) is None:
-                if not _is_listed_exactly(asker, stem) or _is_listed(asker, name):
+                if not _is_listed_exactly(asker, stem) or is_listed(asker, name):
                     return
                 if "." in stem and not self._missing.has_logged(asker.id, stem, now):
                     self._denied.should_log(asker.id, name, now)
                     return
                 rule = _short_name_rule(stem, name)
+            elif self._searches.is_running(asker.id, stem, now):
+                return
         self._record(asker, name, rule)
 
     def on_missing(self, asker: RelayProgram, name: str) -> None:
         """Note that a name does not exist. If it is listed, the program may have needed it with a search domain."""
+        now = time.monotonic()
+        if asker.container is not None:
+            self._searches.note(asker.id, asker.container, name, now)
         if asker.is_confined and _is_listed_exactly(asker, name):
-            now = time.monotonic()
             self._missing.should_log(asker.id, name, now)
-            for full_name in (name + suffix for suffix in self._suffixes()):
+            for full_name in (name + suffix for suffix in self._suffixes(asker)):
                 if self._denied.has_logged(asker.id, full_name, now):
                     self._record(asker, full_name, _short_name_rule(name, full_name))
 
     def audit(self, asker: RelayProgram, name: str) -> None:
         """Record a lookup that an audited program's list would have denied."""
-        is_unlisted = asker.restriction is not None and not _is_listed(asker, name)
+        is_unlisted = asker.restriction is not None and not (is_listed(asker, name) or self._is_exempt(asker, name))
         if is_unlisted and asker.identity is not None and self._limiter.should_log(asker.id, name, time.monotonic()):
             self._outcomes.denied_lookup(asker.identity, asker.id, name or ".", _list_rule(asker, name), audit=True)
 
@@ -96,16 +114,24 @@ class DnsFilter:
         if asker.identity is not None and self._limiter.should_log(asker.id, name, now):
             self._outcomes.denied_lookup(asker.identity, asker.id, name or ".", rule)
 
-    def _suffixes(self) -> list[str]:
-        return [f".{domain.lower().rstrip('.')}" for domain in self._search_domains()]
+    def _is_exempt(self, asker: RelayProgram, name: str) -> bool:
+        return domains.is_name(name) and any(resolves(asker, name) for resolves in self._exemptions)
+
+    def _is_allowed(self, asker: RelayProgram, name: str) -> bool:
+        return self.denial(asker, name) is None or self._is_exempt(asker, name)
+
+    def _suffixes(self, asker: RelayProgram) -> list[str]:
+        search = (asker.container.search_domains if asker.container else ()) or self._search_domains()
+        return [f".{domain.lower().rstrip('.')}" for domain in search]
 
 
 def has_allow_list(table: Table, program: int) -> bool:
     return "egress_allow" in (table.program(program) or {}).get("options", {})
 
 
-def _is_listed(asker: RelayProgram, name: str) -> bool:
-    return asker.restriction is not None and bool(asker.restriction.allowed.match_name(name))
+def is_listed(asker: RelayProgram, name: str) -> bool:
+    """Return whether the program has an allow list that lets it look up a name."""
+    return asker.restriction is not None and bool(granting.match(asker.restriction.allowed, name, asker.container))
 
 
 def _is_listed_exactly(asker: RelayProgram, name: str) -> bool:

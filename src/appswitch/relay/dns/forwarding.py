@@ -42,7 +42,7 @@ class Forwarding:
             deliver = partial(self._record_and_deliver, asker, name, deliver)
         grantee = query.program_id if asker is None else asker.grantee
         granting = partial(self._grants.grant_and_deliver, query.program_id, grantee, name, query.message, deliver)
-        if asker is None or is_trusted(self._table, asker, query.server):
+        if asker is None or is_trusted(self._table, asker, query.server, name):
             on_answer = self._stand_ins.fall_back(query, granting)
             self._resolvers.submit(query.message, query.program_id, asker, query.over_tcp, on_answer, query.server)
         elif needs_grant(self._table, asker, name):

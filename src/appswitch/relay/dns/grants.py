@@ -18,12 +18,12 @@ from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timers
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model import domains
-from appswitch.model.address import pack, unpack
-from appswitch.model.containers.container import DOCKER_DNS
+from appswitch.model.address import is_any, is_loopback, pack, unpack
+from appswitch.model.containers.container import DOCKER_DNS, Container
 from appswitch.model.policy import by_name
 from appswitch.model.routing import links
 from appswitch.model.routing.egress import span_of
-from appswitch.relay.dns.filtering import has_allow_list
+from appswitch.relay.dns.filtering import has_allow_list, is_listed
 from appswitch.relay.program import RelayProgram
 from appswitch.table import compiled
 from appswitch.table.outside import grants
@@ -35,26 +35,44 @@ log = logging.getLogger("appswitch.relay")
 _COMPILER_POLL_INTERVAL = 0.005
 
 
-def is_trusted(table: Table, asker: RelayProgram, server: bytes | None) -> bool:
-    """Return whether a query to `server` goes to a resolver that the program cannot have chosen.
+def is_trusted(table: Table, asker: RelayProgram, server: bytes | None, name: str) -> bool:
+    """Return whether a query to `server` goes to a resolver that the program cannot have chosen, and does not control.
 
-    A container may query any server, and may edit the resolv.conf that it restarts with. So of its engine's resolvers
-    only a Kubernetes Service counts, and Docker's own unless that forwards to the container.
+    A container may query any server, and may edit the resolv.conf that it restarts with. So only the resolvers of its
+    engine's settings count. The author of those settings also writes its allow list, but not the policy. For a name in
+    the policy, and without a list, only a Kubernetes Service and Docker's own server therefore count.
     """
-    if asker.container is None:
+    container = asker.container
+    if container is None:
         return True
-    if asker.container.is_own_upstream:
+    if container.is_own_upstream:
         return False
-    resolvers = asker.container.resolvers
-    if asker.engine_first and server is not None and unpack(server) not in resolvers:
+    resolvers = [pack(each.partition("%")[0]) for each in container.resolvers]
+    if asker.has_engine_names and server is not None:
+        if unpack(server) not in container.resolvers:
+            return False
+        resolvers = [server]
+    is_for_list = asker.restriction is not None and not by_name.is_named(table.policy.access(), name)
+    return all(_is_trusted_resolver(table, container, each, is_for_list=is_for_list) for each in resolvers)
+
+
+def _is_trusted_resolver(table: Table, container: Container, address: bytes, *, is_for_list: bool) -> bool:
+    given = container.given_resolvers  # None for a container or pod that version 0.4.0 has started
+    if given is not None and unpack(address) not in given:
         return False
-    others = (pack(each.partition("%")[0]) for each in resolvers if each != DOCKER_DNS)
-    return all(table.cluster_ips.get(address, DNS_PORT) is not None for address in others)
+    if unpack(address) == DOCKER_DNS:
+        return not container.in_pod
+    if table.cluster_ips.has(address, DNS_PORT):
+        return True
+    if given is None or not is_for_list or is_loopback(address) or is_any(address):
+        return False
+    # At a container's address, the server may be the asker itself or one of its replicas.
+    return table.engine_namespaces.at(address, table.engine_namespaces.of(container)) is None
 
 
 def needs_grant(table: Table, asker: RelayProgram, name: str) -> bool:
     """Return whether the host's resolvers must answer for a name, in place of a container's that is not trusted."""
-    if asker.restriction is not None and (not asker.engine_first or asker.restriction.allowed.match_name(name)):
+    if asker.restriction is not None and (not asker.engine_first or is_listed(asker, name)):
         return True
     return by_name.is_named(table.policy.access(), name)
 

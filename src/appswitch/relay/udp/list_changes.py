@@ -62,4 +62,5 @@ class ListChanges:
         names = server.domains
         with suppress(OSError):  # the grants cannot be opened, so there are none
             names += self._names.find(program.grantee, address).names
-        return not isinstance(granting.check(program.restriction.allowed, address, port, names), Deny)
+        listed = granting.check(program.restriction.allowed, address, port, names, program.container)
+        return not isinstance(listed, Deny)

@@ -51,7 +51,9 @@ def decisions(
 ) -> Iterator[tuple[int, Decision]]:
     """Yield each port with the decision for it."""
     restriction = caller.restriction
-    is_unlisted = restriction is not None and not restriction.audit and not restriction.allowed.match_name(name)
+    is_unlisted = restriction is not None and not (
+        restriction.audit or granting.match(restriction.allowed, name, caller.container)
+    )
     for port in ports:
         decision, _ = routes.connect(caller, _PUBLIC_ADDRESS, port, access=access, name=name)
         assert not isinstance(decision, Translate)

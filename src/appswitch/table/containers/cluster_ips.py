@@ -7,17 +7,21 @@ from collections.abc import Mapping
 from appswitch.model.containers.engine_namespace import PodFacts
 from appswitch.model.routing.cluster_ip import Address, ClusterIp
 from appswitch.table.codec import pack, unpack
-from appswitch.table.storage import TableStorage, put_or_delete
+from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 
 #: Exists while the agent keeps renewing its lease, and holds its report on pods. Other keys are an address and port.
 _LEASE_KEY = b"active"
 _BATCH_SIZE = 64
+#: More than any Service has, and less than a key may have, in bytes.
+_MAX_NAME_SIZE = 255
 
 
 class ClusterIps:
     def __init__(self, storage: TableStorage) -> None:
         self._storage = storage
         self.database = storage.open_optional(b"cluster-ips")
+        #: Its keys are a Service's name, a zero byte, and a key of `database`.
+        self.by_name = storage.open_optional(b"cluster-ip-names")
 
     def get(self, address: bytes, port: int) -> ClusterIp | None:
         """Return the Service at an address and port, or None if there is none or the lease has expired."""
@@ -27,13 +31,28 @@ class ClusterIps:
             value = txn.get(_key((address, port)))
             if value is None or not txn.cursor().set_key(_LEASE_KEY):
                 return None
-        name, endpoints = unpack(value)
-        return ClusterIp(name, tuple(map(tuple, endpoints)))
+        return _service(value)
+
+    def last_reported(self, address: bytes, port: int) -> ClusterIp | None:
+        """Return the Service that the last report had at an address and port, even if its lease has expired."""
+        if self.database is None:
+            return None
+        with self._storage.begin(db=self.database) as txn:
+            value = txn.get(_key((address, port)))
+        return None if value is None else _service(value)
+
+    def named(self, name: str) -> list[tuple[bytes, ClusterIp]]:
+        """Return the ports of a Service in the last report, each with its address, even if the lease has expired."""
+        if self.by_name is None:
+            return []
+        prefix = _name_prefix(name)
+        with self._storage.begin() as txn:
+            keys = [key.removeprefix(prefix) for key, _ in with_prefix(txn, self.by_name, prefix)]
+            return [(key[:16], _service(txn.get(key, db=self.database))) for key in keys]
 
     def has(self, address: bytes, port: int) -> bool:
         """Return whether the last report had this address and port, even if its lease has expired."""
-        with self._storage.begin(db=self.database) as txn:
-            return txn.get(_key((address, port))) is not None
+        return self.last_reported(address, port) is not None
 
     def addresses(self) -> set[Address]:
         with self._storage.begin(db=self.database) as txn:
@@ -46,7 +65,12 @@ class ClusterIps:
             with self._storage.transaction() as txn:
                 for address, service in batch:
                     value = None if service is None else pack([service.name, service.endpoints])
-                    put_or_delete(txn, self.database, _key(address), value)
+                    key = _key(address)
+                    if (old := txn.get(key, db=self.database)) is not None:
+                        txn.delete(_name_prefix(_service(old).name) + key, db=self.by_name)
+                    if service is not None:
+                        txn.put(_name_prefix(service.name) + key, b"", db=self.by_name)
+                    put_or_delete(txn, self.database, key, value)
                     self._storage.generations.changed(address[0], txn)
 
     def leased_pods(self) -> dict[str, PodFacts] | None:
@@ -67,6 +91,15 @@ class ClusterIps:
                 changed = txn.replace(_LEASE_KEY, value, db=self.database) is None
             if changed:
                 self._storage.generations.all_changed(txn)
+
+
+def _service(value: bytes) -> ClusterIp:
+    name, endpoints = unpack(value)
+    return ClusterIp(name, tuple(map(tuple, endpoints)))
+
+
+def _name_prefix(name: str) -> bytes:
+    return name.encode()[:_MAX_NAME_SIZE] + b"\0"
 
 
 def _key(address: Address) -> bytes:

@@ -1,6 +1,6 @@
 """Stores the engine namespaces of all hosts: the network namespaces that engines made for containers or pods.
 
-Each is a replicated record (`records.py`), and is indexed here by address, virtual IP and alias.
+Each is a replicated record (`records.py`), and is indexed here by address, virtual IP, alias and engine name.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from appswitch.table.storage import TableStorage, with_prefix
 #: The kind of the records. Their key is the engine namespace's ID.
 KIND = "sandbox"
 #: The first byte of a key in the index, which says what follows it.
-_ADDRESS, _VIP, _ALIAS = b"a", b"v", b"n"
+_ADDRESS, _VIP, _ALIAS, _ENGINE_NAME = b"a", b"v", b"n", b"e"
 _MAX_ALIAS = 200
 
 
@@ -61,7 +61,11 @@ class EngineNamespaceTable:
 
     def with_alias(self, alias: str) -> list[EngineNamespace]:
         """Return the engine namespaces with a container whose unscoped name is `alias`."""
-        return self._with_prefix(_alias_key(alias))
+        return self._with_prefix(_name_key(_ALIAS, alias))
+
+    def with_engine_name(self, name: str) -> list[EngineNamespace]:
+        """Return the engine namespaces that their engine's DNS server knows by this name on any network."""
+        return self._with_prefix(_name_key(_ENGINE_NAME, name))
 
     def owns(self, namespace: EngineNamespace, row: Service) -> bool:
         """Return whether `row` belongs to a program in the namespace. Execs on other hosts are not known."""
@@ -125,7 +129,8 @@ class EngineNamespaceTable:
             prefixes = [
                 _VIP + namespace.vip,
                 *(_ADDRESS + address for address in packed_addresses),
-                *map(_alias_key, namespace.aliases),
+                *(_name_key(_ALIAS, alias) for alias in namespace.aliases),
+                *(_name_key(_ENGINE_NAME, name) for _, name in namespace.engine_names),
             ]
             for prefix in prefixes:
                 if namespace is new:
@@ -136,5 +141,5 @@ class EngineNamespaceTable:
             self._storage.generations.all_changed(txn)  # invalidates the decisions for its programs as clients
 
 
-def _alias_key(alias: str) -> bytes:
-    return _ALIAS + alias.encode(errors="replace")[:_MAX_ALIAS] + b"\0"
+def _name_key(kind: bytes, name: str) -> bytes:
+    return kind + name.encode(errors="replace")[:_MAX_ALIAS] + b"\0"

@@ -83,7 +83,7 @@ class Outcomes(Recorder):
             name = decision.names[-1] if decision.names else ""
             self.audit(decision.verdict, decision.client, program, service or OUTSIDE, to, name)
             if decision.unenforced is not None:
-                self._audit_denial(decision.unenforced, decision.client, program, to)
+                self._audit_denial(decision.unenforced, decision.client, program, decision.listed_as or to)
 
     def _audit_denial(self, denial: Deny, client: Party, program: int, to: _Address) -> None:
         """Store what an audited allow list would have denied."""

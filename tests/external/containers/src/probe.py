@@ -215,6 +215,25 @@ def resolver(address):
             sock.sendto(query[:2] + bytes.fromhex("8180 0001 0001 0000 0000") + question + record, peer)
 
 
+def zone(address, *records):
+    """A DNS server that knows only these records, NAME=ADDRESS, and prints each name that it is asked for."""
+    known = dict(record.split("=") for record in records)
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.bind((address, 53))
+        while True:
+            query, peer = sock.recvfrom(512)
+            end, labels, at = query.index(0, 12), [], 12
+            while at < end:
+                labels.append(query[at + 1 : at + 1 + query[at]].decode())
+                at += 1 + query[at]
+            print(name := ".".join(labels), flush=True)
+            record = b""
+            if name in known and query[end + 1 : end + 3] == b"\0\1":
+                record = bytes.fromhex("c00c 0001 0001 00000000 0004") + socket.inet_aton(known[name])
+            header = bytes([0x81, 0x80 if name in known else 0x83, 0, 1, 0, bool(record), 0, 0, 0, 0])
+            sock.sendto(query[:2] + header + query[12 : end + 5] + record, peer)
+
+
 def empty_resolver(address):
     """A DNS server that knows only `slow`, for which it takes 1.5 s, and does not answer for `silent`."""
     with socket.socket(type=socket.SOCK_DGRAM) as sock:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import ipaddress
 import json
+import re
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,6 +19,8 @@ from appswitch.model.identity import Refusal
 
 _CONFIG, _HOST_CONFIG = "config.v2.json", "hostconfig.json"
 _PREDEFINED_NETWORKS = {"bridge", "host", "none"}
+_NETWORK_ID = re.compile("[0-9a-f]{12,64}")
+_DAEMON_SETTINGS = Path("/etc/docker/daemon.json")
 SOCKET = "/run/docker.sock"
 #: Seconds. At boot, dockerd listens but does not answer until it has started the containers with a restart policy.
 _API_TIMEOUT = 0.5
@@ -79,8 +82,38 @@ def facts(folder: Path, bundle: Path, annotations: Document) -> Facts:
         engine="docker",
         engine_dns=bool(attached - _PREDEFINED_NETWORKS),
         has_network=bool(attached - {"host", "none"}),
-        upstreams=owner_host_config.get("Dns") or (),
+        upstreams=owner_host_config.get("Dns") or _daemon_setting("dns"),
+        extra_hosts=[entry.split(":", 1) for entry in owner_host_config.get("ExtraHosts") or () if ":" in entry],
+        names=list(_names(folder, owner)),
     )
+
+
+def _names(folder: Path, container: Document) -> Iterator[tuple[str, str]]:
+    """Yield each network and name by which Docker's DNS server knows a container."""
+    for name in (
+        container["Name"].lstrip("/"),
+        container.get("ID", "")[:12],
+        container["Config"].get("Hostname") or "",
+    ):
+        yield "", name
+    for network, endpoint in (container["NetworkSettings"].get("Networks") or {}).items():
+        aliases = (endpoint or {}).get("Aliases") or ()
+        if aliases and _NETWORK_ID.fullmatch(network):
+            network = next((each.name for each in networks(folder) or () if each.id.startswith(network)), network)
+        yield from ((network, alias) for alias in aliases)
+
+
+def configured_host_gateways() -> list[str]:
+    """Return the addresses that Docker's settings give to `host-gateway`, if any."""
+    return _daemon_setting("host-gateway-ips") or _daemon_setting("host-gateway-ip")
+
+
+def _daemon_setting(key: str) -> list[str]:
+    """Return the texts that a key has in Docker's settings file."""
+    with suppress(*READ_ERRORS):
+        value = json.loads(_DAEMON_SETTINGS.read_bytes())[key]
+        return [each for each in ([value] if isinstance(value, str) else value) if isinstance(each, str) and each]
+    return []
 
 
 def _read_configs(folder: Path) -> tuple[Document, Document]:

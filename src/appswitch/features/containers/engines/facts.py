@@ -39,5 +39,12 @@ class Facts:
     pod_uid: str = ""
     #: True if Docker or Podman connects it to a network, which may be the default bridge.
     has_network: bool = False
-    #: The servers of Docker's --dns, to which its own DNS server forwards.
+    #: The servers of --dns, or of Docker's setting `dns`. The engine's own DNS server, if any, forwards to them.
     upstreams: Sequence[str] = ()
+    #: A pod's DNS servers and search domains, as Kubernetes has set them. The servers are None if they are not known.
+    resolvers: Sequence[str] | None = None
+    search_domains: Sequence[str] = ()
+    #: Each name and address of --add-host, or of a pod's hosts file as Kubernetes has written it.
+    extra_hosts: Sequence[Sequence[str]] = ()
+    #: Each network and name by which the engine's DNS server knows it. The network "" stands for all.
+    names: Sequence[Sequence[str]] = ()

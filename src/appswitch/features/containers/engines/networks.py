@@ -84,7 +84,7 @@ def on_docker(attachment: Attachment, networks: Sequence[docker.DockerNetwork]) 
     if len(matches) != 1:
         return attachment._replace(internal=any(network.internal for network in matches))
     (network,) = matches
-    name = _tag_value(network.name, "docker")
+    name = tag_value(network.name, "docker")
     return Attachment(attachment.address, attachment.prefix, name, network.internal, network.isolated, network.routed)
 
 
@@ -95,11 +95,11 @@ def on_bridge(
     if not port.bridge:
         return attachment._replace(routed=port.kind in ("macvlan", "ipvlan"))
     network = known.get(port.bridge, podman.PodmanNetwork(port.bridge, port.bridge))
-    name = _tag_value(network.name, engine if port.bridge in known else "")
+    name = tag_value(network.name, engine if port.bridge in known else "")
     return attachment._replace(network=name, internal=network.internal, isolated=port.isolated)
 
 
-def _tag_value(name: str, engine: str) -> str:
+def tag_value(name: str, engine: str) -> str:
     """Convert a network name to a valid tag value. Different names give different values."""
     if re.fullmatch(r"[\w.-]{1,100}", name, re.ASCII) and _RESERVED_NAMES.get(name, engine) == engine:
         return name

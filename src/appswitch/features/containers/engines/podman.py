@@ -72,6 +72,9 @@ def facts(container: str, store: Path, annotations: Document) -> Facts:
     return replace(
         basic_facts,
         labels=labels,
+        upstreams=network_owner.get("dnsServer") or (),
+        extra_hosts=list(_extra_hosts(network_owner)),
+        names=list(_names(network_owner, [network.name for network in attached if network.dns])),
         image_labels=images.labels([image_config], labels) if record.get("image") else {},
         published=list(_published_ports(network_owner)),
         internal=bool(attached) and all(network.internal for network in attached),
@@ -99,7 +102,8 @@ def _read_config(root: Path, container: str) -> Document | None:
     with suppress(OSError, ValueError, KeyError):
         path = root / "libpod/bolt_state.db"
         config: Document = json.loads(bolt.read(path, "ctr", container)[b"config"])
-        return config | {"newNetworks": [name.decode() for name in bolt.read(path, "ctr", container, "networks")]}
+        attached = bolt.read(path, "ctr", container, "networks")
+        return config | {"newNetworks": {name.decode(): _network_options(value) for name, value in attached.items()}}
     if (sqlite3 := load_sqlite()) is not None:
         uri = f"{(root / 'db.sql').as_uri()}?mode=ro"
         with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True, timeout=30)) as database:
@@ -113,6 +117,26 @@ def all_configs(store: Path) -> Iterator[Document]:
     for folder in store.iterdir():
         if folder.is_dir() and (config := _read_config(store.parent, folder.name)) is not None:
             yield config
+
+
+def _network_options(value: bytes) -> Document:
+    """Parse a container's options for one network in BoltDB. Podman 3 has stored its ID there instead."""
+    return dict(json.loads(value)) if value.startswith(b"{") else {}
+
+
+def _extra_hosts(config: Document) -> Iterator[tuple[str, str]]:
+    """Yield each name and address of --add-host, which takes several names with semicolons between them."""
+    for entry in config.get("hostsAdd") or ():
+        names, _, address = entry.partition(":")
+        yield from ((name, address) for name in names.split(";"))
+
+
+def _names(config: Document, with_dns: list[str]) -> Iterator[tuple[str, str]]:
+    """Yield each of these networks with the names by which Podman's DNS server knows a container there."""
+    ordered = {each["name"]: each for each in config.get("orderedNetworks") or ()}
+    for network in with_dns:
+        settings = (ordered or config["newNetworks"]).get(network) or {}
+        yield from ((network, name) for name in (config.get("name", ""), *(settings.get("aliases") or ())))
 
 
 def _published_ports(config: Document) -> Iterator[str]:

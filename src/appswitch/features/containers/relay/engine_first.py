@@ -17,13 +17,15 @@ from functools import partial
 
 from appswitch.dns import message as dns
 from appswitch.dns.answers import Reply
+from appswitch.features.containers.relay.neighbour_names import NeighbourNames
 from appswitch.relay.dns.query import Action, DnsParts, ProgramQuery
 from appswitch.table.containers import name_precedence
 
 
 class EngineFirst:
-    def __init__(self, parts: DnsParts) -> None:
+    def __init__(self, parts: DnsParts, neighbours: NeighbourNames) -> None:
         self._parts = parts
+        self._neighbours = neighbours
 
     def ask_engine_first(self, query: ProgramQuery) -> Action | None:
         """Take a container's query that the table can answer, unless the table takes precedence. This is a `Step`."""
@@ -40,7 +42,7 @@ class EngineFirst:
             return None
         # The engine would pass a name that it does not know on to the outside.
         if self._parts.filter.denial(asker, query.name) is not None:
-            return None
+            return self._neighbours.answer(query)
         return partial(self._ask, query, query.from_table.message)
 
     def _ask(self, query: ProgramQuery, from_table: bytes) -> None:

@@ -9,6 +9,7 @@ from appswitch.features.containers.relay.engine_conversations import EngineConve
 from appswitch.features.containers.relay.engine_first import EngineFirst
 from appswitch.features.containers.relay.engine_ports import EnginePorts
 from appswitch.features.containers.relay.multicast import Multicast
+from appswitch.features.containers.relay.neighbour_names import NeighbourNames
 from appswitch.features.containers.relay.neighbours import Neighbours
 from appswitch.features.containers.relay.pings import Pings
 from appswitch.linux.sockets.sockopt import DNS_PORT
@@ -117,7 +118,8 @@ class ContainerRelay(RelayExtension):
     # ---- DNS ----
 
     def dns_steps(self, parts: DnsParts) -> Sequence[Step]:
-        return [EngineFirst(parts).ask_engine_first]
+        neighbours = NeighbourNames(parts)
+        return [EngineFirst(parts, neighbours).ask_engine_first, neighbours.answer_filtered_name]
 
     def chosen_dns_server(self, program: RelayProgram, server: bytes, over_tcp: bool) -> bytes | Deny | None:
         """A container that uses its engine's resolv.conf gets the server that it asked, if policy allows that."""

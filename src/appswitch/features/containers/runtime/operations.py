@@ -28,7 +28,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import AttachDescriptors, ChangeLocalServices, Drain, RegisterProgram, ServeContainer
 from appswitch.features.containers import install
-from appswitch.features.containers.engines import detection, networks, podman, projects
+from appswitch.features.containers.engines import detection, name_sources, networks, pod_files, podman, projects
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime import (
     files,
@@ -166,9 +166,12 @@ class _RuntimeCall:
         original = path.read_bytes()
         config = self.config = json.loads(original)
         if (facts := detection.facts(self._args.container, bundle, config)) is None:
+            pod_files.keep_resolv_conf(bundle, config)
             _write(bundle / _NOTES_FILE, None)
             self._run_runc([])
             return
+        if facts.engine == "cri":
+            facts = pod_files.add_to(facts, bundle, config)
         folder = self._init.parent
         container_options = decide(
             facts, scoped=install.has_scoped_names(folder), outside_first=install.has_outside_first(folder)
@@ -251,6 +254,8 @@ class _RuntimeCall:
         if notes.options.scoped and install.has_local_services(self._init.parent) and not described.in_pod:
             described = described._replace(has_local_services=True)
             self._report_project(notes.facts)
+        has_list = bool(notes.options.request["options"].get("egress_allow"))
+        described = name_sources.describe(described, notes.facts, resolv_conf, has_list=has_list)
         running = [(entry.identity, entry.container) for entry in self._containers if entry.container]
         request, container = placement.place(notes.options, described, running)
         container = namespace_changes.with_detour(container, (), detours.NET_ADMIN if notes.mode.firewalled else "")

@@ -304,6 +304,7 @@ def _record(id_: int, members: list[ProgramEntry]) -> EngineNamespace:
         first.in_pod,
         first.owner,
         detour,
+        engine_names=tuple((network, name) for network, name in first.engine_names),
     )
 
 
