@@ -234,7 +234,7 @@ soak: dev
 	  tests/system/service/test_service_kills.py tests/system/gateway/test_gateway_soak.py \
 	  --kills 1000 --within 1 --requests 100000 \
 	  tests/system/kernel/test_kernel_takeover.py --handovers 100 tests/system/secure/long_secure_tunnel.py \
-	  tests/system/secure/long_secure_model.py \
+	  tests/system/secure/long_secure_model.py tests/system/secure/long_secure_health.py \
 	  tests/system/hosts/long_hosts_upgrade.py tests/system/hosts/test_hosts_placement.py --applications 30 \
 	  tests/system/app/test_app_model.py --events 300 tests/system/app/long_app_reconcile.py \
 	  tests/system/switch/test_switch_restarts.py::test_memory_stays_flat_over_restarts --restarts 1000 $(SOAK_ARGS)

@@ -8,6 +8,24 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The switch on {{ $labels.instance }} does not answer. See `appswitch status`."
+      - alert: AppSwitchNotReady
+        expr: appswitch_ready == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A process of the switch on {{ $labels.instance }} fails, or its run directory is full. See `appswitch status`."
+      - alert: AppSwitchDisk
+        expr: appswitch_problems{kind="state-disk"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot save changes of its cluster. See `appswitch status`."
+      - alert: AppSwitchWarning
+        expr: max(appswitch_warnings) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster needs attention, for example because it has no admin. See `appswitch status`."
       - alert: AppSwitchRestarts
         expr: increase(appswitch_restarts_total[15m]) > 2 or increase(appswitch_faults_total[15m]) > 0
         labels: {severity: warning}

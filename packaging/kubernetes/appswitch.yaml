@@ -87,11 +87,15 @@ spec:
             # Open these ports between the nodes, for TCP and UDP.
             - &port-range {name: APPSWITCH_PORT_RANGE, value: 61000-64999}
           startupProbe:
-            exec: &switch-is-up {command: [python3, -m, appswitch.features.kubernetes.probe, ready, /status/switch]}
+            exec: &switch-is-up {command: [python3, -m, appswitch.features.kubernetes.probe, alive, /status/switch]}
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 300
-          readinessProbe: {exec: *switch-is-up, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 1}
+          readinessProbe:
+            exec: {command: [python3, -m, appswitch.features.kubernetes.probe, ready, /status/switch]}
+            periodSeconds: 3
+            timeoutSeconds: 10
+            failureThreshold: 1
           livenessProbe: {exec: *switch-is-up, periodSeconds: 20, timeoutSeconds: 10, failureThreshold: 9}
           resources:
             requests: {cpu: 10m, memory: 50Mi}

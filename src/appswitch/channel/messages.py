@@ -16,6 +16,17 @@ from appswitch.model.identity import Identity, Tags
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.options.proxy import NO_PROXIES, Proxies
 
+# Supervisor to any process, and back (stable)
+
+
+class Ping(Message, op="ping"):
+    """Asks a process to answer `Pong` from its event loop. It is sent only when a client asks about health."""
+
+
+class Pong(Message, op="pong"):
+    lacks_descriptors: bool = False
+
+
 # Supervisor to keeper (stable)
 
 
@@ -341,6 +352,7 @@ class Join(Message, op="join"):
 
     seeds: list[tuple[str, int]]
     rejoin: bool
+    token: str = ""  # that of a secure cluster, with which a host that was removed for its absence returns
 
 
 class RingApplied(Message, op="ring_applied"):
@@ -389,6 +401,10 @@ class Secured(Message, op="secured"):
 
 class RestartRouter(Message, op="restart_router"):
     """The cluster has become secure, so the router must restart to move its gossip into the WireGuard tunnel."""
+
+
+class Reenrolled(Message, op="reenrolled"):
+    """This host was removed for its absence and has a new certificate now, with which a new router must start."""
 
 
 class Joined(Message, op="joined"):

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from appswitch.cli import which_switch
 from appswitch.cli.options import Values
 from appswitch.control import client, last_failure, paths, restricted
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import ControlRequest
+from appswitch.control.requests import ControlRequest, GetCapabilities
 
 T = TypeVar("T")
 
 _MAX_ATTEMPTS = 3
+#: Seconds after which `check_answering` gives up on a supervisor.
+_SILENCE_TIMEOUT = 8.0
 
 
 def connect_switch(values: Values, *, own: bool = False) -> client.ControlConnection:
@@ -39,6 +42,23 @@ def connect_switch(values: Values, *, own: bool = False) -> client.ControlConnec
 def ask(values: Values, request: ControlRequest) -> Any:
     """Send a query and return its result. Retry if the switch's supervisor process dies before it answers."""
     return _with_retries(values, lambda connection: connection.request(request)["result"])
+
+
+def check_answering(values: Values) -> None:
+    """Raise SwitchError with the cause if the supervisor is silent, sooner than a query would time out."""
+    from appswitch.control import silence  # imported late, because most commands do not need it
+
+    with connect_switch(values) as connection, suppress(client.Refused, client.Disconnected):
+        pid = silence.supervisor_pid(connection.run_dir)
+        connection.set_timeout(_SILENCE_TIMEOUT)
+        try:
+            connection.request(GetCapabilities())
+        except client.TimedOut:
+            is_restarting = os.access(connection.run_dir.lock, os.R_OK) and (
+                not pid or pid != silence.supervisor_pid(connection.run_dir)
+            )
+            if not is_restarting:
+                raise
 
 
 def ask_own(values: Values, request: ControlRequest) -> Any:

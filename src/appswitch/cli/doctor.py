@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 
-from appswitch.cli.ask import ask
+from appswitch.cli.ask import ask, check_answering
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, end_to_end, from_message, host, network
+from appswitch.cli.checks.health import health
 from appswitch.cli.checks.unreachable import unreachable
 from appswitch.cli.main import disable_features
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
@@ -19,7 +20,7 @@ from appswitch.launch import confine
 
 #: The name of each function is the `check` value in the output.
 _CHECKS = (
-    *(host.kernel, host.generators, host.permissions, host.switch, end_to_end.run, host.disk, host.policy),
+    *(host.kernel, host.generators, host.permissions, host.switch, health, end_to_end.run, host.disk, host.policy),
     *(host.containers, network.resolver, network.addresses, network.ports, network.tunnel, network.firewall),
     host.programs,
     unreachable,
@@ -56,6 +57,7 @@ def _run_checks(values: Values) -> Iterator[tuple[str, Finding]]:
     try:
         if (connection := client.find(option, os.environ, uid)) is not None:
             connection.close()
+            check_answering(values)
             status, members, services = (ask(values, query) for query in (GetStatus(), ListMembers(), ListServices()))
             facts = facts._replace(run_dir=connection.run_dir, status=status, members=members, services=services)
     except SwitchError as error:
@@ -76,6 +78,7 @@ COMMAND = Command(
     main,
     f"""
 It runs a test program that makes a connection. If no switch is up, it starts a temporary one and removes it again.
+It asks each process of the switch whether it works, and repeats the problems and warnings of `appswitch status`.
 It also checks the settings, the kernel, trap generators, permissions, disk space, the policy, container runtimes,
 addresses, ports, the sources in nsswitch.conf, and commands that need privileges, such as snaps.
 A problem stops something from working; a note is for your information.

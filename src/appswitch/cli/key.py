@@ -24,6 +24,8 @@ def _manage(action: str, values: Values, args: list[str]) -> int:
     incomplete = action != "list" and any(key["missing"] for key in keys)
     if unconfirmed := sorted({host for key in keys for host in key.get("unconfirmed", ())}):
         warn(printable(f"these hosts have not confirmed the change: {', '.join(unconfirmed)}; see `appswitch members`"))
+    for cause in dict.fromkeys(cause for key in keys for cause in key.get("causes", ())):
+        warn(printable(cause))
     return code or (3 if incomplete or unconfirmed else 0)
 
 
@@ -49,7 +51,8 @@ MISSING lists the hosts that have not confirmed a key.
 USED is how much of its encryption limit a key has used. At 50 % the key is rotated automatically.
 
 JSON: [{key, primary, worn (USED, from 0 to 1), hosts (how many have it), of (how many hosts there are),
-missing: [{host, state}], unconfirmed: [host] (only if live hosts have not confirmed a change)}].""",
+missing: [{host, state}], unconfirmed: [host] (only if live hosts have not confirmed a change), causes: [text] (only if
+those have said why)}].""",
 )
 _ADD = Subcommand(
     "add",

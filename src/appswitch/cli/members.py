@@ -77,6 +77,8 @@ _LIST = Subcommand(
     (OUTPUT,),
     examples=("", "-o json"),
     details="""
+While this host's router does not work, this host is failed and the others are unknown.
+
 JSON: [{name, address, port (the gossip port), state, since (ISO 8601: the last change of state), services, programs
 (counts), own (true for this host), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the
 ID in force there, or null), policy_error: {id, text} or null, policy_cut (the result of `policy apply --cut`): {id,

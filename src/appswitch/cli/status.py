@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from appswitch.cli import layout
-from appswitch.cli.ask import ask
+from appswitch.cli.ask import ask, check_answering
 from appswitch.cli.main import print_result
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, Values
 from appswitch.cli.output import Row, age, printable, table, terminal_width
@@ -38,6 +38,7 @@ _DETAIL_COUNTERS = {
 
 
 def main(values: Values) -> int:
+    check_answering(values)
     status, show_all = listings.status(ask(values, GetStatus())), values.flag("--all")
     if values.one("--output") == "json":
         return print_result(indented(status))
@@ -48,12 +49,15 @@ def describe(status: Row, listeners: Sequence[Row], width: int | None, *, show_a
     """Format the status, with its problems first: as paragraphs for a terminal of that `width`, or as one table."""
     problems, counts = _problem_rows(status, show_all), _counter_rows(status["counters"], show_all)
     overview = list(_overview_rows(status, listeners))
+    warnings = [("warning", text) for text in status.get("warnings", [])]
     if width is None:
         no_problems = ("problems", "none" if "problems" in status else "this switch's version does not report it")
         details = _detail_rows(status, show_all)
-        return table(_HEADER, [*(problems or [no_problems]), *overview, *details, *counts])
+        return table(_HEADER, [*(problems or [no_problems]), *warnings, *overview, *details, *counts])
     overview += _detail_rows(status, show_all) if show_all else _unusual_rows(status)
     paragraphs = [_problem_lines(status, problems, width), _pairs(overview, width)]
+    for _, text in warnings:
+        paragraphs[0] += layout.wrap(printable(f"Warning: {text}"), width)
     if counts:
         paragraphs.append(["Since it started:", *_pairs(counts, width)])
     return "\n\n".join("\n".join(lines) for lines in paragraphs)
@@ -172,10 +176,15 @@ COMMAND = Command(
     (Option("--all", "", "show every process, counter and missing kernel feature", short="-a"), OUTPUT, RUN_DIR),
     main,
     """
+Each process of the switch is asked, and one that does not answer within 3 s is a problem. The exit code is 0 whenever
+the switch answers.
+
 Services are counted by name, as on the map. `appswitch services` has a row for each of their listeners.
 
 JSON: {version, run_dir, log (null for standard error), uptime_s, programs, services, workers, restarts, processes:
-[{role, pid}], counters: {name: number}, capabilities: [text], problems: [text]}, and these keys.
+[{role, pid}], counters: {name: number}, capabilities: [text], problems: [text], warnings: [text]}, and these keys.
+health: {live, ready, processes: {role: serving | starting | failing}, problems: [{kind, text, pid, live, ready}]}. live
+is false for a problem that restarting a process cures, and ready for a fault of this host that keeps it from serving.
 services counts this host's listeners.
 traps, denied and strangers count the trapped calls, the connections that policy denied, and those that were closed
 because they came from outside AppSwitch.

@@ -183,7 +183,8 @@ With --serf it also joins a Serf cluster, whose agents see whether it is alive; 
 learn nothing else about the cluster, and nothing that they say is trusted.
 
 --upgrade keeps the running switch's settings, programs and connections. If the new version cannot take over, the
-old one keeps running, and the exit code is 1. If no switch is up, one is started.
+old one keeps running, and the exit code is 1. It is 0 only once every process of the new version serves. If no switch
+is up, one is started.
 
 A running switch can join a cluster and add --metrics. Any other setting that differs from its own is an error (exit
 code 1), even with --upgrade. Run `appswitch down` and then `up` to apply it.

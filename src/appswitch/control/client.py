@@ -27,6 +27,10 @@ class Disconnected(SwitchError):
     """The switch's supervisor process died or was replaced before it answered. The request can be retried."""
 
 
+class TimedOut(SwitchError):
+    """The switch has not answered in time."""
+
+
 class Refused(SwitchError):
     """The switch answered the request with an error."""
 
@@ -51,6 +55,10 @@ class ControlConnection:
 
     def close(self) -> None:
         self._sock.close()
+
+    def set_timeout(self, seconds: float) -> None:
+        """Wait this long for each reply, instead of `TIMEOUT`."""
+        self._sock.settimeout(seconds)
 
     def request(self, request: ControlRequest, fds: Sequence[int] = ()) -> wire.Message:
         """Send a request with any descriptors, and return the successful reply.
@@ -254,7 +262,11 @@ def run_dir_for(option: str | None, environ: Mapping[str, str], uid: int) -> Run
 
 
 def _timeout_error(run_dir: RunDir) -> SwitchError:
-    return SwitchError(
+    from appswitch.control import silence  # imported late, because `run` rarely needs it
+
+    if cause := silence.cause(run_dir):
+        return TimedOut(f"the switch in {run_dir} does not answer; {cause}")
+    return TimedOut(
         f"the switch in {run_dir} does not answer: see {run_dir.log}, or stop it with `appswitch down --force`"
     )
 

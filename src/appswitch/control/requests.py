@@ -32,6 +32,10 @@ PositiveInt32 = Annotated[int, (1, 2**31 - 1)]
 class GetStatus(ControlRequest, op="status"): ...
 
 
+class GetHealth(ControlRequest, op="health"):
+    """Measures only the processes and disks. The supervisor answers this itself, so it is cheap enough for probes."""
+
+
 class GetTrustStatus(ControlRequest, op="trust-status"): ...
 
 

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NoReturn
 
-from appswitch.channel import codec, messages
+from appswitch.channel import codec, messages, ping
 from appswitch.gateway import ports
 from appswitch.gateway.context import Context
 from appswitch.gateway.egress import Egress
@@ -102,6 +102,9 @@ class GatewayProcess:
                 if self._started:
                     self._relays.join(self._context.hosts.node)
                 self._stored.send(messages.NodeApplied())
+            case messages.Ping():
+                self._stored.send(ping.answer())
+                return
             case messages.StartGateway():
                 self._start()
             case messages.SpliceQueue(fd):

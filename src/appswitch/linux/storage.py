@@ -18,6 +18,25 @@ class File(NamedTuple):
     owner: tuple[int, int] | None = None
 
 
+class FreeSpace(NamedTuple):
+    """What this user may still write to a file system. A count is None if the file system does not limit it."""
+
+    size: int | None
+    inodes: int | None
+    is_read_only: bool
+
+
+def free_space(path: str) -> FreeSpace | None:
+    """Return the free space in the file system of `path`, or None if that cannot be read."""
+    try:
+        stats = os.statvfs(path)
+    except OSError:
+        return None
+    blocks = stats.f_bfree if os.geteuid() == 0 else stats.f_bavail  # root may use the reserved ones
+    size = blocks * stats.f_frsize if stats.f_blocks else None
+    return FreeSpace(size, stats.f_favail if stats.f_files else None, bool(stats.f_flag & os.ST_RDONLY))
+
+
 def write_atomically(path: str, data: bytes, mode: int = 0o600) -> None:
     """Replace a file, and return once it is on disk. After a crash it has either the old content or the new.
 

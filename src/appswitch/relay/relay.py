@@ -16,7 +16,7 @@ import time
 from functools import partial
 from typing import NoReturn
 
-from appswitch.channel import codec, messages
+from appswitch.channel import codec, messages, ping
 from appswitch.channel.codec import Message
 from appswitch.dns import resolv_conf
 from appswitch.dns.answers import NameDirectory, decide
@@ -183,6 +183,8 @@ class Relay:
                 self._retire(ended, time.monotonic() + _MAX_LINGER)
             case messages.Keep(key, fds):
                 self._kept.inherit(key, fds)
+            case messages.Ping():
+                codec.send(self._control, ping.answer())
             case messages.StartRelay():
                 self._restart.resume()
 

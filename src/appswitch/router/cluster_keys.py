@@ -29,6 +29,7 @@ from appswitch.router.key_changes import KeyChanges
 from appswitch.router.members import Members
 from appswitch.router.membership import Membership
 from appswitch.router.replication import Replication
+from appswitch.table.store import Table
 from appswitch.table.telemetry import events
 
 log = logging.getLogger("appswitch.router")
@@ -47,14 +48,14 @@ class ClusterKeys:
     def __init__(
         self,
         settings: Membership,
-        table_path: str,
+        table: Table,
         mirror: Mirror,
         members: Members,
         replication: Replication,
         send: Callable[[Message], None],
     ) -> None:
         self._host = settings.name
-        self._table_path = table_path
+        self._table_path = table.directory
         self._key_names = settings.ring.names
         self._mirror = mirror
         self._members = members
@@ -64,7 +65,9 @@ class ClusterKeys:
         self.node: Node | None = None
         self._usage = KeyUsage(settings.wear)  # "wear" is the stored name of the packet counts
         self._counted = 0  # how many of the packets that gossip has sealed are already in `_usage`
-        self.changes = KeyChanges(settings.ring, self._apply, mirror.rings, members.all, self._usage)
+        self.changes = KeyChanges(
+            settings.ring, self._apply, mirror.rings, members.all, self._usage, table.records.save_errors
+        )
 
     def gossip_keys(self) -> tuple[bytes, ...]:
         return tuple(keys.derive(secret, keys.GOSSIP) for secret in self.changes.ring.secrets)

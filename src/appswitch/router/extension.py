@@ -58,6 +58,9 @@ class RouterInterface(Protocol):
     def on_trust_changed(self, removed_names: list[str]) -> None:
         """Handle a change of the certified members. `removed_names` are those that have lost their certificate."""
 
+    def on_reenrolled(self) -> None:
+        """Have this router replaced, because the host has joined again with new keys."""
+
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         """Run a coroutine in the background."""
 
@@ -143,6 +146,13 @@ class ClusterSecurity:
     def removal_error(self) -> str | None:
         """Return why this host has ceased to be a member, if it has. Called before a join or a change of keys."""
         return None
+
+    async def use_token(self, token: str) -> bool:
+        """Remember a join token. If this host was removed for its absence, enroll again and return True.
+
+        Raises SwitchError if that fails.
+        """
+        return False
 
     def admits(self, name: str, address: str) -> bool:
         """Return whether gossip may accept a member of this name at this address."""

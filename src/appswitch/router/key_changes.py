@@ -30,6 +30,7 @@ class KeyChanges:
     _rings: Mapping[str, Ring]  # the ring that each host, including this one, has confirmed
     _members: Callable[[], Iterable[Member]]
     _usage: KeyUsage
+    _save_errors: Callable[[], Mapping[str, str]] = dict  # why other hosts cannot save their keys, by name
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def merge_ring(self, ring: Ring) -> None:
@@ -78,8 +79,18 @@ class KeyChanges:
                     self._changed.clear()
                     await self._changed.wait()
         # A host that missed `use` or `remove` lacks no key, so `missing` does not show it.
-        unconfirmed = [member.name for member in unconfirmed_hosts()]
-        return [row | {"unconfirmed": unconfirmed} if unconfirmed else row for row in map(self._row, self.ring.names)]
+        rows = list(map(self._row, self.ring.names))
+        if not (unconfirmed := unconfirmed_hosts()):
+            return rows
+        details: dict[str, object] = {"unconfirmed": [member.name for member in unconfirmed]}
+        if causes := self._causes(unconfirmed):
+            details["causes"] = causes
+        return [row | details for row in rows]
+
+    def _causes(self, lagging: list[Member]) -> list[str]:
+        """Return the reasons that the first few of these hosts give for not confirming."""
+        errors = self._save_errors()
+        return [f"host {member.name} {errors[member.name]}" for member in lagging if member.name in errors][:5]
 
     async def renew(self) -> None:
         """Make a newer key the primary, adding one if necessary. Raises KeyRefused if a live host lacks it."""
@@ -89,13 +100,13 @@ class KeyChanges:
             name = name_of(secret)
         await self.answer("use", name, force=False)
 
-    @staticmethod
-    def _refuse_if_lagging(problem: str, lagging: list[Member]) -> None:
+    def _refuse_if_lagging(self, problem: str, lagging: list[Member]) -> None:
         """Raise KeyRefused if any hosts are lagging. `problem` completes a sentence that starts "hosts"."""
         if lagging:
             names = ", ".join(f"{member.name} ({_STATE_NAMES[member.state]})" for member in lagging[:5])
             more = f" and {len(lagging) - 5} more" if len(lagging) > 5 else ""
-            raise KeyRefused(f"hosts {problem}: {names}{more}; bring them back first, or skip them with --force")
+            remedy = "; ".join(self._causes(lagging)) or "bring them back first"
+            raise KeyRefused(f"hosts {problem}: {names}{more}; {remedy}, or skip them with --force")
 
     def _row(self, name: str) -> dict[str, Any]:
         """Return a key's row of `appswitch key list`."""

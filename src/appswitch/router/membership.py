@@ -93,6 +93,8 @@ class Membership:
     secure: bool = False
     #: How a joining host gets that identity: FOUNDER, or a token.
     enrollment: str = field(default="", compare=False, repr=False)
+    #: The last token of a secure cluster that this switch was given, to join again after an absence. It is not saved.
+    join_token: str = field(default="", compare=False, repr=False)
     #: The upper limit of the tunnel's MTU, or 0.
     tunnel_mtu: int = 0
     #: One of `tunnel.PORT_MODES`, or "" for the cluster's default.
@@ -147,6 +149,7 @@ class Membership:
             tuple((str(name), str(address), int(port)) for name, address, port in document.get("peers", ())),
             bool(document.get("secure")),
             str(document.get("enrollment", "")),
+            join_token=str(document.get("join_token", "")),
             tunnel_mtu=int(document.get("tunnel_mtu", 0)),
             tunnel_ports=str(document.get("tunnel_ports", "")),
             machine=str(document.get("machine", "")),
@@ -218,6 +221,7 @@ def _from_file(document: Any) -> Membership:
 def save(path: str, membership: Membership) -> None:
     """Save the membership, readable only by this user. Raises OSError."""
     document = membership.document()
+    del document["join_token"]
     if membership.secure:
         document[_SECURE_SEEDS] = document.pop("seeds")
     storage.write_atomically(path, json.dumps(document).encode())

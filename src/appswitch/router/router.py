@@ -23,7 +23,7 @@ from functools import partial
 from typing import Any, NoReturn
 
 from appswitch import __version__
-from appswitch.channel import codec, messages
+from appswitch.channel import codec, messages, ping
 from appswitch.channel.codec import Message
 from appswitch.cluster.member_list import SERF, VERSION
 from appswitch.cluster.mirror import Mirror
@@ -114,7 +114,7 @@ class Router:
             settings, self._members, self._network, self._replication, self._gate, self.spawn, list(settings.seeds)
         )
         self._keys: ClusterKeys = ClusterKeys(
-            settings, self._table.directory, self._mirror, self._members, self._replication, self._supervisor.send
+            settings, self._table, self._mirror, self._members, self._replication, self._supervisor.send
         )
         self._own_address = OwnAddress(settings)
         self._serf = self._create_serf_member()
@@ -327,8 +327,10 @@ class Router:
 
     def _on_message(self, message: Message) -> None:
         match message:
-            case messages.Join(seeds, rejoin):
-                self.spawn(self._answer_join(seeds, rejoin=rejoin))
+            case messages.Ping():
+                self._supervisor.send(ping.answer())
+            case messages.Join(seeds, rejoin, token):
+                self.spawn(self._answer_join(seeds, token, rejoin=rejoin))
             case messages.RingApplied(ring):
                 self._keys.on_confirmed(Ring.of(ring))
             case messages.SetTunnelOptions(mtu, ports):
@@ -340,13 +342,15 @@ class Router:
             case messages.TrustRequest():
                 self.spawn(self._answer_trust(message))
 
-    async def _answer_join(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
+    async def _answer_join(self, seeds: list[tuple[str, int]], token: str, *, rejoin: bool) -> None:
         try:
+            if token and await self._security.use_token(token):
+                return  # the next router completes the join
             if error_text := self._security.removal_error():
                 raise JoinError(error_text)
             await self._joiner.join(seeds, rejoin=rejoin)
             self._supervisor.send(messages.Joined())
-        except JoinError as error:
+        except (JoinError, SwitchError) as error:
             self._supervisor.send(messages.JoinFailed(str(error)))
 
     async def _answer_release(self, message: messages.Release) -> None:
@@ -403,6 +407,9 @@ class Router:
         if self._network.needs_restart():
             asyncio.get_running_loop().call_later(_RESTART_DELAY, self._supervisor.send, messages.RestartRouter())
         self._write_members()
+
+    def on_reenrolled(self) -> None:
+        self._supervisor.send(messages.Reenrolled())
 
     # Members
 

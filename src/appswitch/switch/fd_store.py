@@ -7,6 +7,8 @@ The keeper process holds a copy of all items, for the next supervisor. The keys 
     api, metrics                 the API's socket, the listener for metrics
     staff                        about the child processes: {"started": monotonic seconds, "pids": how many so far}
     restarts, numbers            {"count"}, {"next": the number of the next program}
+    exits                        by role, {"times": monotonic seconds of its latest crashes, "status": of the last}
+    last-exit                    {"status"}: how the previous supervisor ended, as the keeper saw it
     child/ROLE                   {"pid"}, with its pidfd and our end of its control socket
     program/NUMBER               a program's entry, with its descriptors
     worker/INDEX/KEY             {"number": of the program}: descriptors that a worker stores for its successor
@@ -27,6 +29,8 @@ import socket
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+EXITS_KEY = "exits"
+LAST_EXIT_KEY = "last-exit"
 #: Names for the keys above whose spelling does not say what they mean.
 STOPPING_KEY, UPGRADING_KEY, CHILDREN_KEY = "end", "way", "staff"
 

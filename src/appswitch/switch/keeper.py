@@ -19,7 +19,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from appswitch.channel import codec, messages
+from appswitch.channel import codec, messages, ping
 from appswitch.channel.codec import Message
 from appswitch.control import last_failure
 from appswitch.control.errors import SwitchError
@@ -28,7 +28,16 @@ from appswitch.installation import contents, pinning
 from appswitch.linux.host import allocator
 from appswitch.linux.isolation import control_groups
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
-from appswitch.switch.fd_store import STOPPING_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem, descriptors, drop
+from appswitch.switch.fd_store import (
+    LAST_EXIT_KEY,
+    STOPPING_KEY,
+    UPGRADING_KEY,
+    FdStore,
+    ProcessLink,
+    StoredItem,
+    descriptors,
+    drop,
+)
 from appswitch.switch.processes import Exit, fork, kill, reap, set_process_name
 from appswitch.trap import core
 
@@ -166,6 +175,8 @@ class Keeper:
                 drop(self._store, key)
                 if answer:
                     send(link, messages.Dropped(key))
+            case messages.Ping():
+                send(link, ping.answer())
             case messages.Up():
                 self._backoff.ready_at = time.monotonic()
                 if self._on_up is not None:
@@ -203,6 +214,7 @@ class Keeper:
             self._store[STOPPING_KEY], self._has_failed = StoredItem(), True
             return
         log.error("the supervisor %s; restarting it", status)
+        self._store[LAST_EXIT_KEY] = StoredItem({"status": str(status)})
         signals = select.poll()
         signals.register(self._wake_r, select.POLLIN)
         signals.poll(delay * 1000)

@@ -97,6 +97,11 @@ def fork(
     os._exit(code)
 
 
+def fork_failure(error: OSError) -> str:
+    """Describe an error of `fork` for `appswitch status`."""
+    return f"no process can be created ({error.strerror}): raise the switch's limits of processes and open files"
+
+
 def close_others(keep: set[int]) -> None:
     """Close all descriptors but `keep` and those of the pinned installation."""
     keep = keep | pinning.descriptors()

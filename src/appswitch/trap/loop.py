@@ -22,7 +22,7 @@ from dataclasses import replace
 from functools import partial
 from typing import NoReturn
 
-from appswitch.channel import codec, messages
+from appswitch.channel import codec, messages, ping
 from appswitch.linux.events import signalfd
 from appswitch.linux.host import allocator
 from appswitch.linux.process import priority
@@ -204,6 +204,8 @@ class WorkerLoop:
                 for extension in self._extensions:
                     extension.close_ports(number, places)
                 self._published.withdraw(self._worker, number, places)
+            case messages.Ping():
+                self._supervisor.send(ping.answer())
             case messages.Synchronize(request):
                 self._supervisor.send(messages.Synchronized(request))
             case messages.SetTags(number, tags, request):

@@ -91,14 +91,16 @@ def test_memory_stays_flat_over_restarts(switch: Switch, python: str, pytestconf
         assert samples[-1][0] - samples[0][0] < 256, samples  # forking instead adds about 65 KiB in each round
         assert samples[-1][1] - samples[0][1] < 8, samples  # a few belong to queries in progress
     assert files[-1] - files[0] < 12, files  # a worker that is still starting has not made all of its own yet
-    assert (status(switch)["restarts"], status(switch)["problems"]) == (count, [])
+    assert status(switch)["restarts"] == count
+    assert all("keeps exiting" in problem for problem in status(switch)["problems"])
     assert_served(switch)
 
 
 @pytest.mark.parametrize("role", ["supervisor", "keeper"])
-def test_repeated_kills_are_no_crash_loop(switch: Switch, role: str) -> None:
+def test_repeated_kills_are_reported_and_do_not_stop_the_switch(switch: Switch, role: str) -> None:
     restart(switch, *[role] * MAX_CRASHES)
-    assert status(switch)["problems"] == []
+    [problem] = status(switch)["problems"]
+    assert problem.startswith(f"the {role} keeps exiting (the last one was killed by signal 9")
 
 
 def test_supervisor_crash_loop_stops_the_switch_and_keeps_the_programs(
@@ -146,7 +148,7 @@ def test_keeper_crash_loop_is_reported_and_retried(faulty: Switch, python: str, 
     (tmp_path / "appswitch-keep").touch()
     os.kill(keeper, signal.SIGKILL)
     [problem] = wait_until(lambda: status(faulty)["problems"] or None, faulty.describe)
-    assert re.match(r"the keeper crashed \d+ times in a row", problem)
+    assert problem.startswith("the keeper keeps exiting")
     assert_served(faulty)
     (tmp_path / "appswitch-keep").unlink()
     wait_until(lambda: "keeper" in roles(faulty), faulty.describe)

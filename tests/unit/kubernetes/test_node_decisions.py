@@ -46,12 +46,13 @@ def test_the_options_of_another_shim_or_of_our_own_runtime_are_not_copied() -> N
         assert default_runtime({"plugins": {"io.containerd.cri.v1.runtime": cri}}) == runc
 
 
-def test_a_problem_fails_only_readiness_and_silence_fails_both_probes() -> None:
+def test_liveness_fails_only_for_silence_and_for_what_a_restart_cures() -> None:
     def failures(status: str, now: float) -> list[str]:
         return [probe.failure(kind, status, now) for kind in ("ready", "alive")]
 
     assert failures("100.5 ", 101) == ["", ""]
     assert failures("100.5 it is down", 101) == ["it is down", ""]
+    assert failures("100.5! it hangs", 101) == ["it hangs", "it hangs"]
     assert failures("100 ", 140) == ["no progress for 40 s"] * 2
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 from appswitch.cli import autostart
-from appswitch.cli.checks import OK, PROBLEM, Finding, HostFacts, from_message
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message
 from appswitch.cli.options import VARIABLE_PREFIX
 from appswitch.linux import features
 
@@ -34,6 +34,9 @@ except OSError as error:
 
 
 def run(facts: HostFacts) -> Iterator[Finding]:
+    if not facts.status.get("health", {}).get("live", True):
+        yield Finding(NOTE, "no test program was run, because it would wait for a process that does not work")
+        return
     if facts.status:
         # An unnamed program on loopback adds no service to the cluster, and no policy denies its connection.
         error = _run_test_program(os.environ, facts.run_dir.path, [], "127.0.0.1", "127.0.0.1")

@@ -16,6 +16,7 @@ from appswitch.cli.output import Row
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
+from appswitch.model import switch_health
 from appswitch.model.secure import tunnel_health
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.router import membership
@@ -150,6 +151,9 @@ def _stored_problems(facts: HostFacts) -> Iterator[str]:
 def firewall(facts: HostFacts) -> Iterator[Finding]:
     """Check that the other members accept TCP connections. Members that are not alive are probed first."""
     others = [row for row in facts.members if not row["own"] and row["kind"] == "switch" and row["state"] != "left"]
+    if any(row["state"] == switch_health.UNKNOWN for row in others):
+        yield Finding(NOTE, "the other members were not tried, because this host's router does not work")
+        return
     if any((row.get("tunnel") or {}).get("state") == "down" for row in others):
         return  # the other ports are reachable only through the tunnel
     tried = sorted(others, key=lambda row: (row["state"] == "alive", random.random()))[:MAX_PROBED_MEMBERS]

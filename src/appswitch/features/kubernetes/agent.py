@@ -70,10 +70,17 @@ class Agent:
                 self._disconnect(str(error))
                 self._check_mount()
             if self._status_file:
-                # Go by the lease, not the connection: in a rollout, two agents take that from each other.
-                is_synced = time.monotonic() < self._lease_ends_at
-                problem = (joiner and joiner.problem) if is_synced else self._status
-                probe.write_status(self._status_file, problem or "")
+                probe.write_status(self._status_file, self._local_problem(joiner))
+
+    def _local_problem(self, joiner: Joiner | None) -> str:
+        """Return why this agent is not ready, or "". Once it has synced, an outage of the API server does not count."""
+        now = time.monotonic()
+        # Go by the lease, not the connection: in a rollout, two agents take that from each other.
+        is_synced = now < self._lease_ends_at
+        is_api_away = bool(self._lease_ends_at) and not self._state.lease(now)
+        if not is_synced and not is_api_away:
+            return self._status
+        return joiner.problem if joiner else ""
 
     def _start_thread(self, work: Callable[[], None]) -> None:
         """Run `work` in a thread, and pass any exception to the main thread."""

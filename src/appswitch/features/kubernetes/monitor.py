@@ -8,23 +8,31 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import NoReturn
+from typing import NamedTuple, NoReturn
 
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.control.wire import GetCapabilities
+from appswitch.control.requests import GetHealth
 from appswitch.features.kubernetes import host, install, probe
 
 log = logging.getLogger("appswitch.monitor")
 
-UP, DOWN, SILENT = "up", "down", "not answering"
+UP, DOWN, SILENT, STUCK = "up", "down", "not answering", "partly stuck"
 #: Seconds that the switch may be in each bad state. Where there is systemd, it restarts the switch before that.
-GRACE = {DOWN: 5.0, SILENT: 60.0}
+GRACE = {DOWN: 5.0, SILENT: 60.0, STUCK: 60.0}
 _CHECK_INTERVAL = 1.0
+
+
+class NodeHealth(NamedTuple):
+    """A restart cures any `state` but UP. `problem` says why the node is not ready; `stuck` has the pids to kill."""
+
+    state: str
+    problem: str = ""
+    stuck: tuple[int, ...] = ()
 
 
 def run(arguments: list[str], settings: Mapping[str, str], status_file: str) -> NoReturn:
@@ -33,28 +41,44 @@ def run(arguments: list[str], settings: Mapping[str, str], status_file: str) -> 
     fcntl.flock(os.open(f"{host.ROOT}{install.HOME}", os.O_RDONLY), fcntl.LOCK_SH)  # holds off `uninstall`
     state, since = UP, 0.0
     while True:
-        if (found := _check(run_dir)) != state:
-            state, since = found, time.monotonic()
+        found = check(run_dir)
+        if found.state != state:
+            state, since = found.state, time.monotonic()
             log.log(logging.INFO if state == UP else logging.WARNING, "the switch is %s", state)
-        probe.write_status(status_file, "" if state == UP else f"the node's switch is {state}")
+        probe.write_status(status_file, found.problem, needs_restart=state != UP)
         if state != UP and time.monotonic() - since > GRACE[state]:
             if state == DOWN:
                 _start(arguments, settings)
-            else:
+            elif state == SILENT:
                 _kill_supervisor(run_dir)
+            else:
+                _kill(found.stuck)
             since = time.monotonic()
         time.sleep(_CHECK_INTERVAL)
 
 
-def _check(run_dir: RunDir) -> str:
+def check(run_dir: RunDir) -> NodeHealth:
+    """Ask the switch to measure its health."""
     try:
-        if (connection := client.connect(run_dir, uid=0)) is None:
-            return DOWN
-        with connection, suppress(client.Refused):  # a refusal is an answer too
-            connection.request(GetCapabilities())
+        if (connection := client.connect(run_dir, uid=os.geteuid())) is None:
+            return NodeHealth(DOWN, f"the node's switch is {DOWN}")
+        with connection:
+            problems = connection.request(GetHealth())["result"]["problems"]
+    except client.Refused:  # a refusal is an answer too, and the only one of a switch up to 0.4.0
+        return NodeHealth(UP)
     except SwitchError:
-        return SILENT
-    return UP
+        return NodeHealth(SILENT, f"the node's switch is {SILENT}")
+    stuck = tuple(problem["pid"] for problem in problems if not problem["live"])
+    text = "; ".join(problem["text"] for problem in problems if not problem["ready"])
+    return NodeHealth(STUCK if stuck else UP, text, stuck)
+
+
+def _kill(pids: Iterable[int]) -> None:
+    """Kill processes that the switch has just reported. It replaces them, and its programs keep their connections."""
+    for pid in pids:
+        log.warning("killing process %d of the switch", pid)
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
 
 
 def _start(arguments: list[str], settings: Mapping[str, str]) -> None:

@@ -1,6 +1,7 @@
 """The DaemonSet's probes: python3 -m appswitch.features.kubernetes.probe ready|alive FILE.
 
 A container's process rewrites its status file every second or so, with the time and its current problem, if any.
+A problem fails `ready`. It also fails `alive` if it is marked as one that a restart cures.
 The kubelet starts this module often, so it imports almost nothing.
 """
 
@@ -12,21 +13,22 @@ import time
 
 #: Seconds after which a status is outdated. A request to the switch may block its writer for 20.
 MAX_AGE = 30
+_NEEDS_RESTART = "!"
 
 
-def write_status(path: str, problem: str) -> None:
+def write_status(path: str, problem: str, *, needs_restart: bool = False) -> None:
     """Replace the status file. Raises OSError."""
     with open(f"{path}.new", "w", encoding="utf-8", errors="replace") as file:
-        file.write(f"{time.monotonic()} {problem}")
+        file.write(f"{time.monotonic()}{_NEEDS_RESTART * needs_restart} {problem}")
     os.replace(f"{path}.new", path)
 
 
 def failure(kind: str, status: str, now: float) -> str:
-    """Return why the probe fails, or "". `alive` needs a recent status, and `ready` one without a problem."""
+    """Return why the probe fails, or "". Both kinds need a recent status."""
     written_at, _, problem = status.partition(" ")
-    if (age := now - float(written_at)) > MAX_AGE:
+    if (age := now - float(written_at.removesuffix(_NEEDS_RESTART))) > MAX_AGE:
         return f"no progress for {age:.0f} s" + (f", after: {problem}" if problem else "")
-    return problem if kind == "ready" else ""
+    return problem if kind == "ready" or written_at.endswith(_NEEDS_RESTART) else ""
 
 
 def main(kind: str, path: str) -> str:

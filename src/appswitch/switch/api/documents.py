@@ -54,6 +54,8 @@ class Status(TypedDict):
     capabilities: Annotated[list[str], "What this version of the switch supports."]
     processes: list[Process]
     problems: list[str]
+    warnings: Annotated[list[str], "What needs attention although everything works."]
+    health: Annotated[dict[str, Any], "Whether it is live and ready, each process's state, and each problem's kind."]
     policy: Annotated[dict[str, Any], "Its id, whether it is synced, overruled versions, and other problems."]
     counters: dict[str, int]
     cluster: Annotated[dict[str, Any] | None, "Its label and key, and this host's name and address."]
@@ -192,7 +194,7 @@ class Member(MemberPolicy):
     name: str
     address: str
     port: int
-    state: Annotated[str, "alive, suspect, failed or left."]
+    state: Annotated[str, "alive, suspect, failed or left; unknown while this host's router does not work."]
     since: Time
     services: int | None
     programs: int | None

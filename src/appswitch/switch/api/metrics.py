@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from appswitch.control.requests import GetFlowTotals, GetStatus, ListMembers, ListServices
+from appswitch.model import switch_health
 from appswitch.model.apps import app_tags
 from appswitch.model.policy.versions import number_of
 from appswitch.model.secure import tunnel_health
@@ -76,7 +77,7 @@ _COUNTER_GROUPS = (
         _counters_by_label("gossip_", "wrong_key unsealed foreign_cluster malformed oversized incompatible busy"),
     ),
 )
-_MEMBER_STATES = ("alive", "suspect", "failed", "left")
+_MEMBER_STATES = ("alive", "suspect", "failed", "left", switch_health.UNKNOWN)
 
 
 def collect(ask: Ask) -> list[Family]:
@@ -90,6 +91,7 @@ def families(status: Row, members: list[Row], services: list[Row], totals: list[
     local_services = [row for row in services if not cluster or row["host"] == cluster["name"]]
     return [
         *_switch_metrics(status),
+        *_health_metrics(status["health"], status["warnings"]),
         *_policy_metrics(status["policy"]),
         *(_cluster_metrics(cluster, members) if cluster else ()),
         _instances(local_services),
@@ -112,6 +114,18 @@ def _switch_metrics(status: Row) -> Iterator[Family]:
     yield _gauge("fenced_programs", "Programs that stalled a worker, and now have their own.", len(status["fenced"]))
     yield _gauge("unserved_programs", "Programs that have outlived their switch.", len(status["unserved"]))
     yield Family("restarts", "counter", "Restarts of the switch's processes.", [Sample({}, status["restarts"])])
+
+
+def _health_metrics(health: Row, warnings: list[str]) -> Iterator[Family]:
+    yield _gauge("live", "0 while the switch has a problem that restarting a process cures.", int(health["live"]))
+    yield _gauge("ready", "0 while a fault of this host keeps the switch from serving.", int(health["ready"]))
+    counts = Counter(problem["kind"] for problem in health["problems"])
+    samples = [Sample({"kind": kind}, counts[kind]) for kind in switch_health.KINDS]
+    yield Family("problems", "gauge", "Problems that the status lists.", samples)
+    yield _gauge("warnings", "Warnings that the status lists.", len(warnings))
+    states = health["processes"]
+    samples = [Sample({"role": role}, int(state == switch_health.SERVING)) for role, state in sorted(states.items())]
+    yield Family("process_up", "gauge", "1 for each process that should run and serves, or else 0.", samples)
 
 
 def _policy_metrics(policy: Row) -> Iterator[Family]:

@@ -19,6 +19,7 @@ from http import HTTPStatus
 from typing import Any
 
 import appswitch.installation.released  # noqa: F401 (must come first)
+from appswitch.channel import codec, ping
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -36,15 +37,24 @@ _METRICS_CACHE_SECONDS = 1.0
 _MAX_WARNINGS = 10
 
 
-def run(run_dir: RunDir, api_fd: int | None, metrics_fd: int | None) -> None:
-    """Serve the API socket and the metrics port, given as listening descriptors, until the process is idle."""
+def run(run_dir: RunDir, api_fd: int | None, metrics_fd: int | None, channel: socket.socket) -> None:
+    """Serve the API socket and the metrics port, given as listening descriptors, until the process is idle.
+
+    The supervisor's pings arrive on `channel`.
+    """
     priority.reset_priority()
     applications: dict[socket.socket, web.Application] = {}
     if api_fd is not None:
         applications[socket.socket(fileno=api_fd)] = partial(_handle_api_request, run_dir)
     if metrics_fd is not None:
         applications[socket.socket(fileno=metrics_fd)] = MetricsPort(partial(_ask, run_dir, os.geteuid())).answer
-    web.HttpServer(applications).serve(_IDLE_TIMEOUT)
+    web.HttpServer(applications).serve(_IDLE_TIMEOUT, {channel.fileno(): partial(_answer_ping, channel)})
+
+
+def _answer_ping(channel: socket.socket) -> None:
+    with suppress(OSError, EOFError):  # the supervisor has died, which also ends this process
+        codec.receive(channel)
+        codec.send(channel, ping.answer())
 
 
 def _handle_api_request(run_dir: RunDir, request: HttpRequest) -> Response:

@@ -87,19 +87,35 @@ class HttpServer:
         self._open: dict[socket.socket, Counter[int | str]] = {listener: Counter() for listener in applications}
         self._lock = threading.Lock()
 
-    def serve(self, idle_timeout: float | None = None) -> None:
-        """Serve until a listener is shut down, or no client is connected and none came for `idle_timeout` seconds."""
+    def serve(self, idle_timeout: float | None = None, readers: Mapping[int, Callable[[], None]] | None = None) -> None:
+        """Serve until a listener is shut down, or no client is connected and none came for `idle_timeout` seconds.
+
+        `readers` has the functions to call when other descriptors are readable. Those do not count as clients.
+        """
+        readers = readers or {}
         poll = select.poll()
         listeners = {listener.fileno(): listener for listener in self._applications}
         for listener in listeners.values():
             listener.setblocking(False)
             poll.register(listener, select.POLLIN)
-        timeout_ms = None if idle_timeout is None else 1000 * idle_timeout
-        while (ready := poll.poll(timeout_ms)) or any(self._open.values()):
-            for fd, events in ready:
+        for fd in readers:
+            poll.register(fd, select.POLLIN)
+        idle_since = time.monotonic()
+        while True:
+            time_left = None if idle_timeout is None else idle_since + idle_timeout - time.monotonic()
+            if time_left is not None and time_left <= 0:
+                if not any(self._open.values()):
+                    return
+                idle_since = time.monotonic()
+                continue
+            for fd, events in poll.poll(time_left and 1000 * time_left):
                 if events & select.POLLHUP:
                     return
-                self._accept(listeners[fd])
+                if fd in readers:
+                    readers[fd]()
+                else:
+                    self._accept(listeners[fd])
+                    idle_since = time.monotonic()
 
     def _accept(self, listener: socket.socket) -> None:
         try:

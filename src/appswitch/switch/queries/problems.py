@@ -1,63 +1,97 @@
-"""Builds the list of problems that `appswitch status` shows: one message for each kind of problem."""
+"""Finds the problems that the table and the supervisor's state show. `status` adds them to the measured ones."""
 
 from __future__ import annotations
 
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 from appswitch.cluster import member_list, policy_heads
-from appswitch.model import states
+from appswitch.linux.process import procfs, vitals
+from appswitch.model import states, switch_health
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.marks import DRAIN, HOST
 from appswitch.model.secure import tunnel_health
 from appswitch.model.service import Service
+from appswitch.model.switch_health import Problem
 from appswitch.router.membership import NO_ADDRESS_PROBLEM
 from appswitch.switch import published_ports
 from appswitch.switch.policy import health, owners
 from appswitch.switch.queries.rows import StatusRow
 from appswitch.switch.queries.view import Row, View
+from appswitch.switch.registry import SIGNAL_TRACER
 from appswitch.table.containers import blocked_hosts
 from appswitch.table.store import Table
 
 _MAX_NAMES_LISTED = 3
 
 
-def problems(view: View, table: Table, rows: list[Service], status: StatusRow) -> list[str]:
-    """Return the messages. `rows` are this host's services, and `status` is the rest of the status document."""
-    members = table.members()
-    host_states = {
-        name: member["state"] for name, member in members.items() if member_list.is_switch(member) and not member["own"]
+def problems(
+    view: View, table: Table, rows: list[Service], members: dict[str, Row], status: StatusRow
+) -> list[Problem]:
+    """Return the problems. `rows` are this host's services, and `status` is the rest of the status document."""
+    others = {name: member for name, member in members.items() if member_list.is_switch(member) and not member["own"]}
+    by_kind: dict[str, Iterable[str]] = {
+        switch_health.HOST: _host_problems(view, table, status),
+        switch_health.POLICY: health.problems(status["policy"], is_gateway=bool(status["gateway"])),
+        switch_health.TRUST: [*status["trust_problems"], *_tunnel_faults(others)],
+        switch_health.CLUSTER: _cluster_problems(table, others),
+        switch_health.PROGRAMS: _program_problems(view, table, rows),
+        switch_health.GATEWAY: _summarize(
+            "ports that the gateway cannot open", (status["gateway"] or {}).get("problems", ()), "services"
+        ),
     }
-    alive = [name for name, state in host_states.items() if state == "alive"]
-    silent = [name for name, state in host_states.items() if state in ("suspect", "failed")]
+    return [Problem(kind, text) for kind, texts in by_kind.items() for text in texts]
+
+
+def _host_problems(view: View, table: Table, status: StatusRow) -> Iterator[str]:
+    yield from view.problems
+    if DRAIN in table.marks.of(HOST):
+        yield "this host is drained: to undo that, run `appswitch undrain --host .`"
+    if view.cluster and not view.cluster["address"]:
+        yield NO_ADDRESS_PROBLEM
+    if faults := status["counters"]["faults"]:
+        yield f"errors inside the switch: {faults}; see `appswitch logs --level error`"
+
+
+def _cluster_problems(table: Table, others: dict[str, Row]) -> Iterator[str]:
+    alive = [name for name, member in others.items() if member["state"] == "alive"]
+    silent = [name for name, member in others.items() if member["state"] in ("suspect", "failed")]
     policy = policy_heads.head_of(table).current
     other_policy = [name for name in alive if policy_heads.head_of(table, name).current != policy]
+    yield from _summarize("hosts that do not answer", silent, "members")
+    yield from _blocked_hosts(table)
+    yield from _summarize("hosts with another policy", other_policy, "members")
+    save_errors = sorted((name, error) for name, error in table.records.save_errors().items() if name in alive)
+    yield from (f"host {name} {error}" for name, error in save_errors[:_MAX_NAMES_LISTED])
+
+
+def _program_problems(view: View, table: Table, rows: list[Service]) -> Iterator[str]:
     denied = [entry.identity.label for entry in view.entries if table.policy.owners() and owners.refusal(table, entry)]
     not_up = [f"{row.label or unpack(row.vip)}:{row.port} ({row.state})" for row in rows if row.state != states.UP]
     unused_ports = [entry.identity.label for entry in view.entries if published_ports.problem(entry, rows, time.time())]
-    messages = [
-        *health.problems(status["policy"], is_gateway=bool(status["gateway"])),
-        *_summarize("programs that claim what the policy reserves for others", denied, "denials"),
-        *_summarize("names that the applications of two folders have", _contested_names(view, table), "ps"),
-        *_summarize("hosts that do not answer", silent, "members"),
-        *status["trust_problems"],
-        *_tunnel_faults({name: members[name] for name in (*alive, *silent)}),
-        *_blocked_hosts(table),
-        *_summarize("hosts with another policy", other_policy, "members"),
-        *_summarize("services that are not up", not_up, "services"),
-        *_summarize("programs with a published port that does not work", unused_ports, "ps"),
-        *_summarize("programs that were killed because their tracer died", view.killed_with_tracer, "logs"),
-        *_summarize("ports that the gateway cannot open", (status["gateway"] or {}).get("problems", ()), "services"),
-    ]
-    if DRAIN in table.marks.of(HOST):
-        messages.append("this host is drained: to undo that, run `appswitch undrain --host .`")
-    if view.cluster and not view.cluster["address"]:
-        messages.append(NO_ADDRESS_PROBLEM)
-    if faults := status["counters"]["faults"]:
-        messages.append(f"errors inside the switch: {faults}; see `appswitch logs --level error`")
-    return messages
+    yield from _summarize("programs that claim what the policy reserves for others", denied, "denials")
+    yield from _summarize("names that the applications of two folders have", _contested_names(view, table), "ps")
+    yield from _summarize("services that are not up", not_up, "services")
+    yield from _summarize("programs with a published port that does not work", unused_ports, "ps")
+    yield from _summarize("programs that were killed because their tracer died", view.killed_with_tracer, "logs")
+    for name, pid in _detached_processes(view):
+        if vitals.is_stopped(pid):
+            yield f"{name} does not answer, because it is stopped: run `kill -CONT {pid}`"
+        elif not vitals.could_open(pid, switch_health.MIN_FREE_DESCRIPTORS):
+            yield f"{name} is out of file descriptors: raise the limit of process {pid} with `prlimit`"
+
+
+def _detached_processes(view: View) -> Iterator[tuple[str, int]]:
+    """Yield the name and ID of the processes that serve only some programs or connections, and cannot be pinged."""
+    yield from (("a former gateway", pid) for role, pid in view.processes if role == "former gateway")
+    for entry in view.entries:
+        if "tracer_done" in entry.fds or SIGNAL_TRACER in entry.fds:
+            with suppress(OSError):  # the program's first process has exited
+                if pid := int(procfs.status(entry.pid)["TracerPid"]):
+                    yield f"the tracer of {entry.identity.label}", pid
 
 
 def _blocked_hosts(table: Table) -> Iterator[str]:
@@ -72,7 +106,7 @@ def _tunnel_faults(members: dict[str, Row]) -> Iterator[str]:
     """Yield one message for each fault that the tunnels to these members have."""
     names: defaultdict[str, list[str]] = defaultdict(list)
     for name, member in sorted(members.items()):
-        if fault := (member.get("tunnel") or {}).get("fault"):
+        if member["state"] != "left" and (fault := (member.get("tunnel") or {}).get("fault")):
             names[fault].append(name)
     for fault, affected in names.items():
         first = members[affected[0]]["tunnel"]

@@ -22,6 +22,7 @@ from appswitch.linux import features
 from appswitch.linux.isolation import namespace, program_cgroup
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sock_diag
+from appswitch.model import switch_health
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.apps.focus import FocusState
@@ -63,6 +64,7 @@ def status(view: View, table: Table) -> StatusRow:
     stats = view.run_dir.stats
     total = summed(counters.read(f"{stats}/{name}") for name in sorted(os.listdir(stats)))
     rows = live_services(table)
+    hosts = switch_health.current_members(table.members(), view.health)
     document: StatusRow = {
         "version": __version__,
         "capabilities": list(capabilities.CURRENT),
@@ -105,10 +107,14 @@ def status(view: View, table: Table) -> StatusRow:
             for entry in view.entries
             if entry.fenced
         ],
-        "trust_problems": table.records.get(TRUST_PROBLEMS, "") or [],
-        "problems": list(view.problems),
+        "trust_problems": [] if view.health.is_router_out else table.records.get(TRUST_PROBLEMS, "") or [],
+        "problems": [],
+        "warnings": switch_health.warnings(hosts),
+        "health": {},
     }
-    document["problems"] += problems(view, table, rows, document)
+    health = view.health.with_problems(problems(view, table, rows, hosts, document))
+    document["problems"] = [problem.text for problem in health.problems]
+    document["health"] = health.document()
     return document
 
 
@@ -189,7 +195,7 @@ def inspect(view: View, table: Table, request: Inspect) -> InspectionRow:
 
 
 def members(view: View, table: Table) -> list[MemberRow]:
-    if not (records := table.members()):
+    if not (records := switch_health.current_members(table.members(), view.health)):
         return []
     service_counts = table.counts()
     gateways = GatewayListing(table, view.host)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from appswitch.control.paths import RunDir
+from appswitch.model.switch_health import Health
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.connections.inventory import SocketInventory
@@ -36,6 +37,8 @@ class View:
     caller_uid: int = -1
     #: Problems that only the supervisor knows about.
     problems: tuple[str, ...] = ()
+    #: The last measurement, which is current only for the requests of `Dispatcher.measure_before`.
+    health: Health = field(default_factory=Health)
     #: The last programs that `appswitch stop` was applied to. `appswitch app` must not restart them.
     stopped: tuple[int, ...] = ()
     #: The number of programs that the launcher, the C version of `appswitch run`, has started.

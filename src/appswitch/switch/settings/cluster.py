@@ -58,6 +58,7 @@ def resolve_membership(
         serf=_serf(spec.request(), saved.serf),
         token_key=name_of(token.secret) if token is not None else saved.token_key,
         enrollment=enrollment,
+        join_token=encode(token) if token is not None and token.pin else saved.join_token,
         tunnel_mtu=spec.get(ClusterSpec.tunnel_mtu, saved.tunnel_mtu),
         tunnel_ports=spec.tunnel_ports or saved.tunnel_ports,
     )

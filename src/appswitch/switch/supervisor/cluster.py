@@ -41,6 +41,7 @@ from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.membership_file import MembershipFile
+from appswitch.table.cluster.records import SAVE_ERROR
 from appswitch.table.cluster.trust import CLONED, DEPARTURE, REQUESTED, RETURNED
 from appswitch.table.store import Table
 
@@ -101,6 +102,11 @@ class Cluster:
         self.on_founded: Callable[[str], None] = lambda label: None
         #: The reason why the last join failed.
         self.failure: str | None = None
+        #: Whether the current router has completed its start, and why the last one could not.
+        self.has_router_started = False
+        self.router_error = ""
+        #: True from when this host has enrolled again until its next router starts.
+        self._is_returning = False
 
     @property
     def is_member(self) -> bool:
@@ -125,6 +131,7 @@ class Cluster:
         self._must_save = not self._file.is_up_to_date(settings)
         self.membership = settings
         self._must_join = must_join
+        self.router_error = ""
         self.failure = None
         self._leaving = False
         self._join_seeds = list(settings.seeds)
@@ -271,9 +278,11 @@ class Cluster:
             if self._file.error:
                 raise SwitchError(f"this is in effect now, but a restart would undo it; {self._file.error}")
         if spec.token is not None:
+            self.membership = replace(adjusted, join_token=settings.join_token)
+            self._store_in_keeper()
             self.failure = None
             self._await_router(_ROUTER_TIMEOUT)
-            self._children.send(self._router, messages.Join(list(settings.seeds), rejoin))
+            self._children.send(self._router, messages.Join(list(settings.seeds), rejoin, settings.join_token))
 
     def _begin_leaving(self, failure: str | None, advice: str | None = None) -> None:
         """Start leaving the cluster. `failure` is reported once this host has left."""
@@ -289,6 +298,8 @@ class Cluster:
     def _require_router(self) -> None:
         if self.membership is None or not self.node.host:
             raise SwitchError(_NOT_IN_A_CLUSTER)
+        if self.router_error:
+            raise SwitchError(f"the router cannot start; {self.router_error}")
         if not self._router.alive:
             raise SwitchError("the router is restarting: try again in a moment")
 
@@ -318,26 +329,36 @@ class Cluster:
         start = messages.StartRouter(
             self.membership.document(),
             must_join,
-            self.pending,
+            self.pending or self._is_returning,
             self._rejoining,
             self.membership_path,
             self._failover_grace,
         )
+        self._is_returning = False
         self._children.send(self._router, start)
 
     def on_router_message(self, message: Message) -> None:
         member = self.membership
         match message:
-            case messages.Joined() if self.pending and not self._leaving:
-                self._complete_join()
+            case messages.Joined():
+                self.has_router_started = True
+                self.router_error = ""
+                if self.pending and not self._leaving:
+                    self._complete_join()
             case messages.JoinFailed(reason):
                 log.error("the cluster: %s", reason)
+                if not self.has_router_started:
+                    self.router_error = reason
                 if self.pending:
                     self._fail(reason)
             case messages.Secured() if member and not self._leaving:
                 machine = member.machine or membership.machine_digest(self.membership_path)
                 self._update(replace(member, secure=True, enrollment="", machine=machine))
             case messages.RestartRouter():
+                self._router.request_exit()
+            case messages.Reenrolled() if not self._leaving:
+                self._is_returning = True
+                self._must_join = False  # so that a pending `join` outlasts this router
                 self._router.request_exit()
             case messages.AddressChanged(address, bind) if member and not self._leaving:
                 self._update_node(address, bind)
@@ -418,6 +439,7 @@ class Cluster:
 
     def on_router_exit(self) -> bool:
         """Handle the router's exit, and return whether to restart it."""
+        self.has_router_started = False
         for number in list(self._forwarded):
             self._answer(number, {"ok": False, "error": "the router exited: see the switch's log, and try again"})
         if self._leaving:
@@ -486,6 +508,13 @@ class Cluster:
         assert self.membership is not None
         self._store_in_keeper()
         self._file.save(self.membership)
+        self._publish_save_error()
+
+    def _publish_save_error(self) -> None:
+        """Tell the other hosts why this one does not confirm their changes, or that it can save them again."""
+        with suppress(OSError), closing(Table(self._run_dir.table)) as table:
+            if table.records.get(SAVE_ERROR, "") != self._file.error:
+                table.records.put(SAVE_ERROR, "", self._file.error)
 
     def _finish(self, failure: str | None, remark: str = "") -> None:
         """Finish the pending join or leave, and reply to the clients that wait for it. `remark` is about a leave."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from typing import Any, TypeVar
 
 from appswitch.control.errors import SwitchError
@@ -19,9 +20,16 @@ R = TypeVar("R", bound=ControlRequest)
 
 
 class Dispatcher:
-    """Holds one handler for each type of request. `view` returns a snapshot of the supervisor's state."""
+    """Holds one handler for each type of request. `view` returns a snapshot of the supervisor's state.
 
-    def __init__(self, context: SupervisorContext, view: Callable[[], View]) -> None:
+    `measure` brings the health in that snapshot up to date, and then calls its argument.
+    """
+
+    def __init__(
+        self, context: SupervisorContext, view: Callable[[], View], measure: Callable[[Callable[[], None]], None]
+    ) -> None:
+        self._control = context.control
+        self._measure = measure
         self._processes = QueryProcesses(context.control, view, context.forks)
         self._handlers: dict[type[ControlRequest], Callable[[ControlClient, Any], None]] = {}
 
@@ -50,6 +58,22 @@ class Dispatcher:
     def listing(self, kind: type[R], answer: Callable[[View, Table], object]) -> None:
         """Add a forked handler that reads the table, for a request without arguments."""
         self.query(kind, lambda view, table, _: answer(view, table))
+
+    def measure_before(self, *kinds: type[ControlRequest]) -> None:
+        """Make the handlers of these requests wait until the switch's health has been measured."""
+        for kind in kinds:
+            self._handlers[kind] = partial(self._start_measuring, self._handlers[kind])
+
+    def _start_measuring(self, handler: Callable[[ControlClient, R], None], client: ControlClient, request: R) -> None:
+        def on_measured() -> None:
+            if client in self._control:
+                try:
+                    handler(client, request)
+                except SwitchError as error:
+                    self._control.refuse(client, str(error))
+
+        client.busy = True
+        self._measure(on_measured)
 
 
 def _read_table(answer: Callable[[View, Table, R], object], view: View, request: R) -> object:

@@ -16,6 +16,7 @@ from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.dispatch import Dispatcher
+from appswitch.switch.supervisor.health import HealthCheck
 from appswitch.switch.supervisor.policy import PolicyUpdates
 from appswitch.switch.supervisor.programs import allow_lists
 from appswitch.switch.supervisor.programs.draining import Draining
@@ -32,6 +33,7 @@ def add_core_handlers(
     api: ApiSockets,
     cluster: Cluster,
     draining: Draining,
+    health: HealthCheck,
     policy: PolicyUpdates,
     programs: Programs,
     shutdown: Shutdown,
@@ -39,6 +41,7 @@ def add_core_handlers(
     """Add the handler of each request that belongs to no feature."""
     launches = LaunchRequests(context, programs)
     dispatcher.on(requests.GetCapabilities, partial(_send_capabilities, context))
+    dispatcher.on(requests.GetHealth, partial(_send_health, context, health))
     dispatcher.on(requests.RegisterProgram, programs.register)
     dispatcher.on(requests.AttachDescriptors, programs.attach)
     dispatcher.on(requests.CheckLaunch, launches.check)
@@ -78,10 +81,16 @@ def add_core_handlers(
     )
     dispatcher.query(requests.FindHosts, lambda _, table, request: other_hosts.running(table, request.name))
 
+    dispatcher.measure_before(requests.GetHealth, requests.GetStatus, requests.ListMembers)
+
 
 def _send_capabilities(context: SupervisorContext, client: ControlClient, _: requests.GetCapabilities) -> None:
     result = {"version": __version__, "capabilities": capabilities.CURRENT}
     context.control.reply(client, {"ok": True, "result": result})
+
+
+def _send_health(context: SupervisorContext, health: HealthCheck, client: ControlClient, _: requests.GetHealth) -> None:
+    context.control.finish(client, {"ok": True, "result": health.result.document()})
 
 
 def _sync_settings(

@@ -23,12 +23,15 @@ from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
 from appswitch.installation import contents, pinning
 from appswitch.linux.events.timers import Timer
+from appswitch.linux.libc import closing_fd
+from appswitch.model.switch_health import CRASH_LOOP_EXITS
 from appswitch.switch import keeper
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
-from appswitch.switch.fd_store import FdStore, ProcessLink, StoredItem, descriptors
+from appswitch.switch.fd_store import EXITS_KEY, FdStore, ProcessLink, StoredItem, descriptors
 from appswitch.switch.loop import SupervisorLoop
-from appswitch.switch.processes import Exit, kill
+from appswitch.switch.processes import Exit, fork_failure, kill
 from appswitch.switch.supervisor.children.forks import Forks
+from appswitch.switch.supervisor.responses import Responses
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -66,6 +69,9 @@ class KeeperLink:
         self._upgrade: tuple[messages.Upgrade, OnUpgraded] | None = None
         self._start_timeout = Timer(loop, self._kill)
         self._reply_timeout = Timer(loop, self._on_reply_timeout)
+        self.responses = Responses()
+        #: Why the last keeper could not be forked, until one is.
+        self.start_error = ""
         self._adopt(link)
 
     @property
@@ -83,14 +89,20 @@ class KeeperLink:
         item = self.stored.get("restarts")
         return item.document["count"] if item is not None else 0
 
-    def count_restart(self) -> None:
+    def count_restart(self, role: str, status: str) -> None:
         self.put("restarts", {"count": self.restarts + 1})
+        self.record_exit(role, status)
 
-    def problems(self) -> tuple[str, ...]:
-        """Report a crash loop. Programs are still served without a keeper, so the switch stays up and retries."""
-        crash_loop = self._backoff.crash_loop(time.monotonic())
-        effect = "so the switch would not survive its supervisor: see `appswitch logs`"
-        return (f"the keeper {crash_loop}, {effect}",) if crash_loop else ()
+    def record_exit(self, role: str, status: str) -> None:
+        """Remember an unexpected exit. `status` completes a sentence that starts "it"."""
+        by_role = self.stored.get(EXITS_KEY, StoredItem()).document
+        times = [*by_role.get(role, {}).get("times", ()), time.monotonic()][-CRASH_LOOP_EXITS:]
+        self.put(EXITS_KEY, by_role | {role: {"times": times, "status": status}})
+
+    def exits(self, role: str) -> tuple[list[float], str]:
+        """Return the seconds since a role's latest unexpected exits, oldest first, and the status of the last."""
+        record = self.stored.get(EXITS_KEY, StoredItem()).document.get(role, {})
+        return [time.monotonic() - at for at in record.get("times", ())], record.get("status", "")
 
     def put(self, key: str, document: dict[str, Any], fds: Iterable[int] = ()) -> None:
         """Store a document and copies of descriptors. The caller closes its own, after `drop` or another `put`."""
@@ -171,6 +183,8 @@ class KeeperLink:
             except EOFError:
                 return False
             match message:
+                case messages.Pong():
+                    self.responses.on_pong(message)
                 case messages.Dropped(key):
                     self._on_dropped(key)
                 case messages.Upgraded() if self.is_starting:
@@ -205,7 +219,8 @@ class KeeperLink:
         self._finish_upgrade("its keeper did not start: see the switch's log")
         for key in list(self._dropping):
             self._on_dropped(key)
-        self.count_restart()
+        self.responses.reset()
+        self.count_restart("keeper", str(status))
         if delay:
             self._loop.call_later(delay, restart)
         else:
@@ -217,21 +232,28 @@ class KeeperLink:
             log.warning("AppSwitch has changed in %s: to load it, run `appswitch up --upgrade`", contents.PATH)
         # "control" is stored once the switch is up. Until then, the stored settings are not enough to start it.
         self._was_executed = may_execute and not has_changed and "control" in self.stored
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
-        own_pidfd = os.pidfd_open(os.getpid())
-        body = partial(self._run_keeper, ProcessLink(theirs, os.getpid(), own_pidfd))
         try:
-            with theirs:
-                pid = self._forks.fork(keeper.NAME, body, [*descriptors(self.stored), theirs.fileno(), own_pidfd])
+            link = self._fork()
         except OSError as error:
-            ours.close()
             log.error("the keeper cannot be started: %s", error)
+            self.start_error = fork_failure(error)
             self._loop.call_later(FORK_RETRY, partial(self._start, may_execute=may_execute))
             return
-        finally:
-            os.close(own_pidfd)
-        self._adopt(ProcessLink(ours, pid, os.pidfd_open(pid)))
+        self.start_error = ""
+        self._adopt(link)
         self._start_timeout.start(_START_TIMEOUT)
+
+    def _fork(self) -> ProcessLink:
+        """Fork a keeper, and return the link to it. Raises OSError."""
+        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
+        try:
+            with theirs, closing_fd(os.pidfd_open(os.getpid())) as own_pidfd:
+                body = partial(self._run_keeper, ProcessLink(theirs, os.getpid(), own_pidfd))
+                pid = self._forks.fork(keeper.NAME, body, [*descriptors(self.stored), theirs.fileno(), own_pidfd])
+        except OSError:
+            ours.close()
+            raise
+        return ProcessLink(ours, pid, os.pidfd_open(pid))
 
     def _run_keeper(self, link: ProcessLink) -> None:
         if self._was_executed:

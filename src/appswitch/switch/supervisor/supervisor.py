@@ -23,7 +23,7 @@ from appswitch.control import validation, wire
 from appswitch.control.errors import SwitchError
 from appswitch.installation import pinning
 from appswitch.switch.cleanup import remove_run_dir
-from appswitch.switch.fd_store import UPGRADING_KEY, FdStore, ProcessLink
+from appswitch.switch.fd_store import EXITS_KEY, LAST_EXIT_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem
 from appswitch.switch.features import Features
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.queries.view import View
@@ -42,6 +42,7 @@ from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient, ControlServer
 from appswitch.switch.supervisor.dispatch import Dispatcher
 from appswitch.switch.supervisor.handlers import add_core_handlers
+from appswitch.switch.supervisor.health import HealthCheck
 from appswitch.switch.supervisor.keeper_link import KeeperLink
 from appswitch.switch.supervisor.policy import PolicyUpdates
 from appswitch.switch.supervisor.programs import confinement
@@ -111,6 +112,7 @@ class Supervisor:
         self._api = ApiSockets(context)
         membership_path = settings.membership_path or f"{settings.run_dir}.cluster"
         self._cluster = Cluster(context, membership_path, settings.failover_grace, features.host_identity)
+        self._health = HealthCheck(context, self._cluster, self._api)
         self._policy = PolicyUpdates(context, self._cluster, self._view, features.policy_security)
         self._gateway = GatewayLink(context)
         self._relay_sockets = ChildSockets(context, self._roles.relay, "relay/")
@@ -125,13 +127,14 @@ class Supervisor:
         self._roles.of_extensions += self._child_owners
         self._watchdog = Watchdog(context, self._programs.on_stall)
         self._draining = Draining(context, self._view, self._cluster.save_host_state, self._programs.takeovers.on_drain)
-        self._dispatcher = Dispatcher(context, self._view)
+        self._dispatcher = Dispatcher(context, self._view, self._health.measure)
         add_core_handlers(
             self._dispatcher,
             context,
             api=self._api,
             cluster=self._cluster,
             draining=self._draining,
+            health=self._health,
             policy=self._policy,
             programs=self._programs,
             shutdown=self._shutdown,
@@ -218,8 +221,10 @@ class Supervisor:
     def _count_restart(self) -> None:
         if UPGRADING_KEY in self._keeper.stored:  # an upgrade is not a crash
             self._keeper.drop(UPGRADING_KEY)
+            self._keeper.drop(EXITS_KEY)  # the new version may have fixed their cause
         else:
-            self._keeper.count_restart()
+            last_exit = self._keeper.stored.get(LAST_EXIT_KEY, StoredItem()).document
+            self._keeper.count_restart("supervisor", last_exit.get("status", "ended"))
 
     def _await_orphans(self) -> None:
         self._children.await_orphans(self._roles.workers, self._programs.on_message)
@@ -322,6 +327,8 @@ class Supervisor:
 
     def _on_child_message(self, child: Child, message: Message) -> None:
         match message:
+            case messages.Pong():
+                child.responses.on_pong(message)
             case _ if child is self._roles.router:
                 self._cluster.on_router_message(message)
             case messages.Applied(request):
@@ -366,7 +373,7 @@ class Supervisor:
 
     def _detach_after_fork(self) -> None:
         """In a forked process, keep these objects from closing descriptors whose numbers will be reused."""
-        for owner in (self._keeper, self._children, self._cluster, self._context.control, self._shutdown):
+        for owner in (self._keeper, self._children, self._cluster, self._api, self._context.control, self._shutdown):
             owner.abandon()
         for sock in self._signal_pair:
             sock.detach()
@@ -387,7 +394,8 @@ class Supervisor:
             self._cluster.summary(),
             self._settings.network,
             self._settings.missing,
-            problems=(*self._keeper.problems(), *self._cluster.problems(), *pinning.problems()),
+            problems=(*self._cluster.problems(), *pinning.problems()),
+            health=self._health.result,
             stopped=tuple(self._draining.stopped),
             launched=self._programs.launched,
             outside_addresses=self._settings.outside_addresses,

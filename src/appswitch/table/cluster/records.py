@@ -20,6 +20,9 @@ MAX_KEY_SIZE, MAX_VALUE_SIZE = 200, 65_000
 STANDBY = "standby"
 #: A kind of record, which says that the host takes no new connections. Versions up to 0.2.0 write none.
 DRAINED = "drained"
+#: A kind of record, which says why the host cannot save its membership. Versions up to 0.4.0 write none.
+SAVE_ERROR = "save-error"
+_MAX_ERROR_LENGTH = 200
 _KIND = re.compile(r"[a-z_-]{1,32}")
 
 #: A record's kind and key.
@@ -68,6 +71,10 @@ class Records:
     def of_kind(self, kind: str) -> list[HostRecord]:
         """Return the records of one kind from all hosts, this host's first."""
         return [HostRecord(host, key, unpack(value)) for host, _, key, value in self._with_prefix(f"{kind}/".encode())]
+
+    def save_errors(self) -> dict[str, str]:
+        """Return why other hosts cannot save their membership, by name."""
+        return {host: str(text)[:_MAX_ERROR_LENGTH] for host, _, text in self.of_kind(SAVE_ERROR) if host}
 
     def watch(self, kind: str) -> changes.Watcher:
         return changes.Watcher(self._storage.path, kind)

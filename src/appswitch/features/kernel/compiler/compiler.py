@@ -17,7 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NoReturn
 
-from appswitch.channel import codec, messages
+from appswitch.channel import codec, messages, ping
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.compiler.clients import RouteMaps
 from appswitch.features.kernel.compiler.directory import BackendDirectory
@@ -103,6 +103,9 @@ class Compiler:
             self._set_lease(0.0)
             raise SystemExit(0) from None
         match message:
+            case messages.Ping():
+                self._send(ping.answer())
+                return
             case messages.Compile(request):
                 self._requests.append((request, time.monotonic() + _PROBE_WAIT))
             case messages.SetNode(node):

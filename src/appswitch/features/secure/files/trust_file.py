@@ -23,6 +23,9 @@ from appswitch.router.membership import sibling_path
 
 log = logging.getLogger("appswitch.supervisor")
 
+#: How the error of `save` starts in all versions. Hosts send it to each other.
+CANNOT_SAVE = "cannot save"
+
 
 @dataclass(repr=False)
 class TrustState:
@@ -112,7 +115,7 @@ def save(membership_path: str, state: TrustState) -> None:
         storage.write_atomically(path, text.encode())
     except OSError as error:
         raise SwitchError(
-            f"cannot save {path} ({error.strerror}): free some space there, or make it writable"
+            f"{CANNOT_SAVE} {path} ({error.strerror}): free some space there, or make it writable"
         ) from None
 
 

@@ -18,6 +18,7 @@ from appswitch.channel import messages
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.router.network import TunnelNetwork
+from appswitch.features.secure.router.reenrollment import Reenrollment
 from appswitch.features.secure.router.reservations import Reservations
 from appswitch.features.secure.router.trust import Trust
 from appswitch.features.secure.supervisor import policy_signatures
@@ -40,6 +41,7 @@ class CertificateSecurity(ClusterSecurity):
         self._reservations = Reservations(
             context.table, context.mirror, context.membership_path, context.settings.label
         )
+        self._reenrollment = Reenrollment(context.settings.join_token, self._trust.enroll_with, context.router)
         self._is_leaving_for_good = False
         self.network = TunnelNetwork(self._trust)
 
@@ -66,6 +68,8 @@ class CertificateSecurity(ClusterSecurity):
         self._context.router.spawn(self._trust.watch())
         if self._trust.member is not None and self._reservations.is_active:
             self._context.router.spawn(self._reservations.run(self._trust.member))
+        if (member := self._trust.enforced) is not None:
+            self._context.router.spawn(self._reenrollment.watch(member))
 
     # Admitting, signing and verifying
 
@@ -74,6 +78,9 @@ class CertificateSecurity(ClusterSecurity):
 
     def removal_error(self) -> str | None:
         return self._trust.removal_error()
+
+    async def use_token(self, token: str) -> bool:
+        return await self._reenrollment.use_token(self._trust.enforced, token)
 
     def admits(self, name: str, address: str) -> bool:
         member = self.network.gossiping_member

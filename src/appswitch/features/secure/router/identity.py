@@ -48,6 +48,8 @@ class HostCredentials:
             ) from None
         self._last_certificate = host
         self.is_rotating, self.is_left_out = stored.is_rotating, stored.is_left_out
+        #: Set once the trust file has newer credentials, which these must not overwrite.
+        self.is_replaced = False
 
     @classmethod
     def create_authority(cls, membership_path: str, stored: TrustState, name: str) -> HostCredentials:
@@ -108,6 +110,8 @@ class HostCredentials:
 
     def save(self) -> None:
         """Write the trust file. Raises SwitchError on failure."""
+        if self.is_replaced:
+            return
         stored = self._stored
         stored.authority_secret = self.admin.secret if self.admin else b""
         stored.authority, stored.statements = self.ledger.authority.der, list(self.ledger.statements.values())
@@ -144,10 +148,7 @@ def removal_message(identity: HostCredentials) -> str:
         )
     ledger, key = identity.ledger, identity.host.key
     if (details := ledger.removal_of(key)) and details.is_for_absence:
-        return (
-            f"this host was removed from the cluster ({details.reason}): to return, stop the switch if it is up, and "
-            "run `appswitch up --join TOKEN`"
-        )
+        return f"this host was removed from the cluster ({details.reason}): to return, run `appswitch up --join TOKEN`"
     reason = "has lost its name to another in" if ledger.host(key) and not details else "was removed from"
     return f"this host {reason} the cluster: run `appswitch leave`; to return, join with a new token"
 

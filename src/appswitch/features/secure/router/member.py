@@ -117,7 +117,8 @@ class SecureMember:
             await self.mesh.repair()
             await self.tunnels.open()
             self._sign_endpoint(always=True)  # always, because the statement's number counts this host's starts
-            if problem := await self.apply():
+            await self.apply()
+            if problem := self._start_obstacle():
                 raise TunnelError(problem)
         except TunnelError as error:
             listener.close()
@@ -139,6 +140,10 @@ class SecureMember:
         self._router.spawn(self.clones.watch())
         await self.tunnels.begin([address for address, _ in self.seeds()])
         self._router.spawn(self._maintain())
+
+    def _start_obstacle(self) -> str | None:
+        """Return why the ledger is not in effect. It need not be saved, because the other members have it too."""
+        return self.problems.get("peers") or self.problems.get("table")
 
     def seeds(self) -> list[Address]:
         """Return gossip addresses in the tunnel to join through, preferring members that have answered."""

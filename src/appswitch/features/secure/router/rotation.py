@@ -13,6 +13,7 @@ from typing import Any
 
 from appswitch.cluster import policy_heads
 from appswitch.control.errors import SwitchError
+from appswitch.features.secure.files.trust_file import CANNOT_SAVE
 from appswitch.features.secure.router.member import SecureMember
 from appswitch.features.secure.supervisor import policy_signatures
 from appswitch.features.secure.trust import statements, succession
@@ -29,6 +30,7 @@ from appswitch.text.names import format_names
 _POLICY_DELAY = 1.0
 #: Seconds for the policy store to sign its versions with the new key.
 _SIGNING_TIMEOUT = 5.0
+_MAX_ERROR_LENGTH = 200
 
 
 class AuthorityRotation:
@@ -79,6 +81,10 @@ class AuthorityRotation:
         if any(asked.get(host.name) != host.key for host in self._identity.peers):
             return "hosts keep joining: repeat this command"
         present = {own.name, *asked.keys() - silent.keys()} & ledger.members.keys()
+        if not force and (unsaved := [name for name, error in silent.items() if error.startswith(CANNOT_SAVE)]):
+            raise SwitchError(
+                f"nothing was changed, because host {unsaved[0]} {silent[unsaved[0]][:_MAX_ERROR_LENGTH]}"
+            )
         if obstacle := succession.obstacle(ledger, present, self._router.live_names(), force=force):
             return obstacle
         if not force and (ahead := self._hosts_with_newer_policy()):

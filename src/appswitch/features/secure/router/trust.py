@@ -85,13 +85,7 @@ class Trust:
             self._identity.ledger.add(ledger.stage_statement(self._identity.require_admin("found"), ledger.ENFORCED))
             self._identity.save()
         elif settings.enrollment:  # a join token
-            token = token_text.decode(settings.enrollment)
-            address, port = token.addresses[0]
-            admin = (address, tunnel.port_beside(port))
-            proof = {"token": token.secret}
-            self._identity, ring = await enrollment.enroll(
-                *self._keys_for_join(), settings.name, admin, token.pin, proof
-            )
+            self._identity, ring = await self.enroll_with(settings.enrollment)
         else:
             identity_files.commit(self._membership_path)  # in case a crash has interrupted that
             self._identity = load(self._membership_path, settings)
@@ -104,12 +98,21 @@ class Trust:
             raise SwitchError(removal_message(self._identity))
         return ring
 
+    async def enroll_with(self, text: str) -> tuple[HostCredentials, Ring]:
+        """Request and save a certificate with a join token. Return it with the key ring, or raise SwitchError."""
+        token = token_text.decode(text)
+        address, port = token.addresses[0]
+        admin = (address, tunnel.port_beside(port))
+        proof = {"token": token.secret}
+        return await enrollment.enroll(*self._keys_for_join(), self._settings.name, admin, token.pin, proof)
+
     def _keys_for_join(self) -> tuple[str, TrustState]:
         """Return the path beside which to save a new identity without replacing an existing one, and its keys."""
         keys = self._host_keys()
         path = identity_files.path_for_join(self._membership_path)
         earlier = None if keys.authority else trust_file.load(path)
-        if self._settings.secure and keys.is_removed:  # only a host that was removed for its absence returns by itself
+        is_secure = self._settings.secure or self.member is not None  # the settings are those of this router's start
+        if is_secure and keys.is_removed:  # only a host that was removed for its absence returns by itself
             if not (former := HostCredentials(self._membership_path, keys)).is_removed_for_absence:
                 raise SwitchError(removal_message(former))
             staged = trust_file.load(path)

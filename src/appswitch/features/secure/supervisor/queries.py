@@ -14,10 +14,11 @@ class TrustQueries(SupervisorExtension):
 
     def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
         dispatcher.forked(requests.GetTrustStatus, lambda view, _: _trust_status(view, membership_path))
+        dispatcher.measure_before(requests.GetTrustStatus)
         dispatcher.listing(requests.ListReservations, reservations_query.reservations)
 
 
 def _trust_status(view: View, membership_path: str) -> object:
     from appswitch.features.secure.supervisor import trust_query  # imported in the query's process: it loads X.509
 
-    return trust_query.status(view.run_dir, membership_path, view.cluster)
+    return trust_query.status(view.run_dir, membership_path, view.cluster, view.health)

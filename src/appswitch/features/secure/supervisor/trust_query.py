@@ -12,16 +12,22 @@ from appswitch.features.secure.router import connections
 from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.features.secure.trust.ledger import STAGES
 from appswitch.features.secure.trust.signing import fingerprint
+from appswitch.model import switch_health
 from appswitch.table.cluster.trust import PROBLEMS
 from appswitch.table.store import Table
 
 
-def status(run_dir: RunDir, membership_path: str, cluster: dict[str, Any] | None) -> dict[str, Any]:
+def status(
+    run_dir: RunDir, membership_path: str, cluster: dict[str, Any] | None, health: switch_health.Health
+) -> dict[str, Any]:
     """Return the document. `cluster` is the `cluster` key of `appswitch status`. May raise SwitchError."""
     stored = trust_file.load(membership_path)
     with closing(Table(run_dir.table, readonly=True)) as table:
-        members = {name: entry for name, entry in table.members().items() if member_list.is_switch(entry)}
+        current = switch_health.current_members(table.members(), health)
+        members = {name: entry for name, entry in current.items() if member_list.is_switch(entry)}
         reports = {host: value for host, _, value in table.records.of_kind(PROBLEMS) if isinstance(value, list)}
+    if health.is_router_out:
+        reports = {"": [problem.text for problem in health.problems]}
     problems = reports.get("", [])  # in `reports`, this host is named ""
     if cluster is None or stored is None or stored.label != cluster["label"] or not stored.authority:
         off: dict[str, Any] = {"stage": "off", "authority": None, "hosts": [], "clear_connections": None}

@@ -9,13 +9,16 @@ import signal
 import socket
 import stat
 from contextlib import suppress
+from functools import partial
 
+from appswitch.channel import codec, messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ServeMetrics
 from appswitch.control.validation import malformed
-from appswitch.switch.processes import Exit
+from appswitch.switch.processes import Exit, fork_failure
 from appswitch.switch.supervisor import control
 from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.responses import Responses
 from appswitch.text import listen_address
 
 log = logging.getLogger("appswitch.supervisor")
@@ -31,6 +34,26 @@ class ApiSockets:
         self._run_dir, self._loop, self._control = context.run_dir, context.loop, context.control
         self._forks, self._keeper = context.forks, context.keeper
         self._pid = 0
+        #: The socket to the running process, which carries only pings and their answers.
+        self._channel: socket.socket | None = None
+        self.responses = Responses()
+        #: Why the last fork failed, until one succeeds.
+        self.start_error = ""
+
+    @property
+    def pid(self) -> int:
+        """The API's process ID, or 0 while none runs."""
+        return self._pid
+
+    def send(self, message: messages.Ping) -> None:
+        if self._channel is not None:
+            with suppress(OSError):  # the process is exiting
+                codec.send(self._channel, message)
+
+    def abandon(self) -> None:
+        """Release the channel without closing it, in a forked process."""
+        if self._channel is not None:
+            self._channel.detach()
 
     def bind_metrics(self, address: str) -> None:
         """Bind the metrics port if an address is set. Raises SwitchError if that fails."""
@@ -98,20 +121,52 @@ class ApiSockets:
     def _on_client(self, _: int) -> None:
         if self._pid:
             return
-        fds = self._listeners().values()
         try:
-            self._pid = self._forks.spawn("appswitch-api", self._serve, fds, signal.SIGKILL, self._on_exit).pid
+            self._start()
         except OSError as error:
             log.error("the API cannot be started: %s", error)
+            self.start_error = fork_failure(error)
             self._drop_waiting()
             return
-        for fd in fds:
+        self.start_error = ""
+        for fd in self._listeners().values():
             self._loop.forget(fd)
+
+    def _start(self) -> None:
+        """Fork the process. Raises OSError."""
+        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+        with theirs:
+            fds = [*self._listeners().values(), theirs.fileno()]
+            try:
+                process = self._forks.spawn(
+                    "appswitch-api", partial(self._serve, theirs), fds, signal.SIGKILL, self._on_exit
+                )
+            except OSError:
+                ours.close()
+                raise
+        self._pid = process.pid
+        self._channel = ours
+        self.responses.reset()
+        self._loop.watch(ours.fileno(), select.EPOLLIN, partial(self._on_message, ours))
+
+    def _on_message(self, channel: socket.socket, _: int) -> None:
+        try:
+            if isinstance(message := codec.receive(channel), messages.Pong):
+                self.responses.on_pong(message)
+        except BlockingIOError:
+            return
+        except EOFError:  # the process is exiting
+            self._loop.forget(channel.fileno())
 
     def _on_exit(self, status: Exit) -> None:
         self._pid = 0
+        if self._channel is not None:
+            self._loop.close_later([self._channel.detach()])
+            self._channel = None
+        self.responses.reset()
         if status.code not in (0, -signal.SIGTERM):
             log.error("the API %s; its next client restarts it", status)
+            self._keeper.record_exit("api", str(status))
             self._drop_waiting()
         self._watch()
 
@@ -122,9 +177,9 @@ class ApiSockets:
                 for _ in range(socket.SOMAXCONN):
                     listener.accept()[0].close()
 
-    def _serve(self) -> None:
+    def _serve(self, channel: socket.socket) -> None:
         os.umask(0o022)  # cached bytecode must be readable by every user
         from appswitch.switch.api import server  # imported late, because most switches never need it
 
         listeners = self._listeners()
-        server.run(self._run_dir, listeners.get(_API), listeners.get(_METRICS))
+        server.run(self._run_dir, listeners.get(_API), listeners.get(_METRICS), channel)

@@ -24,6 +24,7 @@ from appswitch.linux.sockets.fd_passing import skip
 from appswitch.linux.storage import reserve
 from appswitch.switch.backoff import Throttle
 from appswitch.switch.supervisor.children.forks import Forks, OnExit
+from appswitch.switch.supervisor.responses import Responses
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -93,6 +94,9 @@ class Child:
     recycled_at: float = float("-inf")
     channel: socket.socket | None = None
     throttle: Throttle = field(default_factory=Throttle)
+    responses: Responses = field(default_factory=Responses)
+    #: Why the last fork failed, until one succeeds.
+    start_error: str = ""
     #: Unsent messages, as (program number or 0, data, descriptors). Sending does not close the descriptors.
     _queue: deque[tuple[int, bytes, list[int]]] = field(default_factory=deque)
 
@@ -118,11 +122,14 @@ class Child:
                 parent_end.close()
                 raise
         self.channel = parent_end
+        self.start_error = ""
+        self.responses.reset()
 
     def reset(self) -> list[int]:
         """Reset the slot after the process has exited, and return the descriptors to close."""
         fds = self.hang_up()
         self.pid, self.pidfd, self.killed, self.exit_expected = 0, -1, False, False
+        self.responses.reset()
         return fds
 
     def kill(self) -> None:

@@ -21,7 +21,7 @@ from appswitch.linux.events.timers import Timer
 from appswitch.switch.backoff import FORK_RETRY
 from appswitch.switch.fd_store import CHILDREN_KEY, with_prefix
 from appswitch.switch.loop import SupervisorLoop
-from appswitch.switch.processes import Exit, kill
+from appswitch.switch.processes import Exit, fork_failure, kill
 from appswitch.switch.supervisor.children.child import Child, PidRing, receive, receive_remaining
 from appswitch.switch.supervisor.children.forks import Forks
 from appswitch.switch.supervisor.keeper_link import KeeperLink
@@ -73,6 +73,12 @@ class Children:
     def alive(self) -> list[Child]:
         return [child for child in self._children if child.alive]
 
+    def wanted(self) -> list[Child]:
+        """Return the children that should run: those that do and were not dismissed, and those that await a restart."""
+        return [
+            child for child in self._children if child.serving or child.killed or self._restart_timers[child].pending
+        ]
+
     def start(self, child: Child) -> None:
         """Start a child. If the fork fails, retry until it succeeds."""
         if child not in self._children:
@@ -83,6 +89,7 @@ class Children:
             child.start(self._forks, partial(self._reap, child))
         except OSError as error:
             log.error("%s cannot be started: %s", child.role, error)
+            child.start_error = fork_failure(error)
             self._restart_timers[child].start(FORK_RETRY)
             return
         assert child.channel is not None
@@ -168,7 +175,7 @@ class Children:
     def _restart(self, child: Child, reason: str) -> None:
         if not self._on_exit(child):
             return
-        self._keeper.count_restart()
+        self._keeper.count_restart(child.role, reason)
         log.error("%s %s; restarting it", child.role, reason)
         if delay := child.throttle.on_exit(time.monotonic()):
             self._restart_timers[child].start(delay)

@@ -1,0 +1,12 @@
+"""Builds the answer with which each process of a switch shows the supervisor that its event loop runs."""
+
+from __future__ import annotations
+
+from appswitch.channel import messages
+from appswitch.linux.process import vitals
+from appswitch.model.switch_health import MIN_FREE_DESCRIPTORS
+
+
+def answer() -> messages.Pong:
+    """Return this process's answer to `Ping`."""
+    return messages.Pong(lacks_descriptors=not vitals.can_open(MIN_FREE_DESCRIPTORS))

@@ -1,0 +1,36 @@
+"""Finds out whether a process can work: whether it is stopped, and whether it can open more descriptors."""
+
+from __future__ import annotations
+
+import errno
+import os
+
+from appswitch.linux.process import procfs
+
+
+def is_stopped(pid: int) -> bool:
+    """Return whether a signal has stopped the process. The brief stops under strace(1) do not count."""
+    return "\nState:\tT" in procfs.read_text(f"/proc/{pid}/status")
+
+
+def can_open(count: int) -> bool:
+    """Return whether this process can open `count` more descriptors, by trying it."""
+    opened = []
+    try:
+        for _ in range(count):
+            opened.append(os.eventfd(0))
+    except OSError as error:
+        return error.errno not in (errno.EMFILE, errno.ENFILE)
+    finally:
+        for fd in opened:
+            os.close(fd)
+    return True
+
+
+def could_open(pid: int, count: int) -> bool:
+    """Return whether another process has room for `count` more descriptors. It has if it cannot be inspected."""
+    limit = procfs.open_files_limit(pid)
+    try:
+        return not limit or limit - sum(fd < limit for fd in procfs.descriptors(pid)) >= count
+    except OSError:
+        return True
