@@ -58,6 +58,7 @@ def test_promtool_finds_nothing(text: str) -> None:
 def test_no_label_reveals_clients_tags_or_addresses(text: str) -> None:
     labels = re.findall(r'(\w+)="([^"]*)"', text)
     few = {"service", "verdict", "le", "state", "reason", "result", "transport", "version", "core", "direction"}
+    few |= {"kind", "role"}
     assert {name for name, _ in labels} == few
     assert not [value for _, value in labels if re.search(r"guest|shop|root|python3|(\d+\.){3}", value)]
 

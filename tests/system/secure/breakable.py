@@ -9,6 +9,8 @@ import shutil
 import signal
 import socket
 import subprocess
+import tempfile
+import threading
 import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -75,15 +77,27 @@ class HostWithDisks(Host):
 
     @contextmanager
     def full(self, disk):
-        filler = self.path(f"{disk}/filler")
-        with filler.open("wb", buffering=0) as file:
-            for size in (1 << 20, 1 << 12):
-                while _append(file, size):
-                    pass
-        try:
-            yield
-        finally:
-            filler.unlink()
+        """Fill a disk, and keep taking the space that others free."""
+        is_done = threading.Event()
+        with tempfile.TemporaryFile(dir=self.path(disk), buffering=0) as file:
+
+            def fill():
+                for size in (1 << 20, 1 << 12):
+                    while _append(file, size):
+                        pass
+
+            def keep_full():
+                while not is_done.wait(0.2):
+                    fill()
+
+            fill()
+            thread = threading.Thread(target=keep_full)
+            thread.start()
+            try:
+                yield
+            finally:
+                is_done.set()
+                thread.join()
 
     @contextmanager
     def read_only(self, disk):

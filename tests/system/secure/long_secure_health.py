@@ -43,6 +43,9 @@ def test_each_process_restarts_without_a_disk(member, way, disk, cause):
             member.await_requests()
         print(f"{role}, {disk} {cause}: reported, and requests succeed")
         member.await_healthy()
+    with getattr(member.host, way)(disk):
+        member.host.up("--upgrade")
+        member.await_requests()
 
 
 @pytest.mark.skipif(IN_KERNEL, reason="the kernel's WireGuard has no process")

@@ -91,8 +91,9 @@ def test_a_member_serves_without_its_disk(hosts, udp_on):
 
 
 def test_only_a_host_that_was_removed_for_absence_returns_by_itself(hosts, udp_on):
-    admin, host = lab = hosts(2)
+    admin, host, witness = lab = hosts(3)
     using.found(admin)
+    using.join(witness, admin.token())
     token = admin.cli("token", "--ephemeral", "--absence", "5s").strip()
     using.join(host, token)
     using.server(udp_on, host, "web")
@@ -102,7 +103,7 @@ def test_only_a_host_that_was_removed_for_absence_returns_by_itself(hosts, udp_o
 
     def be_absent():
         key = using.identity(host).host.key
-        lab.split([admin], [host])
+        lab.split([admin, witness], [host])
         wait_until(lambda: using.identity(admin).ledger.is_removed(key), admin.describe, PATIENCE)
 
     be_absent()
@@ -121,4 +122,4 @@ def test_only_a_host_that_was_removed_for_absence_returns_by_itself(hosts, udp_o
     admin.cli("members", "remove", "h2", "--keep-token")
     wait_until(lambda: "was removed" in str(host.ask("status")["problems"]), host.describe, PATIENCE)
     assert "run `appswitch leave`" in refusal(host, "up", "--join", token)
-    assert list(using.identity(admin).ledger.members) == ["h1"]
+    assert sorted(using.identity(admin).ledger.members) == ["h1", "h3"]
