@@ -19,11 +19,11 @@ from appswitch.model.options.proxy import NO_PROXIES, Proxies
 # Supervisor to any process, and back (stable)
 
 
-class Ping(Message, op="ping"):
-    """Asks a process to answer `Pong` from its event loop. It is sent only when a client asks about health."""
+class HealthPing(Message, op="ping"):
+    """Asks a process to answer `HealthPong` from its event loop. It is sent only when a client asks about health."""
 
 
-class Pong(Message, op="pong"):
+class HealthPong(Message, op="pong"):
     lacks_descriptors: bool = False
 
 

@@ -7,6 +7,6 @@ from appswitch.linux.process import vitals
 from appswitch.model.switch_health import MIN_FREE_DESCRIPTORS
 
 
-def answer() -> messages.Pong:
-    """Return this process's answer to `Ping`."""
-    return messages.Pong(lacks_descriptors=not vitals.can_open(MIN_FREE_DESCRIPTORS))
+def answer() -> messages.HealthPong:
+    """Return this process's answer to `HealthPing`."""
+    return messages.HealthPong(lacks_descriptors=not vitals.can_open(MIN_FREE_DESCRIPTORS))

@@ -102,7 +102,7 @@ class GatewayProcess:
                 if self._started:
                     self._relays.join(self._context.hosts.node)
                 self._stored.send(messages.NodeApplied())
-            case messages.Ping():
+            case messages.HealthPing():
                 self._stored.send(ping.answer())
                 return
             case messages.StartGateway():

@@ -53,7 +53,7 @@ UNKNOWN = "unknown"
 _MAX_NAMES_LISTED = 3
 
 
-class Problem(NamedTuple):
+class HealthProblem(NamedTuple):
     """`text` says what is wrong, and after its last colon what to do. `pid` is that of the process at fault, or 0."""
 
     kind: str
@@ -104,14 +104,14 @@ class Health(NamedTuple):
     """The result of `assess`."""
 
     processes: tuple[ProcessHealth, ...] = ()
-    problems: tuple[Problem, ...] = ()
+    problems: tuple[HealthProblem, ...] = ()
 
     @property
     def is_router_out(self) -> bool:
         """Whether the router has failed, so that what it last wrote about the cluster may no longer be true."""
         return any(each.role == ROUTER and each.state == FAILING and not each.is_answering for each in self.processes)
 
-    def with_problems(self, problems: Iterable[Problem]) -> Health:
+    def with_problems(self, problems: Iterable[HealthProblem]) -> Health:
         return self._replace(problems=(*self.problems, *problems))
 
     def document(self) -> dict[str, Any]:
@@ -148,24 +148,25 @@ def assess(processes: Iterable[ProcessFacts], disks: Iterable[DiskFacts]) -> Hea
     return Health(tuple(states), tuple(filter(None, problems)))
 
 
-def process_problem(process: ProcessFacts) -> Problem | None:
+def process_problem(process: ProcessFacts) -> HealthProblem | None:
     """Return the most specific reason why a process does not serve, if there is one."""
     pid = process.pid
     name = process.role if process.role.startswith("worker-") else f"the {process.role}"
     restart = f"run `kill -KILL {pid}`, and the switch replaces it"
     if process.is_stopped:
-        return Problem(HUNG, f"{name} does not answer, because it is stopped: run `kill -CONT {pid}`", pid)
+        return HealthProblem(HUNG, f"{name} does not answer, because it is stopped: run `kill -CONT {pid}`", pid)
     if process.start_error:
         kind = CRASHING if is_crash_loop(process.exits) else NOT_STARTED
-        return Problem(kind, f"{name} cannot start; {process.start_error}", pid)
+        return HealthProblem(kind, f"{name} cannot start; {process.start_error}", pid)
     if is_crash_loop(process.exits):
-        return Problem(CRASHING, f"{name} keeps exiting (the last one {process.last_exit}): see `appswitch logs`", pid)
+        text = f"{name} keeps exiting (the last one {process.last_exit}): see `appswitch logs`"
+        return HealthProblem(CRASHING, text, pid)
     if process.lacks_descriptors:
-        return Problem(DESCRIPTORS, f"{name} is out of file descriptors: raise the limit, or {restart}", pid)
+        return HealthProblem(DESCRIPTORS, f"{name} is out of file descriptors: raise the limit, or {restart}", pid)
     if process.silent_for >= ANSWER_TIMEOUT:
-        return Problem(HUNG, f"{name} does not answer: {restart}", pid)
+        return HealthProblem(HUNG, f"{name} does not answer: {restart}", pid)
     if not process.has_started and process.age >= START_TIMEOUT:
-        return Problem(NOT_STARTED, f"{name} has not finished starting: see `appswitch logs`", pid)
+        return HealthProblem(NOT_STARTED, f"{name} has not finished starting: see `appswitch logs`", pid)
     return None
 
 
@@ -175,14 +176,14 @@ def is_crash_loop(exits: Sequence[float]) -> bool:
     return len(recent) >= CRASH_LOOP_EXITS and recent[-1] < STABLE_AFTER
 
 
-def disk_problem(disk: DiskFacts) -> Problem | None:
+def disk_problem(disk: DiskFacts) -> HealthProblem | None:
     effect = "new listeners may fail" if disk.kind == RUN_DISK else "this host cannot save changes of its cluster"
     if disk.is_read_only:
-        return Problem(disk.kind, f"the disk of {disk.path} is read-only, so {effect}: make it writable")
+        return HealthProblem(disk.kind, f"the disk of {disk.path} is read-only, so {effect}: make it writable")
     if disk.free_inodes == 0:
-        return Problem(disk.kind, f"the disk of {disk.path} has no free inodes, so {effect}: remove files there")
+        return HealthProblem(disk.kind, f"the disk of {disk.path} has no free inodes, so {effect}: remove files there")
     if disk.free_bytes is not None and disk.free_bytes < MIN_FREE_BYTES:
-        return Problem(disk.kind, f"the disk of {disk.path} is full, so {effect}: free some space there")
+        return HealthProblem(disk.kind, f"the disk of {disk.path} is full, so {effect}: free some space there")
     return None
 
 

@@ -183,7 +183,7 @@ class Relay:
                 self._retire(ended, time.monotonic() + _MAX_LINGER)
             case messages.Keep(key, fds):
                 self._kept.inherit(key, fds)
-            case messages.Ping():
+            case messages.HealthPing():
                 codec.send(self._control, ping.answer())
             case messages.StartRelay():
                 self._restart.resume()

@@ -327,7 +327,7 @@ class Router:
 
     def _on_message(self, message: Message) -> None:
         match message:
-            case messages.Ping():
+            case messages.HealthPing():
                 self._supervisor.send(ping.answer())
             case messages.Join(seeds, rejoin, token):
                 self.spawn(self._answer_join(seeds, token, rejoin=rejoin))

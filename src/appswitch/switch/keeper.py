@@ -175,7 +175,7 @@ class Keeper:
                 drop(self._store, key)
                 if answer:
                     send(link, messages.Dropped(key))
-            case messages.Ping():
+            case messages.HealthPing():
                 send(link, ping.answer())
             case messages.Up():
                 self._backoff.ready_at = time.monotonic()

@@ -204,7 +204,7 @@ class WorkerLoop:
                 for extension in self._extensions:
                     extension.close_ports(number, places)
                 self._published.withdraw(self._worker, number, places)
-            case messages.Ping():
+            case messages.HealthPing():
                 self._supervisor.send(ping.answer())
             case messages.Synchronize(request):
                 self._supervisor.send(messages.Synchronized(request))

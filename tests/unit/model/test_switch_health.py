@@ -3,7 +3,7 @@
 import pytest
 
 from appswitch.model import switch_health
-from appswitch.model.switch_health import RUN_DISK, STATE_DISK, DiskFacts, Problem, ProcessFacts, assess
+from appswitch.model.switch_health import RUN_DISK, STATE_DISK, DiskFacts, HealthProblem, ProcessFacts, assess
 
 ROUTER = ProcessFacts("router", 7, age=100)
 SILENT = ROUTER._replace(has_answered=False)
@@ -49,7 +49,7 @@ def test_only_the_run_directory_affects_readiness(fault):
 
 def test_other_hosts_and_programs_fail_no_probe():
     kinds = [switch_health.CLUSTER, switch_health.PROGRAMS, switch_health.TRUST, switch_health.POLICY]
-    assert verdict(assess([ROUTER], []).with_problems(Problem(kind, "") for kind in kinds)) == (kinds, True, True)
+    assert verdict(assess([ROUTER], []).with_problems(HealthProblem(kind, "") for kind in kinds)) == (kinds, True, True)
 
 
 def test_the_last_state_of_a_failed_router_is_not_shown():

@@ -15,7 +15,7 @@ from appswitch.model.apps import app_tags
 from appswitch.model.marks import DRAIN, HOST
 from appswitch.model.secure import tunnel_health
 from appswitch.model.service import Service
-from appswitch.model.switch_health import Problem
+from appswitch.model.switch_health import HealthProblem
 from appswitch.router.membership import NO_ADDRESS_PROBLEM
 from appswitch.switch import published_ports
 from appswitch.switch.policy import health, owners
@@ -30,7 +30,7 @@ _MAX_NAMES_LISTED = 3
 
 def problems(
     view: View, table: Table, rows: list[Service], members: dict[str, Row], status: StatusRow
-) -> list[Problem]:
+) -> list[HealthProblem]:
     """Return the problems. `rows` are this host's services, and `status` is the rest of the status document."""
     others = {name: member for name, member in members.items() if member_list.is_switch(member) and not member["own"]}
     by_kind: dict[str, Iterable[str]] = {
@@ -43,7 +43,7 @@ def problems(
             "ports that the gateway cannot open", (status["gateway"] or {}).get("problems", ()), "services"
         ),
     }
-    return [Problem(kind, text) for kind, texts in by_kind.items() for text in texts]
+    return [HealthProblem(kind, text) for kind, texts in by_kind.items() for text in texts]
 
 
 def _host_problems(view: View, table: Table, status: StatusRow) -> Iterator[str]:

@@ -29,7 +29,7 @@ class _Process(NamedTuple):
     role: str
     pid: int
     responses: Responses
-    send: Callable[[messages.Ping], object]
+    send: Callable[[messages.HealthPing], object]
     has_started: bool
     start_error: str = ""
 

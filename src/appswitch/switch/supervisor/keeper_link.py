@@ -183,7 +183,7 @@ class KeeperLink:
             except EOFError:
                 return False
             match message:
-                case messages.Pong():
+                case messages.HealthPong():
                     self.responses.on_pong(message)
                 case messages.Dropped(key):
                     self._on_dropped(key)

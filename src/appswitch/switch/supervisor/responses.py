@@ -15,16 +15,16 @@ class Responses:
     def __init__(self) -> None:
         self._started_at = time.monotonic()
         self._asked_at: float | None = None
-        self._last_pong: messages.Pong | None = None
+        self._last_pong: messages.HealthPong | None = None
         #: Called when the process answers or exits.
         self.on_change: Callable[[], None] = lambda: None
 
-    def ping(self, send: Callable[[messages.Ping], object]) -> None:
+    def ping(self, send: Callable[[messages.HealthPing], object]) -> None:
         if self._asked_at is None:
             self._asked_at = time.monotonic()
-            send(messages.Ping())
+            send(messages.HealthPing())
 
-    def on_pong(self, pong: messages.Pong) -> None:
+    def on_pong(self, pong: messages.HealthPong) -> None:
         self._asked_at = None
         self._last_pong = pong
         self.on_change()

@@ -327,7 +327,7 @@ class Supervisor:
 
     def _on_child_message(self, child: Child, message: Message) -> None:
         match message:
-            case messages.Pong():
+            case messages.HealthPong():
                 child.responses.on_pong(message)
             case _ if child is self._roles.router:
                 self._cluster.on_router_message(message)

@@ -103,7 +103,7 @@ class Compiler:
             self._set_lease(0.0)
             raise SystemExit(0) from None
         match message:
-            case messages.Ping():
+            case messages.HealthPing():
                 self._send(ping.answer())
                 return
             case messages.Compile(request):

@@ -45,7 +45,7 @@ class ApiSockets:
         """The API's process ID, or 0 while none runs."""
         return self._pid
 
-    def send(self, message: messages.Ping) -> None:
+    def send(self, message: messages.HealthPing) -> None:
         if self._channel is not None:
             with suppress(OSError):  # the process is exiting
                 codec.send(self._channel, message)
@@ -151,7 +151,7 @@ class ApiSockets:
 
     def _on_message(self, channel: socket.socket, _: int) -> None:
         try:
-            if isinstance(message := codec.receive(channel), messages.Pong):
+            if isinstance(message := codec.receive(channel), messages.HealthPong):
                 self.responses.on_pong(message)
         except BlockingIOError:
             return
