@@ -1,7 +1,7 @@
 # Every target works from a fresh clone: it does its own setup first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-all test-new-docker \
+.PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-all test-new-docker test-new-podman \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
   differential soak reloads cli-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
@@ -28,6 +28,8 @@ FUZZ_SECONDS ?= 60
 SIM_ARGS ?=
 COMPAT_ARGS ?=
 KERNELS_ARGS ?=
+# The suites of Debian whose engines `make test-new-docker` and `make test-new-podman` try. The last has the newest.
+ENGINE_SUITES ?= trixie experimental
 # The release number, which follows the version in the names of the deb and the rpm.
 RELEASE ?= 1
 # The name that `make image` gives the DaemonSet's image, also in the manifest.
@@ -47,7 +49,8 @@ Develop    make venv | core | bpf   Build .venv; add the tools and the core; add
            make clean               Remove everything that was generated
 Test       make test                Run the quick tests (PYTEST_ARGS="-k nginx")
            make test-all            Run test, test-slow and test-no-core (installs 2.5 GB)
-           make test-compose | test-kubernetes | test-nomad | test-new-docker      Test real engines (root)
+           make test-compose | test-kubernetes | test-nomad      Test real engines (root)
+           make test-new-docker | test-new-podman                Test Debian's newer engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
            make suites-projects                      Run the tests of libuv, Node and Twisted (root)
            make soak | fuzz | fuzz-traps             Kill processes under load; fuzz decoders and handlers
@@ -151,11 +154,20 @@ test-no-core: core
 # Every test.
 test-all: test test-slow test-no-core
 
-# Docker's tests with Debian 13's Docker 26, or with the programs in DOCKER_DIR (as root).
+# $(call with_new_engine,ENGINE,VARIABLE,TESTS). The variable names the folder with the engine's programs.
+with_new_engine = tools/debian-packages.sh --for-tests >/dev/null && tools/debian-packages.sh patchelf >/dev/null && \
+  for suite in $(if $($(2)),given,$(ENGINE_SUITES)); do \
+    folder="$($(2))" && folder="$${folder:-$$(tools/new-engine.sh build/engines $(1) $$suite)}" && "$$folder/$(1)" --version && \
+    $(2)="$$folder" $(VENV_PYTHON) -m pytest $(addprefix tests/external/containers/,$(3)) $(PYTEST_ARGS) || exit 1; \
+  done
+
+# Docker's tests with the Docker, containerd and runc of ENGINE_SUITES, or with the programs in DOCKER_DIR (as root).
 test-new-docker: dev
-	@tools/debian-packages.sh --for-tests >/dev/null
-	@folder="$(DOCKER_DIR)" && folder="$${folder:-$$(tools/new-docker.sh build/new-docker)}" && \
-	  DOCKER_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/external/containers/test_docker*.py tests/external/containers/new_docker.py $(PYTEST_ARGS)
+	@$(call with_new_engine,docker,DOCKER_DIR,test_docker*.py new_docker.py)
+
+# Podman's tests with the Podman, Netavark, crun and runc of ENGINE_SUITES, or with the programs in PODMAN_DIR (as root).
+test-new-podman: dev
+	@$(call with_new_engine,podman,PODMAN_DIR,test_podman*.py)
 
 $(INSTALLED)-kubernetes: $(INSTALLED) | core
 	@$(VENV_PYTHON) -m pip install --quiet --disable-pip-version-check --constraint requirements-dev.txt --editable '.[kubernetes]'

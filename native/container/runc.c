@@ -84,16 +84,28 @@ static const char *option(const char *name, int *at)
     return !arg[length] && *at + 1 < arg_count ? args[++*at] : NULL;
 }
 
+/* Return whether this word is a command of runc or crun. */
+static bool is_command(const char *word)
+{
+    static const char *const commands[] = {"checkpoint", "create", "delete", "events", "exec",  "features",
+                                           "kill",       "list",   "mounts", "pause",  "ps",    "restore",
+                                           "resume",     "run",    "spec",   "start",  "state", "update"};
+    for (size_t i = 0; i < sizeof commands / sizeof *commands; i++)
+        if (!strcmp(word, commands[i]))
+            return true;
+    return false;
+}
+
+/* Skip the global options. Any of them may have a value, as crun's `--cgroup-manager disabled` does. */
 static void find_command(void)
 {
     int *at = &command_at;
-    for (*at = 1; *at < arg_count && args[*at][0] == '-'; ++*at) {
+    for (*at = 1; *at < arg_count && !is_command(args[*at]); ++*at) {
         const char *path = option("--log", at);
         if (path)
             log_path = path;
         else
-            (void)(option("--log-format", at) || option("--root", at) || option("--criu", at) ||
-                   option("--rootless", at));
+            (void)option("--root", at); /* a folder may be named like a command */
     }
 }
 

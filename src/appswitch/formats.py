@@ -19,6 +19,7 @@ Files that outlive a switch:
     links to state homes     after 0.4.0                 control/state_homes.py
     compose.json             after 0.4.0   COMPOSE_FILE  features/containers/supervisor/local_services.py
     an application's sandbox after 0.4.0   SANDBOX_FILE  features/apps/sandbox/store.py
+    labels from an image     after 0.4.0   LABELS_FILE   features/containers/engines/saved_labels.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
 
@@ -76,6 +77,8 @@ RESERVATIONS_FILE = 1
 SANDBOX_FILE = 1
 #: Written after 0.4.0. Earlier releases do not read the file.
 COMPOSE_FILE = 1
+#: Written after 0.4.0. For a container that an earlier release has started, the switch writes it when it takes over.
+LABELS_FILE = 1
 
 #: The format of the keeper's documents, and of everything in the run directory that outlives a process: the table,
 #: `state/`, `stats/`, and the connections in listeners' queues. Increment it when the previous version could not read

@@ -52,7 +52,7 @@ class Machine:
         self.folder.chmod(0o755)
         self.cgroup = f"/{self.folder.name}"
         self.run_dir = self.folder / "run"
-        path = ":".join(filter(None, (os.environ.get("DOCKER_DIR"), PATH)))
+        path = ":".join(filter(None, (os.environ.get("DOCKER_DIR"), os.environ.get("PODMAN_DIR"), PATH)))
         self._env = {"PATH": path, "HOME": str(self.folder), "APPSWITCH_RUN_DIR": str(self.run_dir), "LANG": "C.UTF-8"}
         line = [*enter, "unshare", "--mount-proc", "--pid", "--kill-child", "bash", "-c", _FIRST_PROCESS]
         self._holder = subprocess.Popen(

@@ -30,7 +30,7 @@ def test_labels_with_the_containerd_image_store(engines: None) -> None:
         docker.sh(f"docker load -i {images.write(docker.folder, 'localhost/claims:1', Labels=claims)}")
         assert "the image has the label appswitch.tag.group" in docker.refusal(f"{RUN} localhost/claims:1 true")
         serve = "--label appswitch.tag.group=1 --restart always --stop-signal KILL localhost/claims:1 httpd -f"
-        docker.sh(f"touch empty; {RUN} -d --name own -l {mark}=2 {serve}")
+        docker.sh(f"touch empty; docker network create shop; {RUN} -d --name own --network shop -l {mark}=2 {serve}")
         mounts = " ".join(f"-v $PWD/empty:/etc/{name}" for name in ("hostname", "hosts", "resolv.conf"))
         docker.sh(f"{RUN} -d --name claims {mounts} {serve}")
         for restart in (True, False):  # at boot there is no API
@@ -40,3 +40,12 @@ def test_labels_with_the_containerd_image_store(engines: None) -> None:
                 dockerd.stop(docker)
                 docker.wait_service("claims", 0)
                 dockerd.start(docker)
+        # This store drops an image whose tag moves, even while containers run. Removing another collects the garbage.
+        image = docker.sh("docker inspect -f {{.Image}} own").removeprefix("sha256:")
+        for name in ("localhost/claims:1", "localhost/other:1"):
+            docker.sh(f"tar c empty | docker import - {name}")
+        docker.sh(f"docker rmi localhost/other:1; docker rmi -f {image} || true")
+        docker.until(f"! test -e /run/containerd-data/io.containerd.content.v1.content/blobs/sha256/{image}")
+        docker.sh("docker restart own claims")
+        assert "group=1" in docker.wait_service("claims")[0]["tags"]
+        docker.wait_service("store.shop")

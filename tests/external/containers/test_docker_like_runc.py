@@ -62,6 +62,14 @@ def test_a_privileged_exec_is_warned(docker: Machine) -> None:
     assert said.startswith("appswitch: warning: this exec may set firewall rules")
 
 
+def test_port_53_of_a_neighbour_is_closed_unless_it_listens(docker: Machine) -> None:
+    docker.sh(f"{RUN} -d --network front --name dns {HTTPD} -p 53")
+    docker.wait_service("dns")
+    probe = "docker exec {} /usr/bin/bash -c '</dev/tcp/{}/53'"
+    assert "Connection refused" in docker.refusal(probe.format("dns", "web"))
+    docker.sh(probe.format("web", "dns") + "; docker rm -f dns")
+
+
 def test_it_serves_after_its_stop_signal(docker: Machine) -> None:
     docker.sh("docker kill -s TERM web")
     assert docker.sh(f"{RUN} --rm --network front {BOX} wget -qO- http://web/") == "hello"

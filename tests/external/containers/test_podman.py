@@ -4,34 +4,18 @@ from collections.abc import Iterator
 
 import pytest
 
-from external.containers import crun, images, learned
+from external.containers import crun, images, learned, podman
 from external.containers.dockerd import HTTPD
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
 GROUP = "--annotation appswitch.tag.group"
-_SETTINGS = """
-[containers]
-default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
-log_driver = "k8s-file"
-default_sysctls = []
-[engine]
-cgroup_manager = "cgroupfs"
-events_logger = "none"
-runtime = "runc"
-"""
-_STORAGE = '[storage]\ndriver = "vfs"\ngraphroot = "/run/podman-data"\nrunroot = "/run/podman-run"\n'
 
 
 @pytest.fixture(scope="module")
 def run(machine: Machine) -> str:
     """The command that runs a container; `web` runs already."""
-    (machine.folder / "containers.conf").write_text(_SETTINGS)
-    (machine.folder / "storage.conf").write_text(_STORAGE)
-    machine.sh("cp containers.conf storage.conf /etc/containers")
-    machine.install("podman")
-    machine.sh(f"podman load -i {images.write(machine.folder)}")
-    command = f"podman run --pull never --cgroup-parent {machine.cgroup} -v /usr:/usr:ro --runtime appswitch"
+    command = podman.set_up(machine)
     machine.sh(f"{command} -d --name web -p 8080:80 {GROUP}=1 --annotation appswitch.ports=80 {HTTPD}")
     machine.wait_service("web")
     return command
@@ -75,7 +59,10 @@ def test_an_images_annotations_give_no_identity_and_bypass_nothing(machine: Mach
     path = images.write(machine.folder, "localhost/claims:1", claims, WorkingDir="/www")
     machine.sh(f"podman pull oci-archive:{path}")
     get = "localhost/claims:1 wget -qO- http://web/"
-    assert "an image may not choose its identity" in machine.refusal(f"{run} --rm {get}")
+    machine.sh(f"{run.replace(' run ', ' create ')} --name claims {get}")
+    is_inherited = "appswitch" in machine.sh("podman container inspect -f {{.Config.Annotations}} claims")  # before 5
+    expected = "an image may not choose its identity" if is_inherited else "Permission denied"
+    assert expected in machine.refusal("podman start -a claims")
     assert "Permission denied" in machine.sh(f"{run} --rm {GROUP}= {get}", 1)
 
 
@@ -120,6 +107,20 @@ def test_networks_and_compose_projects(machine: Machine, run: str) -> None:
     assert learned.facts(machine, "inner", engine="podman")["internal"]
 
 
+def test_a_container_without_keys_has_its_engines_device_address_and_resolver(machine: Machine, run: str) -> None:
+    machine.sh("podman network create --subnet 10.89.7.0/24 shop")
+    look = "ip -o link | cut -d: -f2 | cut -d@ -f1; hostname -i; cat /etc/resolv.conf"
+    options = f"--rm --network shop --ip 10.89.7.7 {BOX} sh -c '{look}'"
+    seen = machine.sh(f"{run} {options}")
+    assert seen == machine.sh(f"{run} --runtime runc {options}")
+    assert {"eth0", "10.89.7.7"} <= set(seen.split())
+
+
+def test_a_container_starts_after_its_last_network_was_disconnected(machine: Machine, run: str) -> None:
+    machine.sh(f"{run.replace(' run ', ' create ')} --name alone {BOX} echo started")
+    assert machine.sh("podman network disconnect podman alone; podman start -a alone") == "started"
+
+
 @pytest.fixture
 def _with_crun(machine: Machine, run: str) -> Iterator[None]:
     crun.install(machine, "podman")
@@ -134,9 +135,8 @@ def test_crun(machine: Machine, run: str) -> None:
     )
     machine.wait_service("light")
     assert machine.sh("podman exec light wget -qO- http://web/") == "hello"
-    assert machine.sh("podman exec light probe rights 0") == machine.sh(
-        f"{run} --runtime crun --rm {BOX} probe rights 0"
-    )
+    machine.sh(f"{run} --runtime crun -d --name native {BOX}")
+    assert machine.sh("podman exec light probe rights 0") == machine.sh("podman exec native probe rights 0")
     assert machine.sh(f"{run} --rm --preserve-fds 1 {BOX} sh -c 'cat <&3' 3<<<passed") == "passed"
     assert machine.sh("podman exec --preserve-fds 1 light sh -c 'cat <&3' 3<<<passed") == "passed"
     assert machine.sh("podman stop -t 80 light; podman wait light").split() == ["light", "7"]
@@ -147,7 +147,8 @@ def test_the_administrators_rules_hold_between_neighbours_but_podmans_own_change
 ) -> None:
     machine.sh(f"{run} -d --name neighbour {GROUP}=1 {BOX}")
     assert "no rule of its engine" in machine.sh("appswitch inspect neighbour")
-    rule = "CNI-ADMIN -p tcp --dport 80 -j REJECT"
+    has_cni = machine.sh("podman info -f {{.Host.NetworkBackend}}") == "cni"
+    rule = f"{'CNI-ADMIN' if has_cni else 'FORWARD'} -p tcp --dport 80 -j REJECT"
     machine.sh(f"sysctl -qw net.bridge.bridge-nf-call-iptables=1; iptables -I {rule}")
     machine.until('appswitch inspect neighbour | grep "host\'s firewall"')
     assert "refused" in machine.refusal("podman exec neighbour wget -qO- http://web/")
@@ -159,3 +160,14 @@ def test_a_service_that_was_only_created_is_recorded_for_this_host(machine: Mach
     labels = "-l io.podman.compose.config-hash=1 -l com.docker.compose.project=shop -l com.docker.compose.service"
     machine.sh(f"{run.replace(' run ', ' create ')} {labels}=db {BOX}; {run} --rm {labels}=app {BOX} true")
     assert machine.sh("appswitch container forget db.shop").startswith("db.shop may now lead")
+
+
+@pytest.mark.usefixtures("_with_crun")
+def test_without_control_groups(machine: Machine, run: str) -> None:
+    (machine.folder / "nocgroup.conf").write_text('[engine]\nruntime_supports_nocgroup = ["crun", "appswitch"]\n')
+    machine.sh("cp nocgroup.conf /etc/containers/containers.conf.d")
+    without = run.replace(f"--cgroup-parent {machine.cgroup}", "--cgroups=disabled")
+    machine.sh(f"{without} -d --name free {GROUP}=1 {HTTPD}")
+    machine.wait_service("free")
+    assert machine.sh("podman exec free wget -qO- http://web/") == "hello"
+    machine.sh("podman rm -f -t 0 free")

@@ -52,11 +52,11 @@ def test_ambiguous_or_unknown_input_is_refused(facts: Facts, sentence: str) -> N
     ],
 )
 def test_an_image_cannot_hide_a_label_by_json_that_go_reads_otherwise(tmp_path: Path, image: str, value: str) -> None:
-    container = {"Name": "/a", "Driver": "vfs", "Image": "sha256:1", "NetworkSettings": {}}
+    container = {"Name": "/a", "Driver": "vfs", "Image": "sha256:1", "NetworkSettings": {"Networks": None}}
     files = {
         "image/vfs/imagedb/content/sha256/1": image.replace("KEY", GROUP),
         "containers/id/config.v2.json": json.dumps(container | {"Config": {"Labels": {GROUP: value}}}),
-        "containers/id/hostconfig.json": '{"NetworkMode": "default"}',
+        "containers/id/hostconfig.json": '{"NetworkMode": "default", "PortBindings": {}}',
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from appswitch.features.containers.engines import bolt, detection
+from appswitch.features.containers.engines import bolt, detection, docker, podman
 from appswitch.features.containers.engines import networks as engine_networks
 from appswitch.features.containers.engines.docker import DockerNetwork
 from appswitch.features.containers.engines.facts import Facts
@@ -28,11 +28,21 @@ def write(folder: Path, files: dict[str, Any]) -> None:
         (folder / name).write_text(content if isinstance(content, str) else json.dumps(content))
 
 
-def docker_facts(folder: Path, image: str, labels: dict[str, str]) -> Facts:
-    container = {"Name": "/a", "Driver": "vfs", "Image": image, "NetworkSettings": {}, "Config": {"Labels": labels}}
-    write(folder / "containers/id", {"config.v2.json": container, "hostconfig.json": {"NetworkMode": "default"}})
-    (folder / "work").symlink_to(folder / "task/moby/id")
+def docker_facts(folder: Path, image: str, labels: dict[str, str], **changes: Any) -> Facts:
+    container = {"Name": "/a", "Driver": "vfs", "Image": image, "NetworkSettings": {"Networks": {"bridge": {}}}}
+    container |= {"Config": {"Labels": labels}} | changes
+    host_config = {"NetworkMode": container.pop("NetworkMode", "default"), "PortBindings": {}}
+    write(folder / "containers/id", {"config.v2.json": container, "hostconfig.json": host_config})
+    if not (folder / "work").is_symlink():
+        (folder / "work").symlink_to(folder / "task/moby/id")
     return detection.facts("id", folder, {"mounts": [spec.file_mount(f"{folder}/containers/id/hosts", "/etc/hosts")]})
+
+
+def podman_facts(folder: Path, record: dict[str, Any]) -> Facts:
+    write(folder, {"vfs-containers/containers.json": [{"id": "id", "names": ["web"]}]})
+    with closing(sqlite3.connect(folder / "db.sql")) as database, database:
+        database.execute("CREATE TABLE ContainerConfig AS SELECT 'id' AS ID, ? AS JSON", [json.dumps(record)])
+    return detection.facts("id", folder / "vfs-containers/id/userdata", {})
 
 
 @pytest.mark.parametrize(
@@ -98,8 +108,8 @@ def test_annotations_make_a_pod_only_in_the_kubelets_namespace() -> None:
     found = detection.facts("id", Path("/run/k8s.io/id"), member)
     assert (found.owner, found.engine, found.pod_uid) == ("pod kube-system/dns", "cri", "7")
     assert detection.facts("id", Path("/run/k8s.io/id"), engine_namespace) is None
-    for config in (member, engine_namespace):
-        found = detection.facts("id", Path("/run/default/id"), config)
+    for bundle, config in (("/run/default/id", member), ("/run/k8s.io/id", {})):
+        found = detection.facts("id", Path(bundle), config)
         assert (found.name, found.owner, found.engine) == ("id", "", "")
 
 
@@ -114,11 +124,106 @@ def test_podmans_labels_come_from_sqlite_or_the_container_is_refused(tmp_path: P
     bundle = tmp_path / "vfs-containers/id/userdata"
     with pytest.raises(Refusal, match="labels cannot be read"):
         detection.facts("id", bundle, {})
-    config = {"labels": {GROUP: "1"}, "newPortMappings": [{"container_port": 80, "range": 2, "protocol": "udp"}]}
-    with closing(sqlite3.connect(tmp_path / "db.sql")) as database, database:
-        database.execute("CREATE TABLE ContainerConfig AS SELECT 'id' AS ID, ? AS JSON", [json.dumps(config)])
-    found = detection.facts("id", bundle, {})
+    ports = [{"container_port": 80, "range": 2, "protocol": "udp"}]
+    found = podman_facts(tmp_path, {"createNetNS": True, "labels": {GROUP: "1"}, "newPortMappings": ports})
     assert (found.labels, found.published) == ({GROUP: "1"}, ["80/udp", "81/udp"])
+
+
+@pytest.mark.parametrize("record", [{"newNetworks": {"shop": {}}}, {"orderedNetworks": [{"name": "shop"}]}])
+def test_the_networks_of_podman_5_and_6(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, record: dict) -> None:
+    monkeypatch.setattr(podman, "_NETAVARK", tmp_path)
+    write(tmp_path, {"shop.json": {"name": "shop", "internal": True, "dns_enabled": True}})
+    found = podman_facts(tmp_path, {"createNetNS": True, "networkMode": "bridge"} | record)
+    assert (found.has_network, found.engine_dns, found.internal, found.is_disconnected) == (True, True, True, False)
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        {},
+        {"createNetNS": True, "networkMode": "bridge", "futureNetworks": ["podman"]},
+        {"createNetNS": True, "orderedNetworks": ["podman"]},
+        {"createNetNS": True, "newNetworks": [{"name": "podman"}]},
+        {"createNetNS": True, "orderedNetworks": [{"name": "future"}]},
+        {"createNetNS": False, "netNsCtr": "absent"},
+    ],
+)
+def test_an_unknown_format_of_podmans_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, record: dict) -> None:
+    monkeypatch.setattr(podman, "_NETAVARK", tmp_path)
+    write(tmp_path, {"future.json": {"network": {"name": "future"}}})
+    with pytest.raises(Refusal, match=r"version of Podman .* upgrade AppSwitch"):
+        engine_networks.describe(podman_facts(tmp_path, record), 0, [ADDRESS])
+
+
+@pytest.mark.parametrize("record", [{"createNetNS": False}, {"createNetNS": True, "networkMode": "slirp4netns:mtu=9"}])
+def test_podman_need_not_list_a_network_that_it_does_not_manage(tmp_path: Path, record: dict) -> None:
+    assert engine_networks.describe(podman_facts(tmp_path, record), 0, [ADDRESS]) == [ADDRESS]
+
+
+@pytest.mark.parametrize(
+    ("changes", "cause"),
+    [
+        ({"NetworkSettings": {"Endpoints": {"bridge": {}}}}, "'Networks' is missing"),
+        ({"NetworkSettings": {"Networks": ["bridge"]}}, "'list' object"),
+        ({"NetworkSettings": {"Networks": None}}, "lists no network"),
+        ({"Config": {}}, "'Labels' is missing"),
+        ({}, "neither its API nor its database"),
+    ],
+)
+def test_an_unknown_format_of_dockers_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, changes: dict, cause: str
+) -> None:
+    monkeypatch.setattr(docker, "SOCKET", str(tmp_path / "absent.sock"))
+    with pytest.raises(Refusal, match=f"version of Docker .*{cause}"):
+        engine_networks.describe(docker_facts(tmp_path, "sha256:1", {}, **changes), 0, [ADDRESS])
+
+
+@pytest.mark.parametrize(
+    ("bundle", "annotations", "engine"),
+    [
+        ("/run/k8s.io/id", {"io.kubernetes.cri.v2.name": "main"}, "containerd"),
+        ("/run/k8s.io/id", {CRI + "container-name": "main"}, "containerd"),
+        ("/run/elsewhere/id", {CRI + "container-type": "container"}, "containerd"),
+        ("/run/elsewhere/id", {"io.container.manager": "libpod"}, "Podman"),
+    ],
+)
+def test_unknown_annotations_or_folders_are_refused(bundle: str, annotations: dict, engine: str) -> None:
+    with pytest.raises(Refusal, match=f"version of {engine} "):
+        detection.facts("id", Path(bundle), {"annotations": annotations})
+
+
+def test_docker_may_name_the_container_whose_network_is_joined(tmp_path: Path) -> None:
+    owner = {"Name": "/later", "Config": {}, "NetworkSettings": {"Networks": {"host": {}}}}
+    host_config = {"NetworkMode": "host", "PortBindings": {"80/tcp": []}}
+    write(tmp_path / "containers/other", {"config.v2.json": owner, "hostconfig.json": host_config})
+    assert docker_facts(tmp_path, "sha256:1", {}, NetworkMode="container:later").published == ["80/tcp"]
+
+
+def test_an_images_labels_are_remembered_after_it_is_deleted(tmp_path: Path) -> None:
+    image, labels = "image/vfs/imagedb/content/sha256/1", {GROUP: "admin", "appswitch.name": "mine"}
+    write(tmp_path, {image: {"config": {"Labels": {GROUP: "admin"}}}})
+    assert docker_facts(tmp_path, "sha256:1", labels).image_labels == {GROUP: "admin"}
+    write(tmp_path, {image: {}})  # as when one platform is removed
+    assert docker_facts(tmp_path, "sha256:1", labels).image_labels == {GROUP: "admin"}
+    (tmp_path / image).unlink()
+    with pytest.raises(Refusal, match="the image has the label"):
+        decide(docker_facts(tmp_path, "sha256:1", labels))
+    for damaged in ("{", {"version": 2, "labels": {}}, {"version": 1, "labels": []}):
+        write(tmp_path, {"containers/id/appswitch.image-labels.json": damaged})
+        assert docker_facts(tmp_path, "sha256:1", labels).image_labels is None
+
+
+def test_the_images_own_digest_proves_compose_without_the_image(tmp_path: Path) -> None:
+    labels = {COMPOSE + "project": "shop", COMPOSE + "service": "db", COMPOSE + "image": "sha256:1"}
+    assert docker_facts(tmp_path, "sha256:1", labels).project == "shop"
+    assert docker_facts(tmp_path, "sha256:2", labels, ImageManifest={"digest": "sha256:1"}).project == "shop"
+    with pytest.raises(Refusal, match="may be the image's"):
+        docker_facts(tmp_path, "sha256:2", labels)
+
+
+def test_any_global_option_may_have_a_value() -> None:
+    line = "--cgroup-manager disabled --root start --log-level debug create --bundle /b id"
+    assert runc.parse(line.split())[:4] == ("create", "id", "start", "/b")
 
 
 @pytest.mark.parametrize("data", [b"", bytes(8192), b"\xff" * 8192], ids=["empty", "zeros", "ones"])

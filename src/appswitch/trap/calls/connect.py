@@ -28,7 +28,17 @@ from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack, un
 from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.resolve import resolve, source_address, vip_and_destination
-from appswitch.model.routing.results import ByGateway, ByProxy, Decision, Deny, DirectFirst, GoOutside, Reach, Refuse
+from appswitch.model.routing.results import (
+    ByEngine,
+    ByGateway,
+    ByProxy,
+    Decision,
+    Deny,
+    DirectFirst,
+    GoOutside,
+    Reach,
+    Refuse,
+)
 from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.model.telemetry.flow import NO_LISTENER
 from appswitch.peer import handoff
@@ -101,7 +111,7 @@ def _start(attempt: Attempt, raw: bytes, retry: Handler) -> None:
 
 def _route(attempt: Attempt, destination: bytes, port: int) -> None:
     """Decide where the connection goes, and execute that. A Kubernetes ClusterIP starts at a random endpoint."""
-    if port == DNS_PORT and not _is_own_dns_server(attempt, destination):
+    if port == DNS_PORT and not (_is_own_dns_server(attempt, destination) or _has_no_dns_server(attempt, destination)):
         _connect_to_resolver(attempt, destination, port)
         return
     decision = attempt.worker.decide(attempt.program, destination, port)
@@ -313,6 +323,20 @@ def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
         return False
     own = attempt.worker.table.engine_namespaces.of(container)  # has its addresses on the engine's networks
     return is_loopback(destination) or (own is not None and own.attachment(destination) is not None)
+
+
+def _has_no_dns_server(attempt: Attempt, destination: bytes) -> bool:
+    """Return whether a container asks a neighbour at which nothing listens, so that the connection must fail.
+
+    A container with an allow list always gets the relay, because a server outside AppSwitch may share that address.
+    """
+    container = attempt.program.container
+    if container is None or not container.has_engine_names or attempt.program.options.egress_allow:
+        return False
+    if unpack(destination) in container.resolvers:
+        return False
+    decision = attempt.worker.decide(attempt.program, destination, DNS_PORT)
+    return isinstance(decision, ByEngine) and decision.no_listener
 
 
 def _connect_to_resolver(attempt: Attempt, destination: bytes, port: int) -> None:

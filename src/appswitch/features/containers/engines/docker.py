@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from appswitch.features.containers.engines import bolt, images
+from appswitch.features.containers.engines import bolt, images, saved_labels
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime import spec
 from appswitch.features.containers.runtime.spec import Document
@@ -63,17 +63,18 @@ def folder_of(container: str, config: Document) -> Path | None:
 def facts(folder: Path, bundle: Path, annotations: Document) -> Facts:
     """Return the facts of the container in this folder. Raises Refusal if it publishes a port that cannot be opened."""
     container, host_config = _read_configs(folder)
-    labels = container["Config"].get("Labels") or {}
+    labels = container["Config"]["Labels"] or {}
     # Networks and published ports belong to the container whose network it joins, if any.
     owner, owner_host_config = _network_owner(folder)
     exposed = owner["Config"].get("ExposedPorts") if owner_host_config.get("PublishAllPorts") else None
-    attached = set(owner["NetworkSettings"].get("Networks") or ())
+    attached = set((owner["NetworkSettings"]["Networks"] or {}).keys())
+    manifest = container.get("ImageManifest") or {}
     return Facts(
         container["Name"].lstrip("/"),
         annotations,
         labels,
-        _image_labels(folder.parents[1], bundle, container, labels),
-        published=[*(owner_host_config.get("PortBindings") or ()), *(exposed or ())],
+        _image_labels(folder, bundle, container, labels),
+        published=[*(owner_host_config["PortBindings"] or ()), *(exposed or ())],
         expose=_exposures(host_config.get("PortBindings") or {}) if host_config["NetworkMode"] == "none" else (),
         internal=_is_internal(folder, attached),
         folder=str(folder),
@@ -85,6 +86,8 @@ def facts(folder: Path, bundle: Path, annotations: Document) -> Facts:
         upstreams=owner_host_config.get("Dns") or _daemon_setting("dns"),
         extra_hosts=[entry.split(":", 1) for entry in owner_host_config.get("ExtraHosts") or () if ":" in entry],
         names=list(_names(folder, owner)),
+        is_disconnected=not attached and owner_host_config["NetworkMode"] not in ("host", "none"),
+        image_digests=[digest for digest in (container["Image"], manifest.get("digest")) if digest],
     )
 
 
@@ -124,13 +127,35 @@ def _network_owner(folder: Path) -> tuple[Document, Document]:
     """Like `_read_configs`, but for the container that owns the network namespace (--network container:NAME)."""
     container, host_config = _read_configs(folder)
     kind, _, other = host_config["NetworkMode"].partition(":")
+    if kind != "container":
+        return container, host_config
     # Docker has replaced the name by the ID, unless the other container was created later.
-    if kind == "container" and (folder.parent / other / _CONFIG).exists():
-        return _network_owner(folder.parent / other)
-    return container, host_config
+    is_id = (folder.parent / other / _CONFIG).exists()
+    return _network_owner(folder.parent / other if is_id else _folder_named(folder.parent, other))
 
 
-def _image_labels(data_root: Path, bundle: Path, container: Document, labels: Document) -> Document | None:
+def _folder_named(containers: Path, name: str) -> Path:
+    """Return the folder of the container with this name. Raises ValueError if there is none."""
+    for path in containers.glob(f"*/{_CONFIG}"):
+        with suppress(FileNotFoundError):  # that container has just been removed
+            if json.loads(path.read_bytes())["Name"].lstrip("/") == name.lstrip("/"):
+                return path.parent
+    raise ValueError(f"it joins the network of {name}, which was not found")
+
+
+def _image_labels(folder: Path, bundle: Path, container: Document, labels: Document) -> Document | None:
+    """Return the container's labels that its image has too, or None if the image could never be read."""
+    if not labels:
+        return {}
+    # The saved answer comes first, because a part of the image, such as one platform, may have been removed since.
+    if (saved := saved_labels.load(folder)) is not None:
+        return saved
+    if (found := _read_image_labels(folder.parents[1], bundle, container, labels)) is not None:
+        saved_labels.save(folder, found)
+    return found
+
+
+def _read_image_labels(data_root: Path, bundle: Path, container: Document, labels: Document) -> Document | None:
     """Return the container's labels that its image has too, or None if the image cannot be read."""
     image_database = data_root / "image" / container["Driver"] / "imagedb/content"
     if (config := image_database / container["Image"].replace(":", "/")).exists():  # the classic image store

@@ -48,3 +48,7 @@ class Facts:
     extra_hosts: Sequence[Sequence[str]] = ()
     #: Each network and name by which the engine's DNS server knows it. The network "" stands for all.
     names: Sequence[Sequence[str]] = ()
+    #: True if Docker or Podman manages its networks, but lists none. It must then have no address.
+    is_disconnected: bool = False
+    #: The digests of its image. A label with one of these values cannot come from that image.
+    image_digests: Sequence[str] = ()

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from appswitch.features.containers.engines import docker, podman
+from appswitch.features.containers.engines import docker, podman, unknown_format
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.network import netlink
@@ -60,11 +60,19 @@ class _Link(NamedTuple):
 
 
 def describe(facts: Facts, pid: int, attachments: Sequence[Attachment]) -> list[Attachment]:
-    """Return the attachments with their networks filled in. This is called when the container with this pid starts."""
+    """Return the attachments with their networks filled in. This is called when the container with this pid starts.
+
+    Raises Refusal if the container has addresses that the engine's files, as we have read them, do not account for.
+    """
     if facts.engine == "cri" or not attachments:  # a Kubernetes pod's network spans all nodes
         return [each._replace(routed=True) for each in attachments]
+    if facts.is_disconnected:
+        cause = f"it has the address {attachments[0].address}, but its record lists no network"
+        raise unknown_format.refusal(facts.engine, cause)
     if facts.engine == "docker":
         if not (networks := docker.networks(Path(facts.folder))):
+            if facts.has_network:
+                raise unknown_format.refusal("docker", "neither its API nor its database lists the networks")
             return list(attachments)
         # If no subnet matches, another tool (such as Nomad) has connected the container.
         subnets = [subnet for network in networks for subnet in network.subnets]

@@ -11,7 +11,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import NamedTuple
 
-from appswitch.features.containers.engines import bolt, images
+from appswitch.features.containers.engines import bolt, images, unknown_format
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime import options
 from appswitch.features.containers.runtime.spec import Document
@@ -59,16 +59,18 @@ def facts(container: str, store: Path, annotations: Document) -> Facts:
         if annotations.get("io.container.manager") == "cri-o":  # CRI-O has the same storage, but no database
             return basic_facts
         raise Refusal(
-            f"the container's labels cannot be read, because Podman's database is not in {store.parent} or Python "
-            "lacks sqlite3: remove static_dir from containers.conf, or run the container with runc"
+            f"the container's labels cannot be read, because {store.parent} has no database of Podman's in a known "
+            "format, or Python lacks sqlite3: remove static_dir from containers.conf, upgrade AppSwitch, or run the "
+            "container with runc"
         )
     labels = config.get("labels") or {}
     # containers-storage names a file by its key in base64.
     image_config = image / ("=" + base64.b64encode(f"sha256:{image.name}".encode()).decode())
     # Networks and published ports belong to the container whose network it joins, if any.
-    network_owner = (_read_config(store.parent, config["netNsCtr"]) or {}) if config.get("netNsCtr") else config
-    names, known = network_owner.get("newNetworks") or (), {network.name: network for network in networks()}
-    attached = [known.get(name, PodmanNetwork(name, "")) for name in names]
+    network_owner = _network_owner(store.parent, config)
+    attached = _attached_networks(network_owner)
+    # With slirp4netns or pasta, a container has addresses but none of Podman's networks.
+    is_user_mode = network_owner.get("networkMode", "").partition(":")[0] in ("slirp4netns", "pasta")
     return replace(
         basic_facts,
         labels=labels,
@@ -80,7 +82,28 @@ def facts(container: str, store: Path, annotations: Document) -> Facts:
         internal=bool(attached) and all(network.internal for network in attached),
         engine_dns=any(network.dns for network in attached),
         has_network=bool(attached),
+        is_disconnected=network_owner["createNetNS"] and not attached and not is_user_mode,
     )
+
+
+def _network_owner(root: Path, config: Document) -> Document:
+    """Return the record of the container that owns this one's network namespace. Raises ValueError."""
+    if not (other := config.get("netNsCtr")):
+        return config
+    if (other_config := _read_config(root, other)) is None:
+        raise ValueError(f"it joins the network of {other[:12]}, which was not found")
+    return _network_owner(root, other_config)
+
+
+def _attached_networks(config: Document) -> list[PodmanNetwork]:
+    """Return the networks in a container's record. Raises Refusal if the file of one has an unknown format."""
+    # Podman 6 writes a list, and earlier versions a table by name.
+    names = [each["name"] for each in config.get("orderedNetworks") or ()] or (config.get("newNetworks") or {}).keys()
+    known = {network.name: network for network in networks()}
+    for name in names:
+        if name not in known and (path := _NETAVARK / f"{name}.json").exists():
+            raise unknown_format.refusal("podman", f"{path} cannot be read")
+    return [known.get(name, PodmanNetwork(name, "")) for name in names]
 
 
 def _check_annotations(manifest: Path, annotations: Document) -> None:
@@ -98,7 +121,7 @@ def _check_annotations(manifest: Path, annotations: Document) -> None:
 
 
 def _read_config(root: Path, container: str) -> Document | None:
-    """Read the container's record from Podman's database: BoltDB, or SQLite from version 4.8."""
+    """Read the container's record from Podman's database: BoltDB up to version 5, or SQLite from version 4.8."""
     with suppress(OSError, ValueError, KeyError):
         path = root / "libpod/bolt_state.db"
         config: Document = json.loads(bolt.read(path, "ctr", container)[b"config"])
@@ -154,7 +177,8 @@ def networks() -> list[PodmanNetwork]:
         with suppress(OSError, ValueError, LookupError, TypeError):
             file = json.loads(path.read_bytes())
             if path.suffix == ".json":
-                network = PodmanNetwork(file["name"], file["network_interface"], file["internal"], file["dns_enabled"])
+                device = file.get("network_interface", "")  # a macvlan network need not name one
+                network = PodmanNetwork(file["name"], device, file["internal"], file["dns_enabled"])
             else:
                 bridge, dns = file["plugins"][0], any(plugin["type"] == "dnsname" for plugin in file["plugins"])
                 network = PodmanNetwork(file["name"], bridge["bridge"], not bridge.get("isGateway"), dns)

@@ -64,7 +64,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: The version of the protocol with the two programs in native/container.
 VERSION = formats.CONTAINER_RUNTIME
-_NOTES_FILE = "appswitch.json"
+NOTES_FILE = "appswitch.json"
 #: Seconds between checks whether a container is drained, and extra seconds allowed beyond its drain time.
 _DRAIN_POLL_INTERVAL, _DRAIN_GRACE = 0.05, 2.0
 
@@ -140,7 +140,7 @@ class _RuntimeCall:
             return
         bundle, pid = runc.read_state(self._args, self._init.parent)
         config = self.config = json.loads((bundle / "config.json").read_bytes())
-        document = json.loads((bundle / _NOTES_FILE).read_bytes())
+        document = json.loads((bundle / NOTES_FILE).read_bytes())
         if document is None:  # `create` left this container to runc
             self._run_runc([])
         elif (notes := BundleNotes.of(document)).mode.native:
@@ -167,7 +167,7 @@ class _RuntimeCall:
         config = self.config = json.loads(original)
         if (facts := detection.facts(self._args.container, bundle, config)) is None:
             pod_files.keep_resolv_conf(bundle, config)
-            _write(bundle / _NOTES_FILE, None)
+            _write(bundle / NOTES_FILE, None)
             self._run_runc([])
             return
         if facts.engine == "cri":
@@ -185,7 +185,7 @@ class _RuntimeCall:
             check_request(container_options.request)
             notes, mounts = _own_files(notes, config, facts.folder or str(bundle))
             config, fds = spec.for_runc(config, first_fd, mounts), init.descriptors(self._init)
-        _write(bundle / _NOTES_FILE, notes.document())
+        _write(bundle / NOTES_FILE, notes.document())
         try:
             _write(path, config)
             self._run_runc(fds)

@@ -207,7 +207,10 @@ def _user_settings(facts: Facts) -> dict[str, str]:
         if not value or (maybe_from_image and key in settings):
             continue
         if facts.image_labels is None:
-            raise Refusal(f"the label {label} may be the image's, which cannot be read: give it with --annotation")
+            raise Refusal(
+                f"the label {label} may be the image's, which cannot be read: create the container again, or give "
+                "it with --annotation"
+            )
         if maybe_from_image:
             raise Refusal(
                 f"the image has the label {label}, and an image may not choose its identity: "

@@ -17,6 +17,8 @@ _OPTIONS_WITH_VALUE = {
     *("--log", "--log-format", "--root", "--criu", "--rootless", "--bundle", "--process", "--preserve-fds"),
     *("--console-socket", "--pid-file", "--pidfd-socket", "--cgroup"),
 }
+#: The commands for which the runtime asks the switch.
+_COMMANDS = ("create", "start", "exec", "kill")
 #: Seconds to wait for runc. This is less than the runtime wrapper waits for the switch.
 _STATE_TIMEOUT = 60
 
@@ -35,14 +37,15 @@ class CommandLine(NamedTuple):
 
 def parse(argv: Sequence[str]) -> CommandLine:
     """Parse the arguments after the program's name. Raises Refusal if they are not understood."""
-    options, positional, rest = {}, [], iter(argv)
+    positional: list[str] = []
+    options, rest = {}, iter(argv)
     for arg in rest:
         name, equals, value = arg.partition("=")
         name = _SHORT_OPTIONS.get(name, name)
         if name in _OPTIONS_WITH_VALUE:
             options[name] = value if equals else next(rest, "")
-        elif not arg.startswith("-"):
-            positional.append(arg)
+        elif not arg.startswith("-") and (positional or arg in _COMMANDS):
+            positional.append(arg)  # a word before the command is an option's value, as of crun's --cgroup-manager
     process, preserved = options.get("--process", ""), options.get("--preserve-fds", "0")
     signal = positional.pop() if positional[:1] == ["kill"] and len(positional) == 3 else ""
     if len(positional) != 2 or not preserved.isdecimal() or (positional[0] == "exec" and not process):

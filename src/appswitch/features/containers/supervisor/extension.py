@@ -46,6 +46,7 @@ class Containers(SupervisorExtension):
         if is_takeover:
             lost_containers.resume(self._context)
         lost_containers.restart_missed(self._context)
+        containers.save_image_labels(self._context)
 
     def admit(self, entry: ProgramEntry, client_uid: int) -> list[str]:
         return self.namespaces.complete(entry)
