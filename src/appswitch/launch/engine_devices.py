@@ -40,6 +40,8 @@ def update(
 def _add_device(requests: netlink.Requests, relay_device: int, original: Interface) -> int:
     """Create a device like the engine's, and return its index. Return `relay_device` if that is impossible."""
     existing = {interface.ifindex: interface for interface in ethernet.interfaces()}
+    if original.mac == existing[relay_device].mac:  # the network was reconnected, and a macvlan could not be set up
+        return relay_device
     try:
         requests.ask(
             ethernet.macvlan_message(

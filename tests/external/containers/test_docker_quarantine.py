@@ -102,3 +102,13 @@ def test_the_hosts_rules_hold_between_neighbours_until_they_are_removed(docker: 
     docker.sh(f"{tool} -D {rule}")
     wait_reason(docker, "app", "no rule")
     wait_reaches(docker, "app", "web")
+
+
+def test_a_reconnected_container_works_and_can_still_be_cut_off(docker: Machine) -> None:
+    """It gets the same MAC address on a device with another name."""
+    docker.sh(f"docker network disconnect front app; docker network connect --ip {APP} front app")
+    wait_reaches(docker, "app", WEB)
+    name = docker.until(f"docker exec app ip -o address | grep {APP}/").split()[1]
+    docker.sh("nsenter -n -t $(docker inspect -f {{.State.Pid}} app) ip link set " + f"{name} down")
+    wait_reason(docker, "app", "its link is down")
+    assert is_cut_off(docker, "app", WEB)

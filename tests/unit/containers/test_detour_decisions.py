@@ -147,3 +147,16 @@ def test_other_policy_apis_are_found_by_group_or_by_kind(aggregated: bool) -> No
 def test_bandwidth_annotations(key: str) -> None:
     item = {"metadata": {"namespace": "a", "uid": "1", "annotations": {f"kubernetes.io/{key}": "1M"}}, "spec": {}}
     assert pods.read_pod(item).has_bandwidth_limit == (key != "other")
+
+
+def test_no_virtual_ip_leads_to_a_neighbour_past_the_hosts_rules() -> None:
+    def on(network: str, id_: int, detour: str = "") -> EngineNamespace:
+        return EngineNamespace(id_, "", bytes(16), (), (Attachment(f"10.0.0.{id_}", 24, network),), detour=detour)
+
+    ruled, neighbour, v4, v6 = on("a", 1, detours.HOST_RULES), on("a", 2), pack("100.64.0.1"), pack("fd00::1")
+    assert detours.would_bypass(ruled, neighbour, v6, is_own_vip=False)
+    assert detours.would_bypass(ruled, neighbour, v4, is_own_vip=True)
+    assert not detours.would_bypass(ruled, neighbour, v4, is_own_vip=False)  # that takes a detour
+    assert not detours.would_bypass(ruled, ruled, v4, is_own_vip=True)
+    assert not detours.would_bypass(ruled, on("b", 2), v6, is_own_vip=False)
+    assert not detours.would_bypass(on("a", 1), neighbour, v6, is_own_vip=False)

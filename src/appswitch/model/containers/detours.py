@@ -39,6 +39,8 @@ EXPLANATIONS = {
 STRICT = frozenset({UNCOPIED_RULES, FIREWALL, LINK_DOWN, NETWORK_POLICY, OTHER_POLICY})
 #: With these, rules in the engine namespace may match the owner of a socket.
 FILTERED = frozenset({UNCOPIED_RULES, FIREWALL, NET_ADMIN})
+#: The causes that the supervisor finds in a container's namespaces and on the host.
+OF_NAMESPACES = frozenset({UNCOPIED_RULES, FIREWALL, LINK_DOWN, HOST_RULES, TRAFFIC_RULES})
 #: The causes that the node agent reports.
 OF_PODS = frozenset({NETWORK_POLICY, OTHER_POLICY, BANDWIDTH})
 

@@ -1,7 +1,7 @@
 """Keeps the service table's record of each *engine namespace*, which an engine made for a container or pod.
 
 When the engine connects or disconnects a network (an *attachment*), the record and the containers' tags follow. They
-also follow firewall rules, for which an engine namespace takes a *detour* over its engine's network. An
+also follow firewall rules and links, for which an engine namespace takes a *detour* over its engine's network. An
 engine namespace's ID is its namespace cookie, and `fds["engine"]` is a socket in it. A *plain* container has no
 appswitch.* label. With `engine_first`, a container uses the engine's DNS and sees the engine's address as its own. An
 *exec* is a program started inside a running container, and `entry.diags.queries` is a socket in a program's own
@@ -18,11 +18,11 @@ import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
+from typing import TYPE_CHECKING
 
 from appswitch.features.containers.runtime import network
-from appswitch.features.containers.supervisor import disconnect, outside_limits
-from appswitch.features.containers.supervisor.outside_limits import FoundLimits, OutsideLimits
+from appswitch.features.containers.supervisor import disconnect
 from appswitch.launch import engine_devices
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.isolation import other_namespace
@@ -40,6 +40,9 @@ from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.extension import ProgramControl
 from appswitch.table.store import Table
+
+if TYPE_CHECKING:
+    from appswitch.features.containers.supervisor.outside_limits import FoundLimits, OutsideLimits
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -60,9 +63,15 @@ class NamespaceTracker:
         #: For each engine namespace, the netlink socket that reports changes of its addresses, routes and devices.
         self._watches: dict[int, int] = {}
         self._pods: Mapping[str, PodFacts] = {}
-        self._limits = OutsideLimits(context.loop, context.run_dir.state, lambda id_: self._refresh([id_]))
         #: The networks of each engine namespace that takes a detour.
         self._detoured: dict[int, frozenset[str]] = {}
+
+    @cached_property
+    def _limits(self) -> OutsideLimits:
+        # Imported late, to save the memory of a switch without containers.
+        from appswitch.features.containers.supervisor.outside_limits import OutsideLimits
+
+        return OutsideLimits(self._context.loop, self._context.run_dir.state, lambda id_: self._refresh([id_]))
 
     def complete(self, entry: ProgramEntry) -> list[str]:
         """Add the engine's tags to a new container, and return warnings. Raises Refusal if they are invalid."""
@@ -241,7 +250,7 @@ class NamespaceTracker:
             container = before._replace(
                 attachments=namespace_changes.attachments(before.attachments, attachments, neighbours)
             )
-        container = namespace_changes.with_detour(container, outside_limits.CAUSES, limits.cause)
+        container = namespace_changes.with_detour(container, detours.OF_NAMESPACES, limits.cause)
         if limits.down_addresses != list(container.down_addresses):
             container = container._replace(down_addresses=limits.down_addresses)
         try:

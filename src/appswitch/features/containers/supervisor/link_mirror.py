@@ -18,7 +18,7 @@ from pathlib import Path
 from appswitch.features.containers.runtime import network
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.isolation import other_namespace
-from appswitch.linux.network import links, netlink, traffic_rules
+from appswitch.linux.network import ethernet, links, netlink, traffic_rules
 from appswitch.linux.network.netlink import RT_TABLE_MAIN, Message
 from appswitch.switch.loop import SupervisorLoop
 
@@ -62,13 +62,14 @@ class _ProgramLinks:
         self.emptied.update(self.saved.devices if changes is None else (index for index, up in changes if not up))
 
     def update(self) -> set[str]:
-        """Restore the devices that are up again, and return the names of those that are down. Raises OSError."""
+        """Restore the devices that are up again, and return the labels of those that are down. Raises OSError."""
         with other_namespace.of_socket(self.sock):
             devices = links.all_devices()
             current = {each.ifindex: links.settings(each.ifindex, _is_switchs) for each in devices if each.is_up}
             self.read_notifications()  # last, so that `current` is never taken from a device that was down meanwhile
             self.emptied.update(each.ifindex for each in devices if not each.is_up)
-            known = {each.ifindex: self.saved.devices.get(each.ifindex, []) for each in devices}
+            indexes = {each.ifindex for each in devices}
+            known = {index: messages for index, messages in self.saved.devices.items() if index in indexes}
             self.saved.replace(known | {index: each for index, each in current.items() if index not in self.emptied})
             devices = links.all_devices() if self.emptied else devices
             self.emptied &= {each.ifindex for each in devices}
@@ -76,7 +77,12 @@ class _ProgramLinks:
                 if messages := self.saved.devices.get(index):
                     links.restore([*messages, netlink.no_multicast_message(index)])
                 self.emptied.remove(index)
-        return {ALL_DEVICES if each.name == DEVICE else each.name for each in devices if not each.is_up}
+            if not self.emptied:
+                return set()
+            down = [each for each in ethernet.interfaces() if each.ifindex in self.emptied]
+        # A device that has no address and has never been up imitates nothing.
+        used = (each for each in down if each.addresses or each.ifindex in self.saved.devices)
+        return {label for each in used for label in ({ALL_DEVICES} if each.name == DEVICE else _labels(each))}
 
 
 class LinkMirror:
@@ -91,7 +97,7 @@ class LinkMirror:
         self._held_down: dict[int, _SavedSettings] = {}
 
     def bring_up(self, id_: int, engine_namespace: int, programs: Iterable[int]) -> set[str]:
-        """Restore the devices that are up again, and return the names of those that are down. Raises OSError."""
+        """Restore the devices that are up again, and return the labels of those that are down. Raises OSError."""
         watched = self._programs.setdefault(id_, {})
         current = {network.engine_namespace_of(fd): fd for fd in programs}
         self._close(watched, watched.keys() - current.keys())
@@ -103,20 +109,21 @@ class LinkMirror:
         held = self._held_down[id_]
         if held.devices:
             with other_namespace.of_socket(engine_namespace):
-                staying = {each.ifindex for each in links.all_devices() if down & {each.name, ALL_DEVICES}}
+                staying = _matching(down)
                 for index in held.devices.keys() - staying:
                     links.restore([netlink.link_message(index, up=True), *held.devices[index]])
             held.replace({index: messages for index, messages in held.devices.items() if index in staying})
         return down
 
-    def set_down(self, id_: int, engine_namespace: int, names: set[str]) -> None:
-        """Set down the engine's devices that `bring_up` has named. Raises OSError."""
-        if not names:
+    def set_down(self, id_: int, engine_namespace: int, labels: set[str]) -> None:
+        """Set down the engine's devices with the labels that `bring_up` has returned. Raises OSError."""
+        if not labels:
             return
         held = self._held_down[id_]
         with other_namespace.of_socket(engine_namespace):
+            matching = _matching(labels)
             for device in links.all_devices():
-                if device.is_up and names & {device.name, ALL_DEVICES}:
+                if device.is_up and device.ifindex in matching:
                     held.replace({device.ifindex: links.settings(device.ifindex)} | held.devices)
                     links.set_down(device)
 
@@ -141,6 +148,16 @@ class LinkMirror:
     def _on_notification(self, id_: int, program: _ProgramLinks, _events: int) -> None:
         program.read_notifications()
         self._on_change(id_)
+
+
+def _labels(device: ethernet.Interface) -> set[str]:
+    """Return a device's name and addresses. After a network was reconnected, its imitation may have another name."""
+    return {device.name, *(address for address, _ in device.addresses)}
+
+
+def _matching(labels: set[str]) -> set[int]:
+    """Return the indexes of the current namespace's devices that have one of these labels. Raises OSError."""
+    return {each.ifindex for each in ethernet.interfaces() if labels & {ALL_DEVICES, *_labels(each)}}
 
 
 def _is_switchs(header: tuple[int, ...], fields: dict[int, bytes]) -> bool:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 from contextlib import closing
 from pathlib import Path
 
@@ -34,7 +35,7 @@ class LocalServices:
         self._context = context
         self._path = sibling_path(membership_path, "compose")
         #: The most recently reported name comes last.
-        self._names = load(self._path)
+        self._names = load(self._path) if os.geteuid() == 0 else []  # only root's switch serves containers
         self._is_saved = True
 
     def restore(self) -> None:

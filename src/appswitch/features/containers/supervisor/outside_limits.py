@@ -13,15 +13,12 @@ from typing import NamedTuple
 from appswitch.features.containers.supervisor.firewall_watch import FirewallWatch
 from appswitch.features.containers.supervisor.host_rules.chains import Traffic
 from appswitch.features.containers.supervisor.host_rules.watch import HostRulesWatch
-from appswitch.features.containers.supervisor.link_mirror import LinkMirror
+from appswitch.features.containers.supervisor.link_mirror import ALL_DEVICES, LinkMirror
 from appswitch.features.containers.supervisor.link_watch import LinkWatch, Uplink
 from appswitch.model.containers import detours
 from appswitch.model.containers.container import Attachment, Container
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.registry import ProgramEntry
-
-#: The causes of a detour that are found here.
-CAUSES = (detours.UNCOPIED_RULES, detours.FIREWALL, detours.LINK_DOWN, detours.HOST_RULES, detours.TRAFFIC_RULES)
 
 
 class FoundLimits(NamedTuple):
@@ -50,7 +47,7 @@ class OutsideLimits:
         self._mirror.set_down(id_, engine, down_devices)
         uplinks = self._links.uplinks(id_, engine)
         down_addresses = sorted(address for address, uplink in uplinks.items() if not uplink.is_up)
-        if (uplinks or down_devices) and len(down_addresses) == len(uplinks):
+        if ALL_DEVICES in down_devices or (uplinks and len(down_addresses) == len(uplinks)):
             causes.add(detours.LINK_DOWN)
         assert members[0].container is not None
         if self._host_rules.applies(id_, _bridged_traffic(members[0].container, uplinks)):
