@@ -8,14 +8,14 @@ from subprocess import PIPE
 
 import pytest
 
-from appswitch.features.containers.supervisor.host_rules.chains import Traffic
+from appswitch.features.containers.supervisor.host_rules.chains import BridgedTraffic
 from appswitch.features.containers.supervisor.host_rules.legacy_chains import LegacyChains
 from appswitch.features.containers.supervisor.host_rules.nft_chains import NftChains
 from appswitch.linux.firewall import xtables
 from appswitch.linux.isolation import other_namespace
 from external.containers.machine import PATH
 
-V4, V6 = (Traffic("br0", 7, ipaddress.ip_interface(each)) for each in ("172.18.0.2/16", "fd00:1::2/64"))
+V4, V6 = (BridgedTraffic("br0", 7, ipaddress.ip_interface(each)) for each in ("172.18.0.2/16", "fd00:1::2/64"))
 #: Rules in the manner of Docker, for a network that is internal, and for a published port on another.
 DOCKER = """
 :FORWARD DROP
@@ -102,7 +102,7 @@ def load(command: str, text: str) -> None:
     subprocess.run(command.split(), input=text, text=True, check=True, env=os.environ | {"PATH": PATH})
 
 
-def is_affected(traffic: Traffic) -> bool:
+def is_affected(traffic: BridgedTraffic) -> bool:
     return any(each.may_affect(traffic) for each in (NftChains(), *map(LegacyChains, xtables.tables())))
 
 

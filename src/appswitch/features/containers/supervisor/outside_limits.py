@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from appswitch.features.containers.supervisor.firewall_watch import FirewallWatch
-from appswitch.features.containers.supervisor.host_rules.chains import Traffic
+from appswitch.features.containers.supervisor.host_rules.chains import BridgedTraffic
 from appswitch.features.containers.supervisor.host_rules.watch import HostRulesWatch
 from appswitch.features.containers.supervisor.link_mirror import ALL_DEVICES, LinkMirror
 from appswitch.features.containers.supervisor.link_watch import LinkWatch, Uplink
@@ -59,11 +59,11 @@ class OutsideLimits:
             watch.forget(id_)
 
 
-def _bridged_traffic(container: Container, uplinks: Mapping[str, Uplink]) -> list[Traffic]:
+def _bridged_traffic(container: Container, uplinks: Mapping[str, Uplink]) -> list[BridgedTraffic]:
     """Return what a container may send directly to the others of its bridges. For a pod, the node agent decides."""
     attachments: Sequence[Attachment] = () if container.in_pod else container.attachments
     return [
-        Traffic(bridge.name, bridge.ifindex, ipaddress.ip_interface((each.address, each.prefix)))
+        BridgedTraffic(bridge.name, bridge.ifindex, ipaddress.ip_interface((each.address, each.prefix)))
         for each in attachments
         if each.network and not each.isolated and each.address in uplinks and (bridge := uplinks[each.address].bridge)
     ]

@@ -33,7 +33,7 @@ Holds = bool | None
 Bounds = tuple[bytes, bytes]
 
 
-class Traffic(NamedTuple):
+class BridgedTraffic(NamedTuple):
     """The packets from a container's address to all others of its subnet, on the bridge with this name and index."""
 
     bridge: str
@@ -67,7 +67,7 @@ class Action(enum.Enum):
     RETURN = enum.auto()
 
 
-class Step(NamedTuple):
+class MatchedRule(NamedTuple):
     """A rule that matches the packet, or may. `chain` is where a jump or goto leads."""
 
     is_certain: bool
@@ -81,7 +81,7 @@ class _Outcome(enum.Enum):
     MAY_RETURN = enum.auto()
 
 
-def may_affect(base_chain: str, steps: Callable[[str], Iterable[Step]], *, drops_by_default: bool) -> bool:
+def may_affect(base_chain: str, steps: Callable[[str], Iterable[MatchedRule]], *, drops_by_default: bool) -> bool:
     """Return whether a base chain may act on the packet. `steps` returns the rules of a chain that may match."""
 
     @cache

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from appswitch.features.containers.supervisor.host_rules import chains
-from appswitch.features.containers.supervisor.host_rules.chains import Action, Holds, Step, Traffic
+from appswitch.features.containers.supervisor.host_rules.chains import Action, BridgedTraffic, Holds, MatchedRule
 from appswitch.linux.firewall.xtables import LAYOUTS, LegacyTable
 
 #: The start of struct ipt_ip and ip6t_ip6: two addresses, their masks, two interfaces, their masks, the protocol, the
@@ -60,7 +60,7 @@ class LegacyChains:
                 self._rules.setdefault(chain, []).append(rule)
             start = end
 
-    def may_affect(self, traffic: Traffic) -> bool:
+    def may_affect(self, traffic: BridgedTraffic) -> bool:
         if (traffic.source.version == 4) != (self._family == socket.AF_INET):
             return False
         return any(
@@ -69,7 +69,7 @@ class LegacyChains:
             if hook in chains.HOOKS
         )
 
-    def _steps(self, traffic: Traffic, hook: int, chain: str) -> Iterator[Step]:
+    def _steps(self, traffic: BridgedTraffic, hook: int, chain: str) -> Iterator[MatchedRule]:
         for rule in self._rules.get(chain, ()):
             is_certain = True
             for holds in self._conditions(rule, traffic, hook):
@@ -78,9 +78,11 @@ class LegacyChains:
                 is_certain = is_certain and holds is True
             else:
                 is_goto = rule.action is Action.JUMP and rule.selectors[-2] & _GOTO[self._family]
-                yield Step(is_certain, Action.GOTO if is_goto else rule.action, self._names.get(rule.destination, ""))
+                yield MatchedRule(
+                    is_certain, Action.GOTO if is_goto else rule.action, self._names.get(rule.destination, "")
+                )
 
-    def _conditions(self, rule: _Rule, traffic: Traffic, hook: int) -> Iterator[Holds]:
+    def _conditions(self, rule: _Rule, traffic: BridgedTraffic, hook: int) -> Iterator[Holds]:
         source, destination, source_mask, destination_mask, *interfaces, protocol, flags, inverted = rule.selectors
         incoming, outgoing, incoming_mask, outgoing_mask = interfaces
         for bounds, value, mask, flag in (

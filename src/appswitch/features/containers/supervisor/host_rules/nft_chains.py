@@ -12,7 +12,13 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 
 from appswitch.features.containers.supervisor.host_rules import chains
-from appswitch.features.containers.supervisor.host_rules.chains import Action, Bounds, Holds, Step, Traffic
+from appswitch.features.containers.supervisor.host_rules.chains import (
+    Action,
+    Bounds,
+    BridgedTraffic,
+    Holds,
+    MatchedRule,
+)
 from appswitch.linux.firewall import nftables
 from appswitch.linux.firewall.nftables import BaseChain, Expression, nested
 
@@ -51,7 +57,7 @@ class NftChains:
         self._rules_of = cache(nftables.rules_of)
         self._elements_of = cache(nftables.elements_of)
 
-    def may_affect(self, traffic: Traffic) -> bool:
+    def may_affect(self, traffic: BridgedTraffic) -> bool:
         families = (_INET, _BRIDGE, _IPV4 if traffic.source.version == 4 else _IPV6)
         return any(
             chains.may_affect(
@@ -61,15 +67,15 @@ class NftChains:
             if base.family in families
         )
 
-    def _steps(self, traffic: Traffic, base: BaseChain, chain: str) -> Iterator[Step]:
+    def _steps(self, traffic: BridgedTraffic, base: BaseChain, chain: str) -> Iterator[MatchedRule]:
         elements = partial(self._elements_of, base.family, base.table)
         for rule in self._rules_of(base.family, base.table, os.fsencode(chain) + b"\0"):
             yield from _steps_of(rule, traffic, base, elements)
 
 
 def _steps_of(
-    rule: Sequence[Expression], traffic: Traffic, base: BaseChain, elements: Callable[[bytes], Elements]
-) -> list[Step]:
+    rule: Sequence[Expression], traffic: BridgedTraffic, base: BaseChain, elements: Callable[[bytes], Elements]
+) -> list[MatchedRule]:
     """Return what one rule may do to the packet. With a map of verdicts, it may do several things."""
     is_certain, register = True, b""
     loaded: Loaded = ()
@@ -89,20 +95,20 @@ def _steps_of(
         elif name == b"match\0":
             holds = chains.extension_match(fields[1].rstrip(b"\0"), fields.get(3, b""))
         elif name == b"target\0":
-            return [Step(is_certain, chains.extension_action(fields[1].rstrip(b"\0")))]
+            return [MatchedRule(is_certain, chains.extension_action(fields[1].rstrip(b"\0")))]
         elif name == b"immediate\0" and fields[1] == _VERDICT_REGISTER:
             return [_verdict(fields[2], is_certain=is_certain)]
         elif name in _BLOCKING:
-            return [Step(is_certain, Action.BLOCK)]
+            return [MatchedRule(is_certain, Action.BLOCK)]
         elif name not in _PASSIVE:
             holds, loaded = None, ()
         if holds is False:
             return []
         is_certain = is_certain and holds is True
-    return [Step(is_certain, Action.CONTINUE)]
+    return [MatchedRule(is_certain, Action.CONTINUE)]
 
 
-def _load(name: bytes, fields: dict[int, bytes], traffic: Traffic, base: BaseChain) -> Loaded:
+def _load(name: bytes, fields: dict[int, bytes], traffic: BridgedTraffic, base: BaseChain) -> Loaded:
     """Return what an expression loads from the packet."""
     key, offset, length = (int.from_bytes(fields.get(number, b"")) for number in (2, 3, 4))
     if name == b"ct\0":  # the key 0 is the connection's state
@@ -118,7 +124,7 @@ def _load(name: bytes, fields: dict[int, bytes], traffic: Traffic, base: BaseCha
     return [(low[:length], high[:length])]
 
 
-def _meta(key: int, traffic: Traffic, base: BaseChain) -> Bounds | None:
+def _meta(key: int, traffic: BridgedTraffic, base: BaseChain) -> Bounds | None:
     is_v4 = traffic.source.version == 4
     if key == _PROTOCOL:
         return _exactly(b"\x08\x00" if is_v4 else b"\x86\xdd")
@@ -154,7 +160,7 @@ def _is_member(elements: Elements, loaded: Loaded) -> Holds:
     return chains.agreed([low in keys for low, _ in loaded])
 
 
-def _mapped_steps(elements: Elements, loaded: Loaded, *, is_certain: bool) -> list[Step]:
+def _mapped_steps(elements: Elements, loaded: Loaded, *, is_certain: bool) -> list[MatchedRule]:
     """Return the verdicts of a map that the packet may get."""
     if _is_comparable(elements, loaded):
         elements = [element for element in elements if _exactly(_constant(element[_KEY])) in loaded]
@@ -175,10 +181,10 @@ def _is_comparable(elements: Elements, loaded: Loaded) -> bool:
     )
 
 
-def _verdict(data: bytes, *, is_certain: bool) -> Step:
+def _verdict(data: bytes, *, is_certain: bool) -> MatchedRule:
     fields = nested(nested(data)[2])
     action = _VERDICTS.get(int.from_bytes(fields[1], signed=True), Action.BLOCK)
-    return Step(is_certain, action, _text(fields.get(2, b"")))
+    return MatchedRule(is_certain, action, _text(fields.get(2, b"")))
 
 
 def _constant(data: bytes) -> bytes:

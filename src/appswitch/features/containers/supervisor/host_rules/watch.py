@@ -12,7 +12,7 @@ import select
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from appswitch.features.containers.supervisor.host_rules.chains import Traffic
+from appswitch.features.containers.supervisor.host_rules.chains import BridgedTraffic
 from appswitch.features.containers.supervisor.host_rules.legacy_chains import LegacyChains
 from appswitch.features.containers.supervisor.host_rules.nft_chains import NftChains
 from appswitch.linux.events.timers import Timer
@@ -33,17 +33,17 @@ class HostRulesWatch:
         self._loop = loop
         self._on_change = on_change
         #: The traffic of each engine namespace that is on a bridge, and the last answer for it.
-        self._watched: dict[int, tuple[Sequence[Traffic], bool]] = {}
+        self._watched: dict[int, tuple[Sequence[BridgedTraffic], bool]] = {}
         self._notifications = -1
         self._timer = Timer(loop, self.poll)
         #: The generation of nftables and the legacy tables as they were last read, and their chains.
         self._version: tuple[int, list[xtables.LegacyTable]] | None = None
         self._chains: list[NftChains | LegacyChains] = []
-        self._answers: dict[Traffic, bool] = {}
+        self._answers: dict[BridgedTraffic, bool] = {}
         #: Whether some namespaces have not been checked against the rules that were last read.
         self._is_stale = False
 
-    def applies(self, id_: int, traffic: Sequence[Traffic]) -> bool:
+    def applies(self, id_: int, traffic: Sequence[BridgedTraffic]) -> bool:
         """Watch an engine namespace, and return whether the host's rules may act on its traffic. Raises OSError."""
         if not traffic:
             self.forget(id_)
@@ -92,7 +92,7 @@ class HostRulesWatch:
             log.warning("the host's firewall rules cannot be read, so containers take their engine's network")
             self._version, self._is_stale = None, True
 
-    def _may_affect(self, traffic: Sequence[Traffic]) -> bool:
+    def _may_affect(self, traffic: Sequence[BridgedTraffic]) -> bool:
         """Return whether a rule may act on any of this traffic. Errors fail closed."""
         if self._version is None:
             return True
