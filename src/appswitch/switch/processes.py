@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import gc
 import logging
 import os
@@ -92,8 +93,11 @@ def fork(
             code = 0
     except SystemExit as end:
         code = end.code if isinstance(end.code, int) else 0 if end.code is None else 1
-    except BaseException:
-        log.exception("%s failed", name)
+    except BaseException as error:
+        if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
+            log.error("%s has run out of file descriptors: raise the switch's limit of open files", name)
+        else:
+            log.exception("%s failed", name)
     os._exit(code)
 
 

@@ -201,12 +201,14 @@ class Member:
         wait_until(is_healthy, lambda: str(self.host.ask("health")), PATIENCE)
         self.await_requests()
 
-    def await_report(self, *phrases):
-        """Run `status` until one of its lines has all phrases. Return the seconds that this took."""
+    def await_report(self, *phrases, or_exit_of=0):
+        """Run `status` until one of its lines has all phrases, or that process has exited. Return the seconds taken."""
         began = time.monotonic()
         said = []
 
         def is_reported():
+            if or_exit_of and procfs.is_exiting(or_exit_of):
+                return True
             result = self.host.control("status")
             said[:] = (result.stdout + result.stderr).splitlines()
             return any(all(phrase in line for phrase in phrases) for line in said)

@@ -24,8 +24,12 @@ def test_status_names_each_broken_process(member, way):
     for role in ROLES:
         if (role, way) == ("tracer", "hung"):  # a tracer cannot be pinged: docs/operating.md has this limit
             continue
+        # The compiler exits on any error, and then its successor must serve the requests.
+        may_exit = member.await_pid(role) if (role, way) == ("compiler", "without_descriptors") else 0
         with getattr(member, way)(role) as cause:
-            seconds = member.await_report(role, cause)
+            seconds = member.await_report(role, cause, or_exit_of=may_exit)
+            if (role, way) == ("router", "without_descriptors"):  # its periodic work must outlast the shortage
+                member.await_report("cannot maintain the tunnel")
         print(f"{role}, {way}: reported after {seconds:.1f} s")
         assert seconds < REPORT_TIME
         member.await_healthy()

@@ -56,6 +56,13 @@ def test_liveness_fails_only_for_silence_and_for_what_a_restart_cures() -> None:
     assert failures("100 ", 140) == ["no progress for 40 s"] * 2
 
 
+def test_an_outage_of_the_api_server_leaves_a_synced_agent_ready() -> None:
+    assert probe.is_agent_ready(100, 105, is_api_current=True)
+    assert probe.is_agent_ready(100, 90, is_api_current=False)
+    assert not probe.is_agent_ready(100, 90, is_api_current=True)  # the switch does not take the reports
+    assert not probe.is_agent_ready(100, 0, is_api_current=False)
+
+
 def test_one_live_admin_keeps_a_valid_token_in_the_secret() -> None:
     ours, plain = Token("c", b"key", (("10.0.0.1", 1),), b"pin"), Token("c", b"key", (("10.0.0.1", 1),))
     foreign = Token("other", b"key", ours.addresses, b"pin")

@@ -73,12 +73,9 @@ class Agent:
                 probe.write_status(self._status_file, self._local_problem(joiner))
 
     def _local_problem(self, joiner: Joiner | None) -> str:
-        """Return why this agent is not ready, or "". Once it has synced, an outage of the API server does not count."""
+        """Return why this agent is not ready, or ""."""
         now = time.monotonic()
-        # Go by the lease, not the connection: in a rollout, two agents take that from each other.
-        is_synced = now < self._lease_ends_at
-        is_api_away = bool(self._lease_ends_at) and not self._state.lease(now)
-        if not is_synced and not is_api_away:
+        if not probe.is_agent_ready(now, self._lease_ends_at, is_api_current=bool(self._state.lease(now))):
             return self._status
         return joiner.problem if joiner else ""
 

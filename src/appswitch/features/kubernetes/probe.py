@@ -31,6 +31,15 @@ def failure(kind: str, status: str, now: float) -> str:
     return problem if kind == "ready" or written_at.endswith(_NEEDS_RESTART) else ""
 
 
+def is_agent_ready(now: float, lease_ends_at: float, *, is_api_current: bool) -> bool:
+    """Return whether the switch has the agent's report, or has had one and lacks it only for an API server's outage.
+
+    `lease_ends_at` is 0 before the first report. The lease counts rather than the connection, because in a rollout two
+    agents take that from each other.
+    """
+    return now < lease_ends_at or (lease_ends_at > 0 and not is_api_current)
+
+
 def main(kind: str, path: str) -> str:
     try:
         with open(path, encoding="utf-8") as file:

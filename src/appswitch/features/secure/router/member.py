@@ -327,14 +327,21 @@ class SecureMember:
         """Periodically repair the tunnel, retry failed steps, and probe the tunnels that are due."""
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
-            if not self.mesh.is_intact() or "tunnel" in self.problems:
-                await self._repair()
-            await self._adjust()
-            await self.announce()
-            await self.apply()
-            if self._reset_rounds_left > 0:
-                await self._reset_connections()
-            await self.tunnels.tick()
+            try:
+                await self._maintain_once()
+                self._set_problem("maintenance", None)
+            except OSError as error:  # a lack of descriptors or memory must not end this task
+                self._set_problem("maintenance", f"cannot maintain the tunnel ({error.strerror}): see `appswitch logs`")
+
+    async def _maintain_once(self) -> None:
+        if not self.mesh.is_intact() or "tunnel" in self.problems:
+            await self._repair()
+        await self._adjust()
+        await self.announce()
+        await self.apply()
+        if self._reset_rounds_left > 0:
+            await self._reset_connections()
+        await self.tunnels.tick()
 
     def adjust_soon(self) -> None:
         """Let the tunnel's firewall follow a change of the table, without waiting for the next check."""
@@ -348,7 +355,7 @@ class SecureMember:
         self._adjusting = None
         try:
             await self.mesh.adjust()
-        except TunnelError as error:
+        except (TunnelError, OSError) as error:
             log.debug("cannot adjust the tunnel: %s", error)  # the next check repairs it, or reports why it cannot
 
     async def _repair(self) -> None:

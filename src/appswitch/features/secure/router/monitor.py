@@ -124,7 +124,10 @@ class TunnelMonitor:
         def on_done(task: asyncio.Task[None]) -> None:
             if self._running.get(host.address) is task:
                 del self._running[host.address]
-            if not task.cancelled() and (error := task.exception()):
+            error = None if task.cancelled() else task.exception()
+            if isinstance(error, OSError):
+                log.warning("cannot probe the tunnel to %s: %s", host.name, error.strerror)
+            elif error:
                 log.error("error in the probe of %s; continuing", host.name, exc_info=error)
 
         if outdated := self._running.get(host.address):
