@@ -40,11 +40,9 @@ def test_labels_with_the_containerd_image_store(engines: None) -> None:
                 dockerd.stop(docker)
                 docker.wait_service("claims", 0)
                 dockerd.start(docker)
-        # This store drops an image whose tag moves, even while containers run. Removing another collects the garbage.
+        # BuildKit removes containerd's record of an image when it builds the tag again, even while containers run.
         image = docker.sh("docker inspect -f {{.Image}} own").removeprefix("sha256:")
-        for name in ("localhost/claims:1", "localhost/other:1"):
-            docker.sh(f"tar c empty | docker import - {name}")
-        docker.sh(f"docker rmi localhost/other:1; docker rmi -f {image} || true")
+        docker.sh("ctr -n moby images rm --sync $(ctr -n moby images ls -q | grep -v box)")
         docker.until(f"! test -e /run/containerd-data/io.containerd.content.v1.content/blobs/sha256/{image}")
         docker.sh("docker restart own claims")
         assert "group=1" in docker.wait_service("claims")[0]["tags"]
