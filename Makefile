@@ -49,8 +49,7 @@ Develop    make venv | core | bpf   Build .venv; add the tools and the core; add
            make clean               Remove everything that was generated
 Test       make test                Run the quick tests (PYTEST_ARGS="-k nginx")
            make test-all            Run test, test-slow and test-no-core (installs 2.5 GB)
-           make test-compose | test-kubernetes | test-nomad      Test real engines (root)
-           make test-new-docker | test-new-podman                Test Debian's newer engines (root)
+           make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
            make suites-projects                      Run the tests of libuv, Node and Twisted (root)
            make soak | fuzz | fuzz-traps             Kill processes under load; fuzz decoders and handlers
