@@ -48,7 +48,8 @@ def test_saved_options_are_merged_into_later_starts(
 
 def test_every_option_is_restored_and_compared(tmp_path: Path) -> None:
     everything = (
-        "--range=10.9.0.0/16 --per-user=3 --workers=9 --socket-mode=0666 --socket-group=7 --share=b,a --egress=deny "
+        "--range=10.9.0.0/16 --outside-address=10.9.1.1 "
+        "--per-user=3 --workers=9 --socket-mode=0666 --socket-group=7 --share=b,a --egress=deny "
         "--resolver=127.0.0.9 --egress-gateway --gateway=lo --gateway-allow=7 --gateway-connections=3 --metrics=9742 "
         "--proxy-protocol=192.0.2.0/24 --log-level=debug --transport=tcp --dns-forward=allowed --failover-grace=off "
         f"--egress-proxy=me@proxy.test:3128 --egress-proxy-password-file={tmp_path}/password"
