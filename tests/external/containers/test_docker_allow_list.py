@@ -89,13 +89,15 @@ def test_the_engines_resolver_and_network_are_no_way_out(machine: Machine) -> No
 def test_aliases_need_no_entry_and_extra_hosts_can_be_listed(machine: Machine) -> None:
     upstream, added, forged, bridge = "192.0.2.54", "192.0.2.7", "192.0.2.8", "172.17.0.1"
     machine.sh(f"for each in {upstream} {added} {forged}; do ip address add $each/32 dev lo; done")
-    machine.sh(f"python3 {Path(__file__).parent}/src/probe.py zone {upstream} >asked.log &")
+    zone = f"python3 {Path(__file__).parent}/src/probe.py zone"
+    machine.sh(f"{zone} {upstream} >asked.log & {zone} {forged} good.test={forged} &>/dev/null &")
+    machine.until(f"ss -Hlnu src {upstream} | grep -q . && ss -Hlnu src {forged} | grep -q .")
     machine.sh("docker network create --subnet 10.92.0.0/24 back")
     machine.sh(f"{RUN} -d --name shop_db --network shop --network-alias store --ip 10.91.0.20 {BOX} probe serve 7")
     machine.sh(f"{RUN} -d --name apart --network back --network-alias hidden {BOX}")
     hosts = f"--add-host host.docker.internal:host-gateway --add-host added.test:{added}"
-    label = "appswitch.egress-allow='host.docker.internal:9 added.test'"
-    machine.sh(f"{RUN} -d --init --name app --network shop --dns {upstream} {hosts} -l {label} {BOX}")
+    label = "appswitch.egress-allow='host.docker.internal:9 added.test good.test'"
+    machine.sh(f"{RUN} -d --name app --network shop --dns {upstream} {hosts} -l {label} {BOX}")
     machine.wait_service("shop_db", 2)
 
     names = ["store", "shop_db", "store.shop", "hidden"]
@@ -113,3 +115,6 @@ def test_aliases_need_no_entry_and_extra_hosts_can_be_listed(machine: Machine) -
     machine.wait_service("shop_db", 0)
     machine.until("docker exec app probe look_up store | grep unknown")
     assert (machine.folder / "asked.log").read_text() == ""
+
+    machine.sh(f"docker exec app sh -c 'echo nameserver {forged} >/etc/resolv.conf'; docker restart -t 0 app")
+    assert probe(machine, "app", "look_up good.test", f"ask tcp {forged} 9") == ["unknown", "EACCES"]

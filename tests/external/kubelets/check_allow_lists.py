@@ -41,8 +41,8 @@ def test_each_kind_of_service_can_be_listed(lab: Lab, space: Namespace) -> None:
     for pod in ("exact", "wildcard", "audited"):
         assert space.sh(pod, f"for name in {' '.join(names)}; do reach $name; done").split() == ["db"] * len(names)
         assert space.sh(pod, "timeout 20 probe ask udp datagrams 9").startswith("10.")
-        assert space.sh(pod, "nc -z kubernetes.default.svc 443 && echo open") == "open"
-    assert space.sh("exact", "nc -z control.test 6443 && echo open; get unlisted; get evil.test").split() == [
+        assert space.sh(pod, "nc kubernetes.default.svc 443 -e true && echo open") == "open"
+    assert space.sh("exact", "nc control.test 6443 -e true && echo open; get unlisted; get evil.test").split() == [
         "open",
         "FAILED",
         "FAILED",

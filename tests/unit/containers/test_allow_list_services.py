@@ -159,3 +159,19 @@ def test_an_audit_records_no_name_that_needs_no_entry():
     for name in ("neighbour", DB):
         dns_filter.audit(asker, name)
     assert [call.args[2] for call in outcomes.denied_lookup.call_args_list] == [DB]
+
+
+def test_a_containers_names_resolve_only_on_the_networks_that_have_them(table):
+    def put(number, *networks, names=()):
+        attachments = tuple(Attachment(f"10.{len(each)}.0.{number}", 24, each) for each in networks)
+        namespace = EngineNamespace(number, "", pack(f"100.64.0.{number}"), (), attachments, engine_names=names)
+        table.engine_namespaces.put(number, namespace)
+
+    put(3, "shop", "bridge")
+    put(4, "shop", "other", names=(("", "db"), ("shop", "store"), ("other", "elsewhere")))
+    put(5, "other", "bridge", names=(("", "apart"), ("other", "store")))
+    client = Container("id", "", "", None, engine_namespace=3, engine_domains=["dns.podman"])
+    for name in ("db", "store", "store.shop", "store.dns.podman"):
+        assert neighbour_names.addresses(table, client, name) == ["10.4.0.4"]
+    for name in ("elsewhere", "apart", "secret.store"):
+        assert neighbour_names.addresses(table, client, name) == []
