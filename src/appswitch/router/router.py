@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
 import os
 import random
@@ -435,6 +436,15 @@ class Router:
         self._members.write(self._serf.node.members() if self._serf is not None else ())
 
 
+def _on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log a lack of descriptors without a traceback. asyncio accepts connections again by itself."""
+    error = context.get("exception")
+    if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
+        log.warning("%s: %s", context["message"], error.strerror)
+    else:
+        loop.default_exception_handler(context)
+
+
 def run(
     control: socket.socket,
     run_dir: str,
@@ -452,6 +462,7 @@ def run(
     control.setblocking(False)
 
     async def main() -> None:
+        asyncio.get_running_loop().set_exception_handler(_on_loop_error)
         await Router(control, run_dir, counters, message, security_class, sockets).run(RunDir(run_dir))
 
     asyncio.run(main())
