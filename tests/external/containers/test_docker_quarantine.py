@@ -77,10 +77,25 @@ def test_a_link_that_is_down_inside_cuts_the_container_off_until_it_is_up(docker
     wait_reason(docker, "app", "no rule")
 
 
+def port_of(docker: Machine, container: str) -> str:
+    index = docker.sh(f"docker exec {container} cat /sys/class/net/eth0/iflink")
+    return docker.sh(f"ip -o link | sed -n 's/^{index}: \\([^@]*\\).*/\\1/p'")
+
+
+def test_the_settings_of_a_bridge_port_hold(docker: Machine) -> None:
+    app, web = (f"bridge link set dev {port_of(docker, name)}" for name in ("app", "web"))
+    docker.sh(f"{app} state 0")
+    wait_reason(docker, "app", "its link is down")
+    docker.sh(f"{app} state 3; {app} isolated on; {web} isolated on")
+    wait_reason(docker, "app", "the host's firewall or bridge")
+    assert is_cut_off(docker, "app", WEB)
+    docker.sh(f"{app} isolated off; {web} isolated off")
+    wait_reaches(docker, "app", WEB)
+
+
 @pytest.mark.parametrize("device", ["port", "bridge"])
 def test_a_link_that_is_down_on_the_host_cuts_the_container_off_until_it_is_up(docker: Machine, device: str) -> None:
-    index = docker.sh("docker exec app cat /sys/class/net/eth0/iflink")
-    name = "front0" if device == "bridge" else docker.sh(f"ip -o link | sed -n 's/^{index}: \\([^@]*\\).*/\\1/p'")
+    name = "front0" if device == "bridge" else port_of(docker, "app")
     docker.sh(f"ip link set {name} down")
     wait_reason(docker, "app", "its link is down")
     assert is_cut_off(docker, "app", WEB, "web.appswitch")

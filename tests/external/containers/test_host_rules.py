@@ -8,7 +8,7 @@ from subprocess import PIPE
 
 import pytest
 
-from appswitch.features.containers.supervisor.host_rules.chains import BridgedTraffic
+from appswitch.features.containers.supervisor.host_rules.chains import ESTABLISHED, BridgedTraffic
 from appswitch.features.containers.supervisor.host_rules.legacy_chains import LegacyChains
 from appswitch.features.containers.supervisor.host_rules.nft_chains import NftChains
 from appswitch.linux.firewall import xtables
@@ -120,3 +120,15 @@ def test_only_rules_of_nftables_that_may_act_between_neighbours_count() -> None:
     for (family, rules), expected in NFT.items():
         load("nft -f -", f"flush ruleset\ntable {family} t {{ {rules}; }}\n")
         assert (is_affected(V4), is_affected(V6)) == expected, rules
+
+
+@pytest.mark.parametrize("backend", ["nft", "legacy"])
+def test_rules_after_one_for_established_connections_leave_open_ones_alone(backend: str) -> None:
+    for match, stops_open in (
+        ("-m conntrack --ctstate RELATED,ESTABLISHED", False),
+        ("-m state --state ESTABLISHED", False),
+        ("-m conntrack --ctstate NEW", True),
+        ("-m conntrack --ctstate ESTABLISHED --ctdir REPLY", True),
+    ):
+        load(f"iptables-{backend}-restore", f"*filter\n:FORWARD DROP\n-A FORWARD {match} -j ACCEPT\nCOMMIT\n")
+        assert (is_affected(V4), is_affected(V4._replace(states=(ESTABLISHED,)))) == (True, stops_open), match

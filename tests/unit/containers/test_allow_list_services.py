@@ -150,6 +150,16 @@ def test_a_search_is_at_most_one_denial(allowed, wanted, expected):
     assert recorded == [(name, granting.denial_rule(name)) for name in expected]
 
 
+def test_a_short_name_is_no_denial_if_the_search_goes_on_to_a_listed_one():
+    outcomes = Mock()
+    dns_filter = DnsFilter(Mock(), outcomes, lambda: ["corp.example"], is_strict=False)
+    restriction = granting.restriction("git.corp.example:22", False)
+    asker = SimpleNamespace(id=1, identity=CLIENT, container=None, restriction=restriction)
+    for name in ("git", "wiki"):
+        dns_filter.record_denial(asker, name, "rule")
+    assert [call.args[2] for call in outcomes.denied_lookup.call_args_list] == ["wiki"]
+
+
 def test_an_audit_records_no_name_that_needs_no_entry():
     outcomes = Mock()
     dns_filter = DnsFilter(Mock(), outcomes, list, is_strict=False)

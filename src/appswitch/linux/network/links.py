@@ -38,6 +38,9 @@ _IFADDRMSG = struct.Struct("=B3xi")  # family, index
 _RTM_NEWADDR = 20
 _IFF_UP, _IFF_LOWER_UP = 0x1, 0x10000
 _IFLA_MASTER = 10
+_IFLA_INFO_SLAVE_DATA = 5
+_BRPORT_STATE, _BRPORT_ISOLATED = 1, 33
+_STATE_FORWARDING = b"\3"
 _RTA_CACHEINFO = 12
 _RTPROT_KERNEL = 2
 
@@ -55,6 +58,9 @@ class DeviceState(NamedTuple):
     master: int
     is_up: bool
     has_carrier: bool
+    #: Its state and flag as a port of a bridge (bridge(8)).
+    is_forwarding: bool = False
+    is_isolated: bool = False
 
 
 def all_devices() -> list[DeviceState]:
@@ -77,10 +83,22 @@ def device_at(index: int) -> DeviceState | None:
 def _parse(body: bytes) -> DeviceState:
     index, flags, _ = _IFINFOMSG.unpack_from(body)
     fields = frames.attributes(body, _IFINFOMSG.size)
-    texts = fields[IFLA_IFNAME], frames.attributes(fields.get(IFLA_LINKINFO, b""), 0).get(IFLA_INFO_KIND, b"")
+    info = frames.attributes(fields.get(IFLA_LINKINFO, b""), 0)
+    port = frames.attributes(info.get(_IFLA_INFO_SLAVE_DATA, b""), 0)
+    texts = fields[IFLA_IFNAME], info.get(IFLA_INFO_KIND, b"")
     name, kind = (os.fsdecode(text.rstrip(b"\0")) for text in texts)
     peer, master = (int.from_bytes(fields.get(key, b""), sys.byteorder) for key in (IFLA_LINK, _IFLA_MASTER))
-    return DeviceState(index, name, kind, peer, master, bool(flags & _IFF_UP), bool(flags & _IFF_LOWER_UP))
+    return DeviceState(
+        index,
+        name,
+        kind,
+        peer,
+        master,
+        is_up=bool(flags & _IFF_UP),
+        has_carrier=bool(flags & _IFF_LOWER_UP),
+        is_forwarding=port.get(_BRPORT_STATE) == _STATE_FORWARDING,
+        is_isolated=any(port.get(_BRPORT_ISOLATED, b"")),
+    )
 
 
 def watch() -> socket.socket:

@@ -30,7 +30,7 @@ EXPLANATIONS = {
     NETWORK_POLICY: "a NetworkPolicy selects it",
     OTHER_POLICY: "the cluster has network policies of a kind that AppSwitch cannot evaluate",
     NET_ADMIN: "it, or a process that shares its network, may set firewall rules (CAP_NET_ADMIN)",
-    HOST_RULES: "the host's firewall has rules for traffic to its neighbours",
+    HOST_RULES: "the host's firewall or bridge has rules for traffic to its neighbours",
     BANDWIDTH: "it has a bandwidth annotation",
     CHOSEN: "it has appswitch.path=engine",
     TRAFFIC_RULES: "its network namespace has added routes or qdiscs",

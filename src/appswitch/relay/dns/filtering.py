@@ -71,6 +71,8 @@ class DnsFilter:
             return
         if "." not in name and any(self._denied.has_logged(asker.id, name + suffix, now) for suffix in suffixes):
             return
+        if "." not in name and any(_is_listed_exactly(asker, name + suffix) for suffix in suffixes):
+            return  # with ndots:0, as under Docker, the search domains come next
         for stem in (name.removesuffix(suffix) for suffix in suffixes if name.endswith(suffix)):
             if self._denied.has_logged(asker.id, stem, now):
                 return

@@ -9,7 +9,6 @@ import hashlib
 import re
 import socket
 import struct
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -17,28 +16,19 @@ from typing import NamedTuple
 from appswitch.features.containers.engines import docker, podman, unknown_format
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.linux.isolation import other_namespace
-from appswitch.linux.network import netlink
+from appswitch.linux.network import links, netlink
 from appswitch.linux.network import netlink_frames as frames
 from appswitch.linux.network.netlink import (
     IFA_ADDRESS,
     IFA_LOCAL,
-    IFLA_IFNAME,
-    IFLA_LINK,
-    IFLA_LINKINFO,
     RTM_GETADDR,
-    RTM_GETLINK,
 )
 from appswitch.model.containers.container import Attachment
 from appswitch.model.containers.engine_namespace import PODS
 
 #: Network names that have a special meaning, and the only engine that may use each.
 _RESERVED_NAMES = {"bridge": "docker", podman.DEFAULT_NETWORK: "podman", PODS: "cri"}
-_IFINFOMSG = struct.Struct("=4xi8x")
 _IFADDRMSG = struct.Struct("=B3xi")
-_IFLA_MASTER = 10
-_INFO_KIND = 1
-_INFO_SLAVE_DATA = 5
-_BRPORT_ISOLATED = 33
 
 
 class BridgePort(NamedTuple):
@@ -47,16 +37,6 @@ class BridgePort(NamedTuple):
     kind: str = ""  # the device type, such as "veth"
     bridge: str = ""  # "" if there is none
     isolated: bool = False  # the flag of bridge(8)
-
-
-class _Link(NamedTuple):
-    """A network device. `peer` and `master` are the interface indexes of its veth peer and its bridge, or 0."""
-
-    name: str
-    kind: str
-    peer: int
-    master: int
-    isolated: bool
 
 
 def describe(facts: Facts, pid: int, attachments: Sequence[Attachment]) -> list[Attachment]:
@@ -129,22 +109,13 @@ def _bridge_ports(pid: int) -> dict[str, BridgePort]:
         if link.kind == "veth" and peer and peer.peer == index:
             master = outside.get(peer.master)
             if master and master.kind == "bridge":
-                by_address[address] = BridgePort(link.kind, master.name, peer.isolated)
+                by_address[address] = BridgePort(link.kind, master.name, peer.is_isolated)
     return by_address
 
 
-def _links() -> dict[int, _Link]:
+def _links() -> dict[int, links.DeviceState]:
     """Return the devices of the current network namespace, by interface index."""
-    links = {}
-    for body in netlink.query(RTM_GETLINK, frames.DUMP, bytes(_IFINFOMSG.size)):
-        fields = frames.attributes(body, _IFINFOMSG.size)
-        info = frames.attributes(fields.get(IFLA_LINKINFO, b""), 0)
-        texts = fields[IFLA_IFNAME], info.get(_INFO_KIND, b"")
-        name, kind = (text.rstrip(b"\0").decode(errors="replace") for text in texts)
-        peer, master = (int.from_bytes(fields.get(key, b""), sys.byteorder) for key in (IFLA_LINK, _IFLA_MASTER))
-        isolated = any(frames.attributes(info.get(_INFO_SLAVE_DATA, b""), 0).get(_BRPORT_ISOLATED, b""))
-        links[_IFINFOMSG.unpack_from(body)[0]] = _Link(name, kind, peer, master, isolated)
-    return links
+    return {device.ifindex: device for device in links.all_devices()}
 
 
 def _addresses() -> dict[str, int]:

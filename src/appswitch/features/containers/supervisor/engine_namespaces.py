@@ -65,6 +65,8 @@ class NamespaceTracker:
         self._pods: Mapping[str, PodFacts] = {}
         #: The networks of each engine namespace that takes a detour.
         self._detoured: dict[int, frozenset[str]] = {}
+        #: The engine namespaces whose open connections the host's rules may stop.
+        self._stopped_by_host: set[int] = set()
 
     @cached_property
     def _limits(self) -> OutsideLimits:
@@ -163,11 +165,13 @@ class NamespaceTracker:
             if id_ in self._watches:
                 self._context.loop.close_later([self._watches.pop(id_)])
             self._limits.forget(id_)
+            self._stopped_by_host.discard(id_)
             table.engine_namespaces.put(id_, None)
             self._set_detoured(table, id_, frozenset())
             return
         [engine] = members[0].fds["engine"]
-        if id_ not in self._watches:
+        was_watched = id_ in self._watches
+        if not was_watched:
             with other_namespace.of_socket(engine):
                 self._watches[id_] = addresses.watch(routes=True, devices=True).detach()
             self._context.loop.watch(self._watches[id_], select.EPOLLIN, partial(self._on_addresses, id_))
@@ -187,10 +191,14 @@ class NamespaceTracker:
         cause = limits.cause
         if old is not None and cause and (not old.detour or (cause in _CUTTING and old.detour not in _CUTTING)):
             log.info("%s takes its engine's network: %s", members[0].identity.label, detours.EXPLANATIONS[cause])
-            if cause == detours.HOST_RULES:
-                self._context.loop.call_later(_HOST_RULES_GRACE, partial(self._close_if_detoured, id_))
-            else:
+            if cause != detours.HOST_RULES:
                 removed = {*old_addresses, unpack(new.vip)}
+        if not limits.host_stops_open:
+            self._stopped_by_host.discard(id_)
+        elif id_ not in self._stopped_by_host:
+            self._stopped_by_host.add(id_)
+            if old is not None and (was_watched or not old.detour):  # or else the last supervisor has closed them
+                self._context.loop.call_later(_HOST_RULES_GRACE, partial(self._close_if_stopped, id_))
         if removed:
             # Deferred, because this process must not fork while the table is open.
             self._context.loop.call_later(0, partial(self._close_lost_connections, id_, removed))
@@ -220,10 +228,10 @@ class NamespaceTracker:
                 if table.engine_namespaces.get(other) is not None:
                     self._put(table, other, self._members(other))
 
-    def _close_if_detoured(self, id_: int) -> None:
-        """Close an engine namespace's direct connections, unless it has returned to the direct path."""
+    def _close_if_stopped(self, id_: int) -> None:
+        """Close an engine namespace's direct connections, if the host's rules would still stop them."""
         members = self._members(id_)
-        if members and (container := members[0].container) is not None and container.detours:
+        if members and (container := members[0].container) is not None and id_ in self._stopped_by_host:
             own = {unpack(members[0].identity.vip), *(each.address for each in container.attachments)}
             self._close_lost_connections(id_, own)
 

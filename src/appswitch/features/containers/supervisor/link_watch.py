@@ -22,6 +22,9 @@ class Uplink(NamedTuple):
     is_up: bool
     port: int = 0
     bridge: DeviceState | None = None
+    #: Whether the bridge has ever forwarded for the port. A new port is disabled for a moment, which is no fault.
+    has_forwarded: bool = False
+    is_isolated: bool = False
 
 
 class LinkWatch:
@@ -40,8 +43,8 @@ class LinkWatch:
             self._loop.watch(self._notifications, select.EPOLLIN, self._on_notification)
         with other_namespace.of_socket(engine_namespace):
             devices, assigned = links.all_devices(), addresses.assigned(tentative=True)
-        bridges = {each.port: each.bridge for each in self._uplinks.get(id_, {}).values()}
-        by_name = {device.name: _uplink(device, bridges) for device in devices}
+        before = {each.port: each for each in self._uplinks.get(id_, {}).values()}
+        by_name = {device.name: _uplink(device, before) for device in devices}
         usable = (each for each in assigned if each.interface in by_name and not each.link_local)
         self._uplinks[id_] = {each.address: by_name[each.interface] for each in usable}
         return self._uplinks[id_]
@@ -59,16 +62,19 @@ class LinkWatch:
                 self._on_change(id_)
 
 
-def _uplink(device: DeviceState, bridges: dict[int, DeviceState | None]) -> Uplink:
-    """Follow a device to the host. `bridges` has the bridge that each port was last in."""
+def _uplink(device: DeviceState, before: dict[int, Uplink]) -> Uplink:
+    """Follow a device to the host. `before` has the last uplink of each port."""
     is_up = device.is_up and device.has_carrier
     port = links.device_at(device.peer) if device.kind == "veth" else None
     if port is None or port.kind != "veth" or port.peer != device.ifindex:  # the peer is in another namespace
         return Uplink(is_up)
     master = links.device_at(port.master)
+    last = before.get(port.ifindex, Uplink(is_up))
     if master is not None and master.kind == "bridge":
-        return Uplink(is_up and master.is_up, port.ifindex, master)
-    former = bridges.get(port.ifindex) if master is None else None
+        is_disabled = last.has_forwarded and not port.is_forwarding
+        has_forwarded = last.has_forwarded or port.is_forwarding
+        return Uplink(is_up and master.is_up and not is_disabled, port.ifindex, master, has_forwarded, port.is_isolated)
+    former = last.bridge if master is None else None
     return Uplink(is_up and former is None, port.ifindex, former)
 
 

@@ -26,6 +26,8 @@ class FoundLimits(NamedTuple):
 
     cause: str
     down_addresses: list[str]
+    #: Whether the host would stop even open connections. Many firewalls accept those before any other rule.
+    host_stops_open: bool
 
 
 class OutsideLimits:
@@ -49,21 +51,25 @@ class OutsideLimits:
         down_addresses = sorted(address for address, uplink in uplinks.items() if not uplink.is_up)
         if ALL_DEVICES in down_devices or (uplinks and len(down_addresses) == len(uplinks)):
             causes.add(detours.LINK_DOWN)
-        assert members[0].container is not None
-        if self._host_rules.applies(id_, _bridged_traffic(members[0].container, uplinks)):
+        container = members[0].container
+        assert container is not None
+        bridged = _bridged(container, uplinks)
+        effects = self._host_rules.effects(id_, [traffic for traffic, _ in bridged])
+        is_isolated = any(uplink.is_isolated for _, uplink in bridged)  # later, and not by the engine
+        if effects.on_any or is_isolated:
             causes.add(detours.HOST_RULES)
-        return FoundLimits(detours.main_cause(causes), down_addresses)
+        return FoundLimits(detours.main_cause(causes), down_addresses, effects.on_open or is_isolated)
 
     def forget(self, id_: int) -> None:
         for watch in (self._host_rules, self._firewalls, self._mirror, self._links):
             watch.forget(id_)
 
 
-def _bridged_traffic(container: Container, uplinks: Mapping[str, Uplink]) -> list[BridgedTraffic]:
-    """Return what a container may send directly to the others of its bridges. For a pod, the node agent decides."""
+def _bridged(container: Container, uplinks: Mapping[str, Uplink]) -> list[tuple[BridgedTraffic, Uplink]]:
+    """Return what a container may send directly to the others of its bridges, and how. A pod's agent decides."""
     attachments: Sequence[Attachment] = () if container.in_pod else container.attachments
     return [
-        BridgedTraffic(bridge.name, bridge.ifindex, ipaddress.ip_interface((each.address, each.prefix)))
+        (BridgedTraffic(bridge.name, bridge.ifindex, ipaddress.ip_interface((each.address, each.prefix))), uplink)
         for each in attachments
-        if each.network and not each.isolated and each.address in uplinks and (bridge := uplinks[each.address].bridge)
+        if each.network and not each.isolated and (uplink := uplinks.get(each.address)) and (bridge := uplink.bridge)
     ]

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import enum
 import ipaddress
+import struct
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from typing import NamedTuple
@@ -25,6 +26,9 @@ _PASSIVE_TARGETS = frozenset(
 )
 #: The offset of `match_flags` in struct xt_conntrack_mtinfo1 and its successors, and the flag for --ctstate.
 _CONNTRACK_FLAGS, _BY_STATE = 146, 1
+#: This flag only says that the rule was written as `-m state`.
+_STATE_ALIAS = 1 << 13
+_CONNTRACK = struct.Struct("=HHB")  # those flags, the inverted ones, and the first byte of the states
 _INTERFACE_NAME_SIZE = 16
 
 #: Whether a condition holds for the packet. None means that it may.
@@ -39,6 +43,8 @@ class BridgedTraffic(NamedTuple):
     bridge: str
     bridge_index: int
     source: ipaddress.IPv4Interface | ipaddress.IPv6Interface
+    #: The connection states that the packets can have.
+    states: tuple[int, ...] = (NEW, ESTABLISHED)
 
     @property
     def sources(self) -> Bounds:
@@ -134,16 +140,17 @@ def agreed(answers: Sequence[Holds]) -> Holds:
     return answers[0] if len(set(answers)) == 1 else None
 
 
-def extension_match(name: bytes, data: bytes) -> Holds:
-    """Return whether a match of iptables-extensions(8) holds. Engines have rules for invalid packets."""
+def extension_match(name: bytes, data: bytes, states: Sequence[int]) -> Holds:
+    """Return whether a match of iptables-extensions(8) holds for a packet in one of these connection states."""
     if name == b"comment":
         return True
     if name == b"conntrack" and len(data) > _CONNTRACK_FLAGS + 4:
-        flags, inverted, states = data[_CONNTRACK_FLAGS : _CONNTRACK_FLAGS + 5 : 2]
-        if flags & ~inverted & _BY_STATE and not states & (NEW | ESTABLISHED):
-            return False
-    if name == b"state" and data and not data[0] & (NEW | ESTABLISHED):
-        return False
+        flags, inverted, wanted = _CONNTRACK.unpack_from(data, _CONNTRACK_FLAGS)
+        if flags & ~inverted & _BY_STATE:
+            holds = agreed([bool(wanted & state) for state in states])
+            return None if holds and flags & ~_STATE_ALIAS != _BY_STATE else holds
+    if name == b"state" and data:
+        return agreed([bool(data[0] & state) for state in states])
     return None
 
 

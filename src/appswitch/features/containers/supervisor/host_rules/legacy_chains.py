@@ -97,7 +97,7 @@ class LegacyChains:
         if protocol or flags & ~_GOTO[self._family]:
             yield None
         for name, data in rule.extensions:
-            yield chains.extension_match(name, data)
+            yield chains.extension_match(name, data, traffic.states)
 
 
 def _extensions(entry: bytes, start: int) -> Iterator[tuple[bytes, bytes]]:

@@ -93,7 +93,7 @@ def _steps_of(
             is_member = _is_member(elements(fields[1]), loaded)
             holds = chains.negated(is_member, when=any(fields.get(5, b"")))
         elif name == b"match\0":
-            holds = chains.extension_match(fields[1].rstrip(b"\0"), fields.get(3, b""))
+            holds = chains.extension_match(fields[1].rstrip(b"\0"), fields.get(3, b""), traffic.states)
         elif name == b"target\0":
             return [MatchedRule(is_certain, chains.extension_action(fields[1].rstrip(b"\0")))]
         elif name == b"immediate\0" and fields[1] == _VERDICT_REGISTER:
@@ -112,7 +112,7 @@ def _load(name: bytes, fields: dict[int, bytes], traffic: BridgedTraffic, base: 
     """Return what an expression loads from the packet."""
     key, offset, length = (int.from_bytes(fields.get(number, b"")) for number in (2, 3, 4))
     if name == b"ct\0":  # the key 0 is the connection's state
-        return [] if key else [_exactly(state.to_bytes(4, sys.byteorder)) for state in (chains.NEW, chains.ESTABLISHED)]
+        return [] if key else [_exactly(state.to_bytes(4, sys.byteorder)) for state in traffic.states]
     if name == b"meta\0":
         return [bounds] if (bounds := _meta(key, traffic, base)) else []
     addresses = dict(

@@ -11,8 +11,9 @@ import os
 import select
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
-from appswitch.features.containers.supervisor.host_rules.chains import BridgedTraffic
+from appswitch.features.containers.supervisor.host_rules.chains import ESTABLISHED, BridgedTraffic
 from appswitch.features.containers.supervisor.host_rules.legacy_chains import LegacyChains
 from appswitch.features.containers.supervisor.host_rules.nft_chains import NftChains
 from appswitch.linux.events.timers import Timer
@@ -26,14 +27,21 @@ _COLLECT_TIME = 0.05
 _MAX_ATTEMPTS = 5
 
 
+class RuleEffects(NamedTuple):
+    """Whether the host's rules may act on any of a namespace's traffic, and on its open connections."""
+
+    on_any: bool = False
+    on_open: bool = False
+
+
 class HostRulesWatch:
-    """`on_change` gets the ID of an engine namespace for which `applies` has a new answer, and should call that."""
+    """`on_change` gets the ID of an engine namespace for which `effects` has a new answer, and should call that."""
 
     def __init__(self, loop: SupervisorLoop, on_change: Callable[[int], None]) -> None:
         self._loop = loop
         self._on_change = on_change
         #: The traffic of each engine namespace that is on a bridge, and the last answer for it.
-        self._watched: dict[int, tuple[Sequence[BridgedTraffic], bool]] = {}
+        self._watched: dict[int, tuple[Sequence[BridgedTraffic], RuleEffects]] = {}
         self._notifications = -1
         self._timer = Timer(loop, self.poll)
         #: The generation of nftables and the legacy tables as they were last read, and their chains.
@@ -43,21 +51,22 @@ class HostRulesWatch:
         #: Whether some namespaces have not been checked against the rules that were last read.
         self._is_stale = False
 
-    def applies(self, id_: int, traffic: Sequence[BridgedTraffic]) -> bool:
-        """Watch an engine namespace, and return whether the host's rules may act on its traffic. Raises OSError."""
+    def effects(self, id_: int, traffic: Sequence[BridgedTraffic]) -> RuleEffects:
+        """Watch an engine namespace, and return how the host's rules may act on its traffic. Raises OSError."""
         if not traffic:
             self.forget(id_)
-            return False
+            return RuleEffects()
         if self._notifications < 0 and nftables.generation():
             self._notifications = nftables.watch().detach()
             self._loop.watch(self._notifications, select.EPOLLIN, self._on_notification)
         self._read()
-        self._watched[id_] = traffic, (answer := self._may_affect(traffic))
+        self._watched[id_] = traffic, (answer := self._effects(traffic))
         return answer
 
     def forget(self, id_: int) -> None:
-        for traffic in self._watched.pop(id_, ((), False))[0]:
+        for traffic in self._watched.pop(id_, ((), None))[0]:
             self._answers.pop(traffic, None)
+            self._answers.pop(_when_open(traffic), None)
         if not self._watched and self._notifications >= 0:
             self._loop.close_later([self._notifications])
             self._notifications = -1
@@ -69,7 +78,7 @@ class HostRulesWatch:
         if self._is_stale:
             self._is_stale = False
             for id_, (traffic, answer) in list(self._watched.items()):
-                if self._may_affect(traffic) != answer:
+                if self._effects(traffic) != answer:
                     self._on_change(id_)
 
     def _on_notification(self, _events: int) -> None:
@@ -92,6 +101,10 @@ class HostRulesWatch:
             log.warning("the host's firewall rules cannot be read, so containers take their engine's network")
             self._version, self._is_stale = None, True
 
+    def _effects(self, traffic: Sequence[BridgedTraffic]) -> RuleEffects:
+        on_any = self._may_affect(traffic)
+        return RuleEffects(on_any, on_any and self._may_affect(list(map(_when_open, traffic))))
+
     def _may_affect(self, traffic: Sequence[BridgedTraffic]) -> bool:
         """Return whether a rule may act on any of this traffic. Errors fail closed."""
         if self._version is None:
@@ -104,3 +117,7 @@ class HostRulesWatch:
             self._is_stale = True
             return True
         return any(self._answers[each] for each in traffic)
+
+
+def _when_open(traffic: BridgedTraffic) -> BridgedTraffic:
+    return traffic._replace(states=(ESTABLISHED,))
