@@ -97,11 +97,11 @@ def test_aliases_need_no_entry_and_extra_hosts_can_be_listed(machine: Machine) -
     machine.sh(f"{RUN} -d --name apart --network back --network-alias hidden {BOX}")
     hosts = f"--add-host host.docker.internal:host-gateway --add-host added.test:{added}"
     label = "appswitch.egress-allow='host.docker.internal:9 added.test good.test'"
-    machine.sh(f"{RUN} -d --name app --network shop --dns {upstream} {hosts} -l {label} {BOX}")
+    machine.sh(f"{RUN} -d --name app --network shop --link shop_db:Database --dns {upstream} {hosts} -l {label} {BOX}")
     machine.wait_service("shop_db", 2)
 
-    names = ["store", "shop_db", "store.shop", "hidden"]
-    assert probe(machine, "app", *(f"look_up {name}" for name in names)) == [*["10.91.0.20"] * 3, "unknown"]
+    names = ["store", "shop_db", "store.shop", "database", "hidden"]
+    assert probe(machine, "app", *(f"look_up {name}" for name in names)) == [*["10.91.0.20"] * 4, "unknown"]
     assert probe(machine, "app", "ask tcp store 7")[0].endswith("10.91.0.20")
     # Nothing listens there, so a refusal means that the list has let the connection out.
     actions = ["ask tcp host.docker.internal 9", "ask udp added.test 9", "ask tcp host.docker.internal 10"]

@@ -185,3 +185,8 @@ def test_a_containers_names_resolve_only_on_the_networks_that_have_them(table):
         assert neighbour_names.addresses(table, client, name) == ["10.4.0.4"]
     for name in ("elsewhere", "apart", "secret.store"):
         assert neighbour_names.addresses(table, client, name) == []
+
+    links = [("shop", "database", "db"), ("shop", "store", "native"), ("shop", "far", "apart"), ("other", "left", "db")]
+    linked = client._replace(link_aliases=links)
+    found = {alias: neighbour_names.addresses(table, linked, alias) for _, alias, _ in links}
+    assert found == {"database": ["10.4.0.4"], "store": [], "far": [], "left": []}

@@ -108,6 +108,8 @@ class Container(NamedTuple):
     extra_hosts: Sequence[Sequence[str]] = ()
     #: Each network and name by which its engine's DNS server knows it. The network "" stands for all.
     engine_names: Sequence[Sequence[str]] = ()
+    #: If it has an allow list, each network, alias and neighbour's name of Docker's --link.
+    link_aliases: Sequence[Sequence[str]] = ()
 
     @classmethod
     def from_document(cls, document: Sequence[Any]) -> Container:

@@ -18,8 +18,12 @@ def addresses(table: Table, container: Container, name: str) -> list[str]:
         return []
     if container.in_pod:
         return list(dict.fromkeys(_cluster_ips(table, own, engine_dns.service_name(container, name))))
+    networks = sorted({attached.network for attached in own.attachments} - DEFAULT_BRIDGES - {""})
+    # The alias of a link hides any container of that name, even if the link's target is not under AppSwitch.
+    if links := [(on, target) for on, alias, target in container.link_aliases if alias == name and on in networks]:
+        return next(filter(None, (list(_containers(table, own, *link)) for link in links)), [])
     found: list[str] = []
-    for network in sorted({attached.network for attached in own.attachments} - DEFAULT_BRIDGES - {""}):
+    for network in networks:
         # Docker also resolves NAME.NETWORK.
         for short_name in {name, name.removesuffix(f".{network.lower()}"), *engine_dns.short_names(container, name)}:
             found += _containers(table, own, network, short_name)

@@ -86,6 +86,7 @@ def facts(folder: Path, bundle: Path, annotations: Document) -> Facts:
         upstreams=owner_host_config.get("Dns") or _daemon_setting("dns"),
         extra_hosts=[entry.split(":", 1) for entry in owner_host_config.get("ExtraHosts") or () if ":" in entry],
         names=list(_names(folder, owner)),
+        links=list(_links(folder, owner)),
         is_disconnected=not attached and owner_host_config["NetworkMode"] not in ("host", "none"),
         image_digests=[digest for digest in (container["Image"], manifest.get("digest")) if digest],
     )
@@ -99,11 +100,24 @@ def _names(folder: Path, container: Document) -> Iterator[tuple[str, str]]:
         container["Config"].get("Hostname") or "",
     ):
         yield "", name
+    yield from _per_network(folder, container, "Aliases")
+
+
+def _links(folder: Path, container: Document) -> Iterator[tuple[str, str, str]]:
+    """Yield the network, alias and target of each link, which Docker stores as NAME:ALIAS or /NAME:/OWNER/ALIAS."""
+    for network, link in _per_network(folder, container, "Links"):
+        target, _, alias = link.partition(":")
+        if alias:
+            yield network, alias.rpartition("/")[2], target.lstrip("/")
+
+
+def _per_network(folder: Path, container: Document, key: str) -> Iterator[tuple[str, str]]:
+    """Yield the network's name with each item of a list that a container has for each of its networks."""
     for network, endpoint in (container["NetworkSettings"].get("Networks") or {}).items():
-        aliases = (endpoint or {}).get("Aliases") or ()
-        if aliases and _NETWORK_ID.fullmatch(network):
+        items = (endpoint or {}).get(key) or ()
+        if items and _NETWORK_ID.fullmatch(network):
             network = next((each.name for each in networks(folder) or () if each.id.startswith(network)), network)
-        yield from ((network, alias) for alias in aliases)
+        yield from ((network, item) for item in items)
 
 
 def configured_host_gateways() -> list[str]:

@@ -52,3 +52,5 @@ class Facts:
     is_disconnected: bool = False
     #: The digests of its image. A label with one of these values cannot come from that image.
     image_digests: Sequence[str] = ()
+    #: Each network, alias and container name of Docker's --link. Only this container resolves the alias.
+    links: Sequence[Sequence[str]] = ()

@@ -47,7 +47,14 @@ def describe(container: Container, facts: Facts, own_resolv_conf: bytes, *, has_
         engine_domains=engine_domains,
         extra_hosts=list(_extra_hosts(facts, container.attachments)) if has_list else (),
         engine_names=list(dict.fromkeys(names))[:_MAX_NAMES],
+        link_aliases=list(_link_aliases(facts)) if has_list else (),
     )
+
+
+def _link_aliases(facts: Facts) -> Iterator[tuple[str, str, str]]:
+    for network, alias, target in facts.links:
+        for name in _names([alias]):
+            yield networks.tag_value(network, facts.engine), name, target.lower()
 
 
 def _resolvers(facts: Facts, attachments: Sequence[Attachment]) -> list[str] | None:
