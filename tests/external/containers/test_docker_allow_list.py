@@ -111,6 +111,11 @@ def test_aliases_need_no_entry_and_extra_hosts_can_be_listed(machine: Machine) -
 
     machine.sh(f"docker exec app sh -c 'echo {forged} added.test >/etc/hosts'")
     assert probe(machine, "app", "ask tcp added.test 9") == ["EACCES"]
+    machine.sh("docker network connect --alias cache --ip 10.91.0.21 shop apart")
+    machine.until("docker exec app probe look_up cache | grep 10.91.0.21")
+    machine.sh("docker rename apart renamed")
+    machine.until("docker exec app probe look_up renamed | grep 10.91.0.21")
+    assert probe(machine, "app", "look_up hidden") == ["unknown"]
     machine.sh("docker rm -f shop_db")
     machine.wait_service("shop_db", 0)
     machine.until("docker exec app probe look_up store | grep unknown")

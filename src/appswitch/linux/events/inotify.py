@@ -24,8 +24,21 @@ def create() -> int:
     return libc.call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
 
 
-def watch(instance: int, directory: str, mask: int) -> None:
-    libc.call("inotify_add_watch", instance, os.fsencode(directory), mask)
+def watch(instance: int, directory: str, mask: int) -> int:
+    """Watch a directory, and return the number of the watch."""
+    return libc.call("inotify_add_watch", instance, os.fsencode(directory), mask)
+
+
+def unwatch(instance: int, number: int) -> None:
+    libc.call("inotify_rm_watch", instance, number)
+
+
+def watches_about(instance: int, wanted: bytes) -> set[int] | None:
+    """Read a batch of events, and return the watches that report a file with this name, or None if some were lost."""
+    batch = list(_parse(os.read(instance, _READ_SIZE)))
+    if any(mask & _QUEUE_OVERFLOW for _, mask, _ in batch):
+        return None
+    return {number for number, _, name in batch if name == wanted}
 
 
 def concerns(instance: int, names: Collection[bytes]) -> bool:
@@ -35,8 +48,12 @@ def concerns(instance: int, names: Collection[bytes]) -> bool:
 
 def events(data: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the mask and file name of each inotify(7) event."""
+    return ((mask, name) for _, mask, name in _parse(data))
+
+
+def _parse(data: bytes) -> Iterator[tuple[int, int, bytes]]:
     offset = 0
     while offset + _EVENT.size <= len(data):
-        _, mask, _, length = _EVENT.unpack_from(data, offset)
+        number, mask, _, length = _EVENT.unpack_from(data, offset)
         offset += _EVENT.size + length
-        yield mask, data[offset - length : offset].rstrip(b"\0")
+        yield number, mask, data[offset - length : offset].rstrip(b"\0")

@@ -110,6 +110,8 @@ class Container(NamedTuple):
     engine_names: Sequence[Sequence[str]] = ()
     #: If it has an allow list, each network, alias and neighbour's name of Docker's --link.
     link_aliases: Sequence[Sequence[str]] = ()
+    #: Its folder in Docker's data root, where later changes of `engine_names` show. "" for other engines.
+    docker_folder: str = ""
 
     @classmethod
     def from_document(cls, document: Sequence[Any]) -> Container:

@@ -37,7 +37,7 @@ class EngineNamespace(NamedTuple):
     with no other. `plain` means that it has no `appswitch.*` label, and `owner` is its pod or Compose project.
     `detour` is why it takes its engine's network (`detours.py`), or "". With `open_to_members`, it or a neighbour does,
     so its closed ports must be reachable there for the containers that would otherwise connect directly.
-    `engine_names` are those of `Container`.
+    `engine_names` are those of `Container`, with the changes since it has started.
     """
 
     id: int

@@ -18,6 +18,8 @@ from appswitch.features.containers.runtime.spec import Document
 from appswitch.model.identity import Refusal
 
 _CONFIG, _HOST_CONFIG = "config.v2.json", "hostconfig.json"
+#: Docker replaces this file in a container's folder when the container's names change.
+NAMES_FILE = _CONFIG
 _PREDEFINED_NETWORKS = {"bridge", "host", "none"}
 _NETWORK_ID = re.compile("[0-9a-f]{12,64}")
 _DAEMON_SETTINGS = Path("/etc/docker/daemon.json")
@@ -90,6 +92,11 @@ def facts(folder: Path, bundle: Path, annotations: Document) -> Facts:
         is_disconnected=not attached and owner_host_config["NetworkMode"] not in ("host", "none"),
         image_digests=[digest for digest in (container["Image"], manifest.get("digest")) if digest],
     )
+
+
+def current_names(folder: Path) -> list[tuple[str, str]]:
+    """Return `Facts.names` of the container in this folder, as they are now. Raises one of READ_ERRORS."""
+    return list(_names(folder, _network_owner(folder)[0]))
 
 
 def _names(folder: Path, container: Document) -> Iterator[tuple[str, str]]:

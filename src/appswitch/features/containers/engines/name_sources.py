@@ -36,19 +36,23 @@ def describe(container: Container, facts: Facts, own_resolv_conf: bytes, *, has_
     engine_domains = engine_dns.cluster_domains(_names(facts.search_domains))
     if facts.engine == "podman" and facts.engine_dns:
         engine_domains = [engine_dns.PODMAN_DOMAIN]
-    names = [
-        (network and networks.tag_value(network, facts.engine), name)
-        for network, text in facts.names
-        for name in _names([text])
-    ]
     return container._replace(
         given_resolvers=_resolvers(facts, container.attachments),
         search_domains=_names(own_search),
         engine_domains=engine_domains,
         extra_hosts=list(_extra_hosts(facts, container.attachments)) if has_list else (),
-        engine_names=list(dict.fromkeys(names))[:_MAX_NAMES],
+        engine_names=engine_names(facts.names, facts.engine),
         link_aliases=list(_link_aliases(facts)) if has_list else (),
+        docker_folder=facts.folder if facts.engine == "docker" else "",
     )
+
+
+def engine_names(names: Iterable[Sequence[str]], engine: str) -> list[tuple[str, str]]:
+    """Convert `Facts.names` to `Container.engine_names`."""
+    valid = (
+        (network and networks.tag_value(network, engine), name) for network, text in names for name in _names([text])
+    )
+    return list(dict.fromkeys(valid))[:_MAX_NAMES]
 
 
 def _link_aliases(facts: Facts) -> Iterator[tuple[str, str, str]]:

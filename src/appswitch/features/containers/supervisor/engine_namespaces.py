@@ -42,6 +42,7 @@ from appswitch.switch.supervisor.extension import ProgramControl
 from appswitch.table.store import Table
 
 if TYPE_CHECKING:
+    from appswitch.features.containers.supervisor.name_watch import NameWatch
     from appswitch.features.containers.supervisor.outside_limits import FoundLimits, OutsideLimits
 
 log = logging.getLogger("appswitch.supervisor")
@@ -74,6 +75,13 @@ class NamespaceTracker:
         from appswitch.features.containers.supervisor.outside_limits import OutsideLimits
 
         return OutsideLimits(self._context.loop, self._context.run_dir.state, lambda id_: self._refresh([id_]))
+
+    @cached_property
+    def _names(self) -> NameWatch:
+        # Imported late, to save the memory of a switch without containers.
+        from appswitch.features.containers.supervisor.name_watch import NameWatch
+
+        return NameWatch(self._context.loop, lambda id_: self._refresh([id_]))
 
     def complete(self, entry: ProgramEntry) -> list[str]:
         """Add the engine's tags to a new container, and return warnings. Raises Refusal if they are invalid."""
@@ -165,6 +173,7 @@ class NamespaceTracker:
             if id_ in self._watches:
                 self._context.loop.close_later([self._watches.pop(id_)])
             self._limits.forget(id_)
+            self._names.forget(id_)
             self._stopped_by_host.discard(id_)
             table.engine_namespaces.put(id_, None)
             self._set_detoured(table, id_, frozenset())
@@ -206,6 +215,9 @@ class NamespaceTracker:
     def _put(self, table: Table, id_: int, members: list[ProgramEntry]) -> EngineNamespace:
         """Write and return the engine namespace's record."""
         old, new = table.engine_namespaces.get(id_), _record(id_, members)
+        folder = members[0].container and members[0].container.docker_folder
+        if folder and (names := self._names.names(id_, members[0].pid, folder)) is not None:
+            new = new._replace(engine_names=tuple(names))
         own = detours.networks(new)
         has_detours = bool(new.detour) or any(own & other for key, other in self._detoured.items() if key != id_)
         new = new._replace(open_to_members=has_detours and any(map(_has_closed_ports, members)))
