@@ -176,6 +176,7 @@ class Relay:
             case messages.SetAllowList(program_id, egress_allow, request):
                 if changed := self._programs.get(program_id):
                     self._udp.set_allow_list(changed, egress_allow)
+                    self._dns.on_allow_list(changed)
                 self._dns.forget_answers()
                 codec.send(self._control, messages.Applied(request))
             case messages.DetachDevice(program_id) if ended := self._programs.get(program_id):

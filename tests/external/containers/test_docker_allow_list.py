@@ -108,6 +108,9 @@ def test_aliases_need_no_entry_and_extra_hosts_can_be_listed(machine: Machine) -
     assert probe(machine, "app", *actions) == ["ECONNREFUSED", "ECONNREFUSED", "EACCES"]
     denials = {(row["destination"], row["dns_name"]) for row in machine.ask("denials") if row["client"] == "app"}
     assert denials == {("hidden", "hidden"), (bridge, "host.docker.internal")}
+    suggested = machine.sh("appswitch policy suggest --allow-list app").split()
+    assert {"host.docker.internal:9", "added.test:9"} <= set(suggested)
+    assert {row["dns_name"] for row in machine.ask("flows")["flows"] if row["destination"] == added} == {"added.test"}
 
     machine.sh(f"docker exec app sh -c 'echo {forged} added.test >/etc/hosts'")
     assert probe(machine, "app", "ask tcp added.test 9") == ["EACCES"]

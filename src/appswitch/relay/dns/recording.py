@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property, lru_cache
+from ipaddress import ip_address
 
 from appswitch.dns import message as dns
 from appswitch.dns.addresses import name_text
@@ -61,6 +62,13 @@ class DnsRecording:
         if (question := _question_of(query)) is not None and asker.identity is not None:
             for address in _addresses_in(bytes(answer[2:])):
                 self._addresses.add(asker.identity.label, address, question[0])
+
+    def record_hosts_entries(self, program: RelayProgram) -> None:
+        """Record the listed names that a container's engine has put in its /etc/hosts, because no query shows them."""
+        if program.container is not None and program.identity is not None and program.restriction is not None:
+            for name, address in reversed(program.container.extra_hosts):  # the first name of an address is shown
+                if program.restriction.allowed.match_name(name):
+                    self._addresses.add(program.identity.label, ip_address(address).packed, name)
 
     def watch(
         self, asker: RelayProgram | None, query: bytes, deliver: Callable[[bytes], None], *, outside: bool = True

@@ -47,6 +47,11 @@ class DnsServer:
     def attach(self, program: RelayProgram) -> None:
         for sock in program.dns_sockets:
             self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_socket, program, sock))
+        self.on_allow_list(program)
+
+    def on_allow_list(self, program: RelayProgram) -> None:
+        """Call this when a program's allow list has changed."""
+        self._queries.recording.record_hosts_entries(program)
 
     def detach(self, program: RelayProgram) -> None:
         self.forget_answers()
