@@ -42,9 +42,9 @@ class Scene:
     def relay(self) -> int:
         return roles(self.switch)["relay"]
 
-    def turns(self) -> int:
-        """How often the relay's thread has gone to sleep, once it sleeps."""
-        status = Path(f"/proc/{self.relay()}/task/{self.relay()}/status")
+    def turns(self, relay: int) -> int:
+        """How often the relay's thread has gone to sleep, once it sleeps. Asking the switch's status wakes it."""
+        status = Path(f"/proc/{relay}/task/{relay}/status")
 
         def look() -> dict[str, str]:
             found = dict(line.split(":\t", 1) for line in status.read_text().splitlines() if ":\t" in line)
@@ -95,12 +95,13 @@ def test_established_conversations_bypass_the_relay(
     server(f"s = udp(4000, '{ips[0]}'); echo(s)")
     client(f"c = udp(host='{ips[0]}'); c.connect(('{ips[0]}', 4000))")
     scene.establish(client)
-    before, turns = scene.count("datagrams"), scene.turns()
+    before, relay = scene.count("datagrams"), scene.relay()
+    turns = scene.turns(relay)
     assert client("[hear(c, b'%d' % i) for i in range(1000)].count(True)") == 1000
     for size in (0, 1, 1400, 15900):
         assert client(f"hear(c, bytes({size}))")
+    assert scene.turns(relay) == turns, "it sleeps"
     assert scene.count("datagrams") == before
-    assert scene.turns() == turns, "it sleeps"
     assert scene.count("offloaded") == 1
     # What the other sees is what it saw before: the same conversation, by the same device.
     client(f"f = udp(host='{ips[0]}'); f.connect(('{ips[0]}', 4001))")
@@ -148,10 +149,11 @@ def test_without_offload_the_relay_sees_everything(new_scene: Callable[..., Scen
     server, client = scene.actor("server"), scene.actor("client")
     server("echo(udp(4000))")
     client("c = udp(); c.connect(('server', 4000)); hear(c, b'begin')")
-    before, turns = scene.count("datagrams"), scene.turns()
+    before, relay = scene.count("datagrams"), scene.relay()
+    turns = scene.turns(relay)
     assert client("[hear(c, b'%d' % i) for i in range(1000)].count(True)") == 1000
+    assert scene.turns(relay) > turns
     assert scene.count("datagrams") >= before + 2000
-    assert scene.turns() > turns
     assert scene.count("offloaded") == 0
     [row] = [row for row in scene.switch.cli("status", "-o", "json")["missing"] if row["feature"] == "udp-offload"]
     assert row["without"] == features.FEATURES[features.UDP_OFFLOAD].without

@@ -21,6 +21,13 @@ def test_values_and_descriptors_arrive_under_their_names():
         "places": [PublishedSocket("::", 8080, 80)],
         "container": Container(
             "id", "pod", "", None, ["192.0.2.1"], 7, [Attachment("172.18.0.2", 16, "back")], detours=["chosen"]
+        )._replace(
+            down_addresses=[],
+            search_domains=["corp.example"],
+            engine_domains=[],
+            extra_hosts=[["db", "192.0.2.2"]],
+            engine_names=[],
+            link_aliases=[],
         ),
         "acceptors": [],
         "trace": None,
