@@ -63,10 +63,12 @@ def test_nats_servers_of_one_name_form_a_cluster(trio):
     command = [need("nats-server"), "-m=8222", "--cluster_name=main", "--cluster=nats://0.0.0.0:6222"]
     command.append("--routes=nats://instances.nats:6222")
     hostnames = [f"nats-{host.number}" for host in trio]
-    programs = [
-        host.run([*command, f"--cluster_advertise={hostname}:6222"], name="nats", options=[f"--hostname={hostname}"])
-        for host, hostname in zip(trio, hostnames, strict=True)
-    ]
+    programs = []
+    for host, hostname in zip(trio, hostnames, strict=True):
+        # A server tries one of the addresses, once. Servers that start together may all miss one of them.
+        wait_until(lambda host=host: len(host.services("nats", 6222)) == len(programs), host.describe)
+        advertise = f"--cluster_advertise={hostname}:6222"
+        programs.append(host.run([*command, advertise], name="nats", options=[f"--hostname={hostname}"]))
 
     def peer_counts():
         reports = [fetch(trio[0], f"http://{hostname}.appswitch.:8222/routez") for hostname in hostnames]

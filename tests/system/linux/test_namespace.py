@@ -695,6 +695,7 @@ def test_a_symlink_stays_covered_when_its_target_is_replaced(child: Inside, fold
 def _set(name: str, value: object) -> None:
     """Change something of the module, in this child alone."""
     setattr(host_files, name, value)
+    host_files.OVERRIDDEN = (*host_files.OVERRIDDEN, value)
 
 
 @pytest.mark.parametrize("user", USERS)
