@@ -304,14 +304,14 @@ def test_ports_survive_the_switch_and_follow_policy(
     check()
     kill(switch, "worker-0", "worker-1")
     check()
-    with come(port) as early:
+    worker = status(switch)[0]["worker-0"]
+    with come(port) as early:  # it has only 10 s for its header, so nothing but the upgrade may take time
         early.sendall(b"GET / HTTP/1.1\r\n")
         check()
-        worker = status(switch)[0]["worker-0"]
         switch.cli("up", "--upgrade")
-        assert status(switch)[0]["worker-0"] != worker
         early.sendall(b"Host: two.localhost\r\n\r\n")
         assert read_all(early) == "two"
+    assert status(switch)[0]["worker-0"] != worker
     check()
     switch.cli("down", "--force")
     assert listening(port) == []
