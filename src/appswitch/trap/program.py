@@ -101,6 +101,9 @@ class SignalTracerHandle(Protocol):
     def on_native_connect(self, call: Call, cookie: int) -> None:
         """Record that the kernel was told to execute connect() on a Unix socket."""
 
+    def on_full_queue(self, cookie: int) -> None:
+        """Record that a blocking connect() on a TCP socket has begun to wait for space in an accept queue."""
+
     def owes_interruption(self, cookie: int) -> bool:
         """Return, once, whether the socket's connect() was restarted only so that it begins before it gives EINTR."""
 

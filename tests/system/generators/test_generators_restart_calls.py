@@ -3,17 +3,19 @@
 import os
 import shutil
 import signal
+import time
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from appswitch.linux.process import procfs
+from appswitch.trap.answering.backlog_waiters import RETRY_INTERVAL
 from appswitch.trap.tracer.tracees import Scope
 from support.modes import ORDINARY
 from support.needs import need
 from support.program import wait_until
-from system.generators.signalling import Signalled, workers_of
+from system.generators.signalling import Signalled, stopped, workers_of
 from system.generators.under import KERNEL, SECCOMP, Actors, Generator, GeneratorSwitch, tracer_of
 
 ALWAYS = ("--restart-calls", "always")
@@ -53,6 +55,18 @@ def test_calls_that_wait_stay_interruptible(shared: GeneratorSwitch, python: str
     assert traced.signal_before_the_answer("accept") == "EINTR"
     assert {call: traced.signal_while_waiting(call) for call in WAITING} == dict.fromkeys(WAITING, "EINTR")
     assert traced.call("send_on_last") in ("ok", "EAGAIN")  # the interrupted connect() continues in the background
+
+
+def test_a_connect_stays_interruptible_if_the_tracer_is_slow(shared: GeneratorSwitch, python: str) -> None:
+    traced = Signalled(shared, python, *ALWAYS, "--transport", "tcp")
+    traced.prepare("connect_full")
+    traced.begin()
+    traced.await_blocked()
+    shared.check(["true"], status=0)  # this start waits for the same worker
+    with stopped(tracer_of(traced.pid)):
+        traced.interrupt()
+        time.sleep(2 * RETRY_INTERVAL)  # the worker's retry finds the call gone, which shows nowhere
+    assert traced.result() == "EINTR"
 
 
 def test_ignored_signals_neither_fail_a_call_nor_keep_it_waiting(shared: GeneratorSwitch, python: str) -> None:

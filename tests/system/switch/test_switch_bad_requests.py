@@ -21,6 +21,7 @@ from appswitch.switch.supervisor.programs import descriptors
 from support import modes
 from support.program import DEADLINE, wait_until
 from support.switch import Switch
+from system.generators.signalling import stopped
 
 one_mode = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
 
@@ -256,10 +257,12 @@ def test_a_malformed_request_gets_an_error(switch: Switch) -> None:
 
 @one_mode
 def test_a_half_closed_client_gets_its_answer(switch: Switch) -> None:
+    [supervisor] = [each["pid"] for each in switch.ask("status")["processes"] if each["role"] == "supervisor"]
     for message in ({"op": "status"}, {"op": "register"}, {"op": "token"}):
         with Caller(switch).connect() as sock:
-            wire.send(sock, message)
-            sock.shutdown(socket.SHUT_WR)
+            with stopped(supervisor):  # so the end of the input arrives before any answer
+                wire.send(sock, message)
+                sock.shutdown(socket.SHUT_WR)
             assert wire.receive(sock)
 
 

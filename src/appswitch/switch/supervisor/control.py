@@ -202,7 +202,7 @@ class ControlServer:
             return False
         return sum(other.account == client.account for other in self._clients) >= MAX_CLIENTS_PER_USER
 
-    def _on_client(self, client: ControlClient, on_request: OnRequest, _: int) -> None:
+    def _on_client(self, client: ControlClient, on_request: OnRequest, events: int) -> None:
         try:
             client.incoming.receive(client.sock)
             request = client.incoming.take()
@@ -214,7 +214,10 @@ class ControlServer:
             self.refuse(client, f"the request is malformed ({error}): use `appswitch`")
             return
         except OSError:
-            self.drop(client)
+            if client.busy and not events & (select.EPOLLHUP | select.EPOLLERR):
+                self._loop.change(client.sock.fileno(), 0)  # it has only stopped sending, and still awaits its reply
+            else:
+                self.drop(client)
             return
         if request is None:
             return

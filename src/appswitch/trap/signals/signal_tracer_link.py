@@ -44,6 +44,8 @@ class SignalTracerLink:
         self._serials = itertools.count(time.monotonic_ns())  # answers to the previous worker may still arrive
         #: The cookies of the program's own Unix sockets whose connect() has reached the kernel.
         self._native_connects: set[int] = set()
+        #: The cookies for `on_full_queue`. The parked call is no evidence, because a retry may already have ended it.
+        self._queue_waiters: set[int] = set()
         #: The cookies for `owes_interruption`.
         self._owed: set[int] = set()
         if program.is_recovered:  # a worker cannot interrupt threads that have a tracer
@@ -69,6 +71,9 @@ class SignalTracerLink:
                 remember(self._native_connects, cookie)
 
         answers.queued.append(record)
+
+    def on_full_queue(self, cookie: int) -> None:
+        remember(self._queue_waiters, cookie)
 
     def owes_interruption(self, cookie: int) -> bool:
         is_owed = cookie in self._owed
@@ -133,8 +138,12 @@ class SignalTracerLink:
             state = state_of(sock)
         except OSError:  # it is not TCP
             return False
-        if state == TCP_CLOSE and was_parked:
+        waited_for_queue = cookie in self._queue_waiters
+        self._queue_waiters.discard(cookie)
+        if state != TCP_CLOSE:
+            return state == TCP_SYN_SENT or waited_for_queue
+        if was_parked or waited_for_queue:
             if self.owes_interruption(cookie):  # the restart has not begun it either
                 return True
             remember(self._owed, cookie)  # it waits for a full accept queue, and after EINTR nothing would connect it
-        return state == TCP_SYN_SENT
+        return False

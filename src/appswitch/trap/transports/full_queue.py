@@ -68,6 +68,8 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
             interrupt=interrupt,
         )
     else:
+        if tracer is not None:
+            tracer.on_full_queue(attempt.cookie)
         parked = worker.pending.park(attempt.program, attempt.call)
         worker.pending.time_out(
             parked, attempt.cookie, deadline_of(attempt.sock, socket.SO_SNDTIMEO), errno.EINPROGRESS
