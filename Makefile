@@ -1,7 +1,8 @@
 # Every target works from a fresh clone: it does its own setup first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-all test-new-docker test-new-podman \
+.PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-all \
+  test-new-docker test-new-podman \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
   differential soak reloads cli-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
@@ -48,7 +49,7 @@ Develop    make venv | core | bpf   Build .venv; add the tools and the core; add
            make cli-reference | pictures | lock      Regenerate docs/cli.md, screenshots, pinned versions
            make clean               Remove everything that was generated
 Test       make test                Run the quick tests (PYTEST_ARGS="-k nginx")
-           make test-all            Run test, test-slow and test-no-core (installs 2.5 GB)
+           make test-all            Run test, test-slow, test-no-core and test-extended (installs 2.5 GB)
            make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
            make suites-projects                      Run the tests of libuv, Node and Twisted (root)
@@ -131,7 +132,7 @@ $(INSTALLED)-tests: | core
 	@$(VENV_PYTHON) -m pytest --collect-only -q >/dev/null || true
 	@touch $@
 
-test test-slow test-no-core: $(INSTALLED)-tests
+test test-slow test-no-core test-extended: $(INSTALLED)-tests
 
 # $(call pytest,PACKAGES,ARGUMENTS). Tests mostly wait, so it takes six processes to keep two cores busy.
 pytest = left_out="$$(tools/debian-packages.sh $(1))" && APPSWITCH_LEFT_OUT="$$left_out" \
@@ -141,9 +142,13 @@ pytest = left_out="$$(tools/debian-packages.sh $(1))" && APPSWITCH_LEFT_OUT="$$l
 test: core
 	@$(call pytest,--for-quick-tests,-m 'not slow')
 
-# All other tests; installs Docker, Chromium and servers (2.5 GB), but starts no service.
+# The slow tests; installs Docker, Chromium and servers (2.5 GB), but starts no service.
 test-slow: bpf
-	@$(call pytest,--for-tests,-m slow)
+	@$(call pytest,--for-tests,-m 'slow and not extended')
+
+# Further variants and longer scenarios, which do not fit into CI's budget.
+test-extended: bpf
+	@$(call pytest,--for-tests,-m extended)
 
 # The tests of trapped calls, with Python alone and one worker.
 test-no-core: core
@@ -151,7 +156,7 @@ test-no-core: core
 	  $(call pytest,--for-tests,--one-mode -m '$(NO_CORE_TESTS)' tests/system/trap tests/system/hostile tests/system/security)
 
 # Every test.
-test-all: test test-slow test-no-core
+test-all: test test-slow test-no-core test-extended
 
 # $(call with_new_engine,ENGINE,VARIABLE,TESTS). The variable names the folder with the engine's programs.
 with_new_engine = tools/debian-packages.sh --for-tests >/dev/null && tools/debian-packages.sh patchelf >/dev/null && \

@@ -17,7 +17,7 @@ def test_every_pattern_matches_a_test(tier: str) -> None:
     for pattern in TIERS[tier]:
         path, _, name = pattern.partition("::")
         files = (file for file in TESTS.glob(f"{path}*") if file.suffix == ".py")
-        assert any(name.strip("*") in file.read_text() for file in files), pattern
+        assert any(name.strip("*").partition("*")[0] in file.read_text() for file in files), pattern
 
 
 def test_where_appswitch_cannot_run_only_pure_tests_do_and_ci_fails(tmp_path: Path) -> None:

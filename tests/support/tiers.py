@@ -51,6 +51,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if rank(item.nodeid, "slow") is not None and rank(item.nodeid, "quick") is None:
             item.add_marker("slow")
+        if rank(item.nodeid, "extended") is not None:
+            item.add_marker("slow")
+            item.add_marker("extended")
     if os.uname().machine != "x86_64":
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("x86_64")])
         items[:] = [item for item in items if not item.get_closest_marker("x86_64")]
