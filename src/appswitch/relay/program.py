@@ -9,6 +9,7 @@ An address is either packed, as in a packet (4 or 16 bytes), or in table form (1
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import sys
@@ -81,6 +82,8 @@ class RelayProgram:
         #: The longest packet that its device receives whole, and the fragments of those that it is sending.
         self.mtu = device.MTU
         self.fragments = fragments.Reassembler()
+        #: The size of the largest datagrams that the relay joins into batches for it, or 0 if its device takes none.
+        self.max_segment = batches.MAX_JOINED_SIZE if device.has_vnet_header(self.kind) else 0
         #: The kernel's ids of the UDP sockets that it bound to an explicit port.
         self.explicit_cookies: set[int] = set()
         #: Whether its health check is failing.
@@ -197,21 +200,27 @@ class RelayProgram:
         `offload` says what checksumming or segmentation remains. It is done here if the device cannot pass it on.
         `mac` selects one of a container's devices. By default, the packet's destination does.
         """
-        if self.fd >= 0:
-            mac = mac or self.mac_for(packet)
-            fits = len(packet) <= self.mtu or 0 < offload.segment < len(packet) - offload.start - _UDP_HEADER_SIZE
-            try:
-                if packet[0] >> 4 == 6 and LOOPBACK6 in (packet[8:24], packet[24:40]) and self.diversion is not None:
-                    for segment in batches.segment(packet, offload):
-                        self.diversion.send_on_loopback(segment)
-                elif fits and (not offload.start or device.has_vnet_header(self.kind)):
-                    device.write_packet(self.fd, self.kind, packet, offload, mac)
-                else:
-                    for segment in batches.segment(packet, offload):
-                        for fragment in fragments.split(segment, self.mtu):
-                            device.write_packet(self.fd, self.kind, fragment, mac=mac)
-            except OSError:
-                pass  # the device is full or down
+        if self.fd < 0:
+            return
+        mac = mac or self.mac_for(packet)
+        longest = (
+            min(len(packet), offload.start + _UDP_HEADER_SIZE + offload.segment) if offload.segment else len(packet)
+        )
+        is_supported = self.max_segment if offload.segment else not offload.start or device.has_vnet_header(self.kind)
+        try:
+            if packet[0] >> 4 == 6 and LOOPBACK6 in (packet[8:24], packet[24:40]) and self.diversion is not None:
+                for segment in batches.segment(packet, offload):
+                    self.diversion.send_on_loopback(segment)
+            elif longest <= self.mtu and is_supported:
+                device.write_packet(self.fd, self.kind, packet, offload, mac)
+            else:
+                for segment in batches.segment(packet, offload):
+                    for fragment in fragments.split(segment, self.mtu):
+                        device.write_packet(self.fd, self.kind, fragment, mac=mac)
+        except OSError as error:  # usually the device is full or down
+            if error.errno == errno.EINVAL and offload.segment and self.max_segment:
+                self.max_segment = 0  # before Linux 6.2, a TUN device may refuse batches
+                self.write(packet, offload, mac)
 
     def refuse(self, packet: Packet, reason: Reason) -> None:
         """Send the program an ICMP error about one of its packets."""

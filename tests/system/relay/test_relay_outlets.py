@@ -29,18 +29,21 @@ class Bench:
         self.loop, self.closed = self.clock.timers, set[int]()
         kept = KeptSockets(self.loop, None)  # nothing is kept, so there is no supervisor
         self.outlets = EgressSockets(
-            self.loop, kept, self._heard, lambda one: one.port not in self.closed, self._silent
+            self.loop, kept, self._heard, self._unreachable, lambda one: one.port not in self.closed, self._silent
         )
         self.heard: list[tuple[Any, ...]] = []
 
-    def _heard(self, outlet: EgressSocket, address: tuple[str, int], payload: bytes | None, code: int) -> None:
-        self.heard.append((outlet.port, address, payload, code))
+    def _heard(self, outlet: EgressSocket, address: tuple[str, int], data: bytes, segment: int) -> None:
+        self.heard.append((outlet.port, address, data, segment))
+
+    def _unreachable(self, outlet: EgressSocket, address: tuple[str, int], code: int) -> None:
+        self.heard.append((outlet.port, address, None, code))
 
     def _silent(self, outlet: EgressSocket) -> None:
         self.outlets.close(outlet)
 
     def open(self, port: int, uid: int = MYSELF.uid) -> EgressSocket:
-        program: Any = SimpleNamespace(namespace_id=0, id=1, identity=SimpleNamespace(uid=uid))
+        program: Any = SimpleNamespace(namespace_id=0, id=1, max_segment=0, identity=SimpleNamespace(uid=uid))
         program.open_outside = lambda create, _port: create()
         return self.outlets.get(program, SOURCE, port)
 
@@ -75,7 +78,7 @@ def test_the_hosts_socket_belongs_to_the_programs_user(bench: Bench, server: soc
     if os.geteuid() != 0:
         pytest.skip("only root has sockets of others")
     outlet = bench.open(1, uid=4711)
-    bench.outlets.send(outlet, server.getsockname(), b"?", 0, 0.0)
+    bench.outlets.send(outlet, server.getsockname(), [b"?"], 0, 0.0)
     port = server.recvfrom(10)[1][1]
     rows = [line.split() for line in Path("/proc/self/net/udp").read_text().splitlines()[1:]]
     assert [row[7] for row in rows if row[1].endswith(f":{port:04X}")] == ["4711"]
@@ -87,11 +90,11 @@ def test_an_error_is_reported_for_the_address_that_caused_it(bench: Bench, serve
         nobody = reserved.getsockname()
     outlet = bench.open(1)
     for _ in range(2):  # what is sent to others meanwhile arrives
-        assert bench.outlets.send(outlet, nobody, b"lost", 0, 0.0) == 0
-        assert bench.outlets.send(outlet, server.getsockname(), b"arrives", 0, 0.0) == 0
+        assert bench.outlets.send(outlet, nobody, [b"lost"], 0, 0.0) == 0
+        assert bench.outlets.send(outlet, server.getsockname(), [b"arrives"], 0, 0.0) == 0
         assert server.recv(10) == b"arrives"
     assert set(bench.heard) == {(1, nobody, None, 111)}
-    assert bench.outlets.send(outlet, nobody, b"lost", 0, 0.0) == 0
+    assert bench.outlets.send(outlet, nobody, [b"lost"], 0, 0.0) == 0
     before = len(bench.heard)
     bench.loop.turn(DEADLINE)
     assert bench.heard[before:] == [(1, nobody, None, 111)]

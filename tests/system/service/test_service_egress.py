@@ -1,9 +1,9 @@
 """Addresses outside the table: the host's network, reached directly or not at all."""
 
 import contextlib
-import json
 import os
 import select
+import signal
 import socket
 import subprocess
 import threading
@@ -11,10 +11,13 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from appswitch.linux import features
+from support.host_addresses import addresses
 from support.needs import need
 from support.switch import Switch
 from system.service.acting import Actor, source
 from system.service.killing import kill
+from system.service.udp_batches import KINDS
 
 Start = Callable[..., Actor]
 FAMILIES = ("v4", "v6")
@@ -52,16 +55,6 @@ class HostServer:
                 sock.shutdown(socket.SHUT_RDWR)
         self._thread.join()
         self._listener.close()
-
-
-def addresses() -> dict[str, str]:
-    """This machine's own addresses, one of a family; what `lo` has may be another run's, and go."""
-    found: dict[str, str] = {}
-    for link in json.loads(subprocess.run([need("ip"), "-j", "addr"], capture_output=True, check=True).stdout):
-        for info in link["addr_info"] if link["ifname"] != "lo" else ():
-            if info["scope"] == "global" and not info.get("tentative"):
-                found.setdefault("v4" if info["family"] == "inet" else "v6", info["local"])
-    return found
 
 
 @pytest.fixture(scope="module")
@@ -341,6 +334,29 @@ def test_datagrams_leave_and_their_replies_return(actor: Start, host_udp: socket
     client(f"cs[0].connect(('{host}', {port}))")
     host_udp.close()
     assert client("outcome_of(lambda: [cs[0].send(b'?'), cs[0].recv(9)])") == "ECONNREFUSED"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_waiting_datagrams_keep_their_boundaries(
+    shared: Switch, actor: Start, host_udp: socket.socket, kind: str
+) -> None:
+    host, port = host_udp.getsockname()[:2]
+    client = actor(ip="10.20.40.4", env={features.ENVIRONMENT: KINDS[kind].without})
+    client(f"c = socket(family_of('{host}'), SOCK_DGRAM); c.settimeout(TIMEOUT); c.connect(('{host}', {port}))")
+    client("c.send(b'hello')")
+    peer = host_udp.recvfrom(100)[1]
+    texts = [chr(65 + number) * size for number, size in enumerate([1350] * 12 + [7, 0, 0, 7, 7, 5000, 1350, 1350])]
+    [relay] = [row["pid"] for row in shared.ask("status")["processes"] if row["role"] == "relay"]
+    os.kill(relay, signal.SIGSTOP)
+    try:
+        client(f"[c.send(text.encode()) for text in {texts}]")
+        for text in texts:
+            host_udp.sendto(text.encode(), peer)
+    finally:
+        os.kill(relay, signal.SIGCONT)
+    assert [host_udp.recv(70000).decode() for _ in texts] == texts
+    assert client(f"[c.recv(70000).decode() for _ in range({len(texts)})]") == texts
 
 
 def test_datagrams_that_may_not_leave(shared: Switch, actor: Start, host_udp: socket.socket) -> None:

@@ -8,13 +8,13 @@ from __future__ import annotations
 import errno
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from appswitch.dns.forward import Stats
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.relay.egress.sockets import Address, EgressSocket, EgressSockets
-from appswitch.relay.packets import packets
+from appswitch.relay.packets import batches, packets
 from appswitch.relay.packets.packets import Packet, Reason
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.kept_sockets import KeptSockets
@@ -41,7 +41,9 @@ class EgressConversations:
         self, loop: EventLoop, flows: FlowTable, stats: Stats, kept: KeptSockets, is_open: Callable[[Owner, Key], bool]
     ) -> None:
         self._flows, self._stats, self._is_open = flows, stats, is_open
-        self._egress_sockets = EgressSockets(loop, kept, self._on_receive, self._has_socket, self._drop_flows)
+        self._egress_sockets = EgressSockets(
+            loop, kept, self._on_receive, self._on_unreachable, self._has_socket, self._drop_flows
+        )
 
     def begin(self, program: RelayProgram, packet: Packet, now: float, to: bytes = b"") -> Hop | None:
         """Start a conversation, with the address `to` in place of the packet's if that is given.
@@ -67,35 +69,36 @@ class EgressConversations:
         self._stats.add("egress")
         return hop
 
-    def send(self, program: RelayProgram, packet: Packet, hop: Hop, now: float) -> None:
+    def send(self, hop: Hop, payloads: Sequence[bytes], traffic_class: int, now: float) -> None:
+        """Send a datagram, or the datagrams of a batch. If that fails, send the program an ICMP error."""
+        if not payloads:
+            return
         egress_socket, address = hop.to
-        for payload in packet.payloads:
-            self._stats.add("datagrams")
-            code = self._egress_sockets.send(egress_socket, address, payload, packets.traffic_class(packet), now)
-            if code:
-                self._report_error(program, hop, code)
-                return
+        self._stats.add("datagrams", len(payloads))
+        if code := self._egress_sockets.send(egress_socket, address, payloads, traffic_class, now):
+            self._report_error(egress_socket.program, hop, code)
 
-    def _on_receive(self, egress_socket: EgressSocket, address: Address, payload: bytes | None, code: int) -> None:
-        """Deliver a datagram from outside to the program, or the errno `code` if `payload` is None."""
+    def _on_receive(self, egress_socket: EgressSocket, address: Address, data: bytes, segment: int) -> None:
+        """Deliver a datagram from outside to the program, or a batch of datagrams of `segment` bytes."""
         host, port = address
         if not (ports := egress_socket.peers.get(host)):
             return
-        hop: Hop | None = ports.get(port)
-        if payload is None:
-            if hop is not None:
-                self._report_error(egress_socket.program, hop, code)
-            return
-        if hop is None:  # a known host, but a new port; the program's reply will start a new conversation
-            hop = next(iter(ports.values()))
+        # If the port is new, the program's reply will start a new conversation.
+        hop: Hop = ports.get(port) or next(iter(ports.values()))
         reverse = hop.rewrite
         assert reverse is not None
         hop.flow.last_seen = egress_socket.last_used = time.monotonic()
-        reply = packets.udp(reverse.source, port, reverse.destination, reverse.port, payload, with_checksum=False)
+        reply = packets.udp(reverse.source, port, reverse.destination, reverse.port, data, with_checksum=False)
         if reply is not None:
-            self._stats.add("datagrams")
-            egress_socket.program.write(reply, packets.deferred_checksum(reply))
-            self._egress_sockets.on_delivered(egress_socket)
+            count = batches.count(len(data), segment)
+            self._stats.add("datagrams", count)
+            egress_socket.program.write(reply, packets.deferred_checksum(reply, segment))
+            self._egress_sockets.on_delivered(egress_socket, count)
+
+    def _on_unreachable(self, egress_socket: EgressSocket, address: Address, code: int) -> None:
+        host, port = address
+        if (hop := egress_socket.peers.get(host, {}).get(port)) is not None:
+            self._report_error(egress_socket.program, hop, code)
 
     def _report_error(self, program: RelayProgram, hop: Hop, code: int) -> None:
         assert hop.rewrite is not None

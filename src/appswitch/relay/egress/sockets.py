@@ -2,6 +2,8 @@
 
 All peers of one socket see the same address and port, as they would without AppSwitch (endpoint-independent mapping,
 RFC 4787, 4.1). A TFTP server that replies from another port is therefore answered from the port that it knows.
+
+Consecutive datagrams of one size and peer cross in batches, in both directions. None waits for a later one.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ import socket
 import struct
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -24,7 +26,9 @@ from typing import Any
 
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import credentials
+from appswitch.linux.sockets import udp_offload
 from appswitch.linux.sockets.sockopt import IP_RECVERR, IPV6_RECVERR
+from appswitch.relay.packets import batches
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
 
@@ -33,10 +37,16 @@ IDLE_TIMEOUT, MAX_PER_PROGRAM = 180.0, 1024
 #: A program's limit starts here, and doubles only while nearly all of its sockets are still open.
 _FIRST_LIMIT = 256
 _READS_PER_EVENT = 64
-_MAX_DATAGRAM = 65535
 _SOCKET_TYPE = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
-#: Errors that mean that the destination refused the datagram or is unreachable.
-_UNREACHABLE_ERRNOS = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.EPERM)
+#: Errors that mean that the destination refused the datagram or is unreachable, or that the datagram is too long.
+_REPORTED_ERRNOS = (
+    errno.ECONNREFUSED,
+    errno.EHOSTUNREACH,
+    errno.ENETUNREACH,
+    errno.EACCES,
+    errno.EPERM,
+    errno.EMSGSIZE,
+)
 #: The start of struct sock_extended_err, from IP_RECVERR and IPV6_RECVERR: errno, origin, ICMP type and code.
 _EXTENDED_ERROR = struct.Struct("=IBBB")
 #: By origin (ICMP, ICMPv6): the "unreachable" type, and its soft codes, which a connected socket ignores too.
@@ -62,19 +72,22 @@ class EgressSocket:
     peers: defaultdict[str, dict[int, Any]] = field(default_factory=lambda: defaultdict(dict))
     tos: int = 0
     received: int = 0  # datagrams from its peers
+    #: Datagrams of this size or more are sent one by one, because a route has refused a batch of them.
+    refused_size: int = udp_offload.MAX_BATCH_BYTES
 
 
 @dataclass(eq=False)
 class EgressSockets:
-    """`_on_receive` gets each datagram from any sender, or None and an errno if an address is unreachable.
+    """`_on_receive` gets the data from any sender, and the size of its datagrams if it is a batch, or else 0.
 
-    `_is_open` returns whether the program still has its socket. `_on_expire` must close an egress socket; it is called
-    if the program has closed its own, or has too many.
+    `_on_unreachable` gets an address and an errno. `_is_open` returns whether the program still has its socket.
+    `_on_expire` must close an egress socket; it is called if the program has closed its own, or has too many.
     """
 
     _loop: EventLoop
     _kept: KeptSockets
-    _on_receive: Callable[[EgressSocket, Address, bytes | None, int], None]
+    _on_receive: Callable[[EgressSocket, Address, bytes, int], None]
+    _on_unreachable: Callable[[EgressSocket, Address, int], None]
     _is_open: Callable[[EgressSocket], bool]
     _on_expire: Callable[[EgressSocket], None]
     #: Each socket with its idle timer. Packets only update `last_used`, which the timer reads when it fires.
@@ -124,9 +137,11 @@ class EgressSockets:
             raise
         return sock
 
-    def on_delivered(self, egress: EgressSocket) -> None:
-        """Count a datagram from a peer. A socket that receives a stream stays open while the relay restarts."""
-        egress.received += 1
+    def on_delivered(self, egress: EgressSocket, count: int) -> None:
+        """Count datagrams from a peer. A socket with a stream gets batches, and stays open while the relay restarts."""
+        if egress.received < STREAM_LENGTH <= egress.received + count and egress.program.max_segment:
+            udp_offload.receive_batches(egress.sock)
+        egress.received += count
         if egress.received >= STREAM_LENGTH:
             self._kept.keep(egress.key, egress.sock.fileno())
 
@@ -145,9 +160,27 @@ class EgressSockets:
         for egress in list(dict.fromkeys([*closed, *oldest_first]))[:count]:
             self._on_expire(egress)
 
-    def send(self, egress: EgressSocket, to: Address, payload: bytes, tos: int, now: float) -> int:
-        """Send a datagram. Return an errno if the address is unreachable or the datagram is too long, otherwise 0."""
+    def send(self, egress: EgressSocket, to: Address, payloads: Sequence[bytes], tos: int, now: float) -> int:
+        """Send datagrams of one size, of which the last may be shorter, and stop at the first error.
+
+        Return an errno if the address is unreachable or a datagram is too long, otherwise 0.
+        """
         egress.last_used = now
+        size = len(payloads[0])
+        step = udp_offload.batch_capacity(size) if size < egress.refused_size else 1
+        for start in range(0, len(payloads), step):
+            batch = payloads[start : start + step]
+            code = self._send_once(egress, to, batch, tos)
+            if len(batch) > 1 and code in udp_offload.REFUSALS:
+                egress.refused_size = size
+                return self.send(egress, to, payloads[start:], tos, now)
+            # Other errors, such as a full queue, drop the datagrams silently, as on any network.
+            if code in _REPORTED_ERRNOS:
+                return code
+        return 0
+
+    def _send_once(self, egress: EgressSocket, to: Address, batch: Sequence[bytes], tos: int) -> int:
+        """Send a datagram or a batch. Return the errno, or 0."""
         try:
             if tos != egress.tos:
                 egress.tos = tos
@@ -156,31 +189,41 @@ class EgressSockets:
                 else:
                     egress.sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, tos)
             try:
-                egress.sock.sendto(payload, to)
+                udp_offload.send(egress.sock, batch, to)
             except BlockingIOError:
                 return 0
             except OSError:  # the error may concern an earlier datagram to another address
                 self._read_errors(egress)
-                egress.sock.sendto(payload, to)
+                udp_offload.send(egress.sock, batch, to)
         except OSError as error:
-            # Other errors, such as a full queue, drop the datagram silently, as on any network.
-            return error.errno if error.errno in (*_UNREACHABLE_ERRNOS, errno.EMSGSIZE) else 0
+            return error.errno or 0
         return 0
 
     def _on_events(self, egress: EgressSocket, events: int) -> None:
         if events & select.EPOLLERR:
             self._read_errors(egress)
-        for _ in range(_READS_PER_EVENT if egress.received else 1):  # a first datagram is often the only one
-            if egress.sock.fileno() < 0:
-                return
-            try:
-                data, address = egress.sock.recvfrom(_MAX_DATAGRAM)
-            except BlockingIOError:
-                return
-            except OSError:
-                self._read_errors(egress)
-                continue
-            self._on_receive(egress, address[:2], data, 0)
+        # The first datagram is delivered before the next is read, because it is often the only one.
+        self._receive(egress, 1)
+        if egress.received > 1:
+            self._receive(egress, _READS_PER_EVENT - 1)
+
+    def _receive(self, egress: EgressSocket, budget: int) -> None:
+        """Read up to `budget` packets, and deliver them in as few batches as possible."""
+        received = []
+        has_error = False
+        try:
+            while budget > 0:
+                data, segment, _ = each = udp_offload.receive(egress.sock)
+                received.append(each)
+                budget -= batches.cost(batches.count(len(data), segment)) if segment else 1
+        except BlockingIOError:
+            pass
+        except OSError:
+            has_error = True
+        for data, segment, sender in batches.join(received, egress.program.max_segment):
+            self._on_receive(egress, sender[:2], data, segment)
+        if has_error:
+            self._read_errors(egress)
 
     def _read_errors(self, egress: EgressSocket) -> None:
         """Read the socket's error queue, and report the hard "unreachable" errors."""
@@ -193,7 +236,7 @@ class EgressSockets:
                 code, origin, icmp_type, icmp_code = _EXTENDED_ERROR.unpack_from(data)
                 unreachable, soft_codes = _ICMP_UNREACHABLE.get(origin, (-1, ()))
                 if icmp_type == unreachable and icmp_code not in soft_codes:
-                    self._on_receive(egress, address[:2], None, code)
+                    self._on_unreachable(egress, address[:2], code)
 
     def close(self, egress: EgressSocket) -> None:
         if (timer := self._open.pop(egress, None)) is not None:

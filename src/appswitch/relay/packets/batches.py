@@ -7,12 +7,49 @@ others get single datagrams. The relay also joins datagrams of one length that a
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import TypeVar
 
 from appswitch.linux.network.vnet import Unfinished
+from appswitch.linux.sockets.udp_offload import batch_capacity
 from appswitch.relay.packets import packets
 from appswitch.relay.packets.packets import Packet
 
 _V6_HEADER, _UDP_HEADER = 40, 8
+#: Larger datagrams are not joined: buffering them costs more memory and time than it saves.
+MAX_JOINED_SIZE = 2048
+#: This many datagrams in a batch cost about as much as one separate packet.
+_DATAGRAMS_PER_PACKET = 8
+
+_Sender = TypeVar("_Sender")
+
+
+def count(length: int, segment: int) -> int:
+    """Return the number of datagrams in `length` bytes of payload. `segment` is their size, or 0 if it is no batch."""
+    return -(-length // segment) or 1 if segment else 1
+
+
+def cost(datagrams: int) -> int:
+    """Return the work of forwarding a batch whole, in packets."""
+    return 1 + datagrams // _DATAGRAMS_PER_PACKET
+
+
+def join(received: Sequence[tuple[bytes, int, _Sender]], max_segment: int) -> Iterator[tuple[bytes, int, _Sender]]:
+    """Join consecutive datagrams of one sender into batches, if they have one size of at most `max_segment` bytes.
+
+    Each item has data, the size of its datagrams if it is a batch or else 0, and the sender. The order is kept.
+    """
+    start = 0
+    while start < len(received):
+        data, segment, sender = received[start]
+        size = len(data)
+        parts = [data]
+        if not segment and size <= max_segment:
+            for other, other_segment, other_sender in received[start + 1 : start + batch_capacity(size)]:
+                if len(other) != size or other_segment or other_sender != sender:
+                    break
+                parts.append(other)
+        yield b"".join(parts), size if len(parts) > 1 else segment, sender
+        start += len(parts)
 
 
 def segment(packet: bytes, offload: Unfinished) -> Iterator[bytes]:

@@ -243,9 +243,9 @@ def icmp(source: bytes, destination: bytes, message: bytes) -> bytes:
     return _ip(source, destination, ICMPV6, message[:2] + checksum.to_bytes(2, "big") + message[4:])
 
 
-def deferred_checksum(packet: bytes) -> Unfinished:
-    """Return the offload data for a packet that `udp` built without a checksum."""
-    return Unfinished(20 if packet[0] >> 4 == 4 else 40)
+def deferred_checksum(packet: bytes, segment: int = 0) -> Unfinished:
+    """Return the offload data for a packet that `udp` built without a checksum. `segment` makes it a batch."""
+    return Unfinished(20 if packet[0] >> 4 == 4 else 40, segment)
 
 
 def udp_sum(source: bytes, destination: bytes, datagram: bytes) -> int:

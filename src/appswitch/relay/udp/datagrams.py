@@ -62,7 +62,7 @@ class Datagrams:
             for payload in packet.payloads:
                 self._relays.send(to, payload, packets.traffic_class(packet))
         elif isinstance(to, OutsidePeer):
-            self._egress.send(program, packet, hop, now)
+            self._egress.send(hop, packet.payloads, packets.traffic_class(packet), now)
         elif isinstance(to, Reason):  # a cached denial
             program.refuse(packet, to)
         else:

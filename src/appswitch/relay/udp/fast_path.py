@@ -1,4 +1,4 @@
-"""The fast path: forwards datagrams of known conversations that need no rewriting, and of their `Repeats`.
+"""The fast path: forwards datagrams of known conversations that need no rewriting or go outside, and `Repeats`.
 
 Only the conversation's key is read, because everything else was checked on its first datagram. Consecutive datagrams of
 one conversation are coalesced into a batch (one packet, as with UDP GSO), which costs the receiver's kernel less than
@@ -8,6 +8,7 @@ IP packet after a prefix, which has a virtio-net header and an Ethernet header i
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,6 +17,7 @@ from appswitch.dns.forward import Stats
 from appswitch.linux.network import device, vnet
 from appswitch.linux.network.vnet import Unfinished
 from appswitch.model.service import UDP
+from appswitch.relay.egress.conversations import EgressConversations, OutsidePeer
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
 from appswitch.relay.packets import batches, packets
@@ -27,11 +29,7 @@ from appswitch.relay.udp.repeats import Repeats
 _PLAIN_V4, _V4, _V6 = 0x45, 20, 40
 _UDP_HEADER = 8
 _USUAL_MACS = device.V4_HEADER[:12]
-#: Larger datagrams are not coalesced: buffering them costs more memory and time than it saves.
-_MAX_COALESCED_SIZE = 2048
 _MAX_PAYLOAD = 65507
-#: This many datagrams in a batch cost about as much as one separate packet.
-_DATAGRAMS_PER_PACKET = 8
 #: A new conversation costs about as much as this many packets.
 NEW_CONVERSATION_COST = 8
 
@@ -40,6 +38,7 @@ class FastPath:
     """Forwards the packets of one program. `hops` maps their addresses and ports to a conntrack entry.
 
     An entry's `to` is the receiver. `try_offload` gets a flow and a packet's size when the kernel may take it over.
+    `table_version` returns the version of the service table.
     """
 
     def __init__(
@@ -47,10 +46,14 @@ class FastPath:
         program: RelayProgram,
         hops: dict[bytes, Hop],
         remote: RemoteConversations,
+        egress: EgressConversations,
         repeats: Repeats,
         stats: Stats,
         try_offload: Callable[[UdpFlow, int], None],
+        table_version: Callable[[], int],
     ) -> None:
+        self._egress = egress
+        self._table_version = table_version
         self._hops, self._remote, self._stats, self._try_offload = hops, remote, stats, try_offload
         self._id, self._repeats, self._precedents = program.id, repeats, repeats.cache.precedents
         self._kind = kind = program.kind
@@ -108,6 +111,8 @@ class FastPath:
             self.flush()  # an eviction may end the conversation of the buffered datagrams
             cost = self.forward(frame, now, False) if self._repeats.begin(precedent, key, now) else 0
             return cost and cost + NEW_CONVERSATION_COST
+        if hop is not None and type(hop.to) is OutsidePeer:
+            return self._forward_outside(frame, hop, now) if can_coalesce else 0
         if hop is None or hop.rewrite is not None:
             return 0
         to, flow = hop.to, hop.flow
@@ -130,7 +135,7 @@ class FastPath:
             flow.last_seen = now
             if self._buffered:
                 self.flush()
-            if more_follow and can_coalesce and self._start_batch(frame, hop):
+            if more_follow and can_coalesce and to.max_segment and self._start_batch(frame, hop):
                 return 1
             self._stats.add("datagrams")
             try:
@@ -145,10 +150,23 @@ class FastPath:
         if not has_exact_length or not self._remote.is_current(to) or to.failing:
             return 0
         flow.last_seen = now
-        second_byte = frame[ip_offset + 1]
-        traffic_class = second_byte if first_byte == _PLAIN_V4 else (first_byte & 15) << 4 | second_byte >> 4
-        self._remote.relays.send(to, frame[udp_offset + _UDP_HEADER :], traffic_class)
+        self._remote.relays.send(to, frame[udp_offset + _UDP_HEADER :], self._traffic_class(frame))
         return 1
+
+    def _forward_outside(self, frame: bytes, hop: Hop, now: float) -> int:
+        """Buffer a datagram for an outside address until `flush`. Return the cost as `forward` does."""
+        if hop is self._hop and len(self._buffered) < self._max_batch and self._fits_batch(frame):
+            self._buffered.append(frame)
+            return 1
+        self.flush()
+        if hop.flow.checked_version != self._table_version():  # a program may have claimed the address
+            return 0
+        hop.flow.last_seen = now
+        return int(self._start_batch(frame, hop))
+
+    def _traffic_class(self, frame: bytes) -> int:
+        first_byte, second_byte = frame[self._ip_offset], frame[self._ip_offset + 1]
+        return second_byte if first_byte == _PLAIN_V4 else (first_byte & 15) << 4 | second_byte >> 4
 
     def _addressed(self, frame: bytes, to: RelayProgram) -> bytes:
         """Return the frame with the receiver's MAC address, if that has one of its own."""
@@ -167,7 +185,7 @@ class FastPath:
         size = len(frame) - udp_offset - _UDP_HEADER
         # The length in the IP header must be exact. IPv4's includes that header, and IPv6's does not.
         field, ip_length = (ip_offset + 2, len(frame) - ip_offset) if v4 else (ip_offset + 4, len(frame) - udp_offset)
-        if not 0 < size <= _MAX_COALESCED_SIZE or int.from_bytes(frame[field : field + 2]) != ip_length:
+        if not 0 < size <= batches.MAX_JOINED_SIZE or int.from_bytes(frame[field : field + 2]) != ip_length:
             return False
         if int.from_bytes(frame[udp_offset + 4 : udp_offset + 6], "big") != len(frame) - udp_offset:
             return False
@@ -182,18 +200,25 @@ class FastPath:
         if not buffered or hop is None:
             return
         self._buffered, self._hop = [], None
+        ip_size = _V4 if buffered[0][self._ip_offset] == _PLAIN_V4 else _V6
+        udp_offset = self._ip_offset + ip_size
+        if type(hop.to) is OutsidePeer:
+            payloads = [frame[udp_offset + _UDP_HEADER :] for frame in buffered]
+            self._egress.send(hop, payloads, self._traffic_class(buffered[0]), hop.flow.last_seen)
+            return
         self._stats.add("datagrams", len(buffered))
         buffered[0] = self._addressed(buffered[0], hop.to)
-        with suppress(OSError):  # a full queue drops the datagrams
+        try:
             if len(buffered) == 1:
                 os.write(hop.to.fd, buffered[0])
                 return
-            ip_size = _V4 if buffered[0][self._ip_offset] == _PLAIN_V4 else _V6
-            udp_offset = self._ip_offset + ip_size
             offload = Unfinished(ip_size, len(buffered[0]) - udp_offset - _UDP_HEADER)
-            parts = batches.coalesce(buffered, self._ip_offset, udp_offset)
-            parts[0] = vnet.pack(offload, self._link_size) + buffered[0][vnet.SIZE : self._ip_offset] + parts[0]
-            os.writev(hop.to.fd, parts)
+            headers, *payloads = batches.coalesce(buffered, self._ip_offset, udp_offset)
+            prefix = vnet.pack(offload, self._link_size) + buffered[0][vnet.SIZE : self._ip_offset]
+            os.writev(hop.to.fd, [prefix + headers, *payloads])
+        except OSError as error:  # a full queue drops the datagrams
+            if error.errno == errno.EINVAL and len(buffered) > 1:  # `write` handles a device that refuses batches
+                hop.to.write(b"".join([headers, *payloads]), offload)
 
     def _forward_batch(self, frame: bytes, to: RelayProgram, hop: Hop, now: float) -> int:
         """Forward a program's own batch to a receiver that accepts batches. Return the cost as `forward` does."""
@@ -210,9 +235,9 @@ class FastPath:
         if frame[udp_offset + 4 : udp_offset + 6] != length.to_bytes(2, "big"):
             return 0
         self.flush()
-        count = -(-(length - _UDP_HEADER) // offload.segment) or 1
+        count = batches.count(length - _UDP_HEADER, offload.segment)
         hop.flow.last_seen = now
         self._stats.add("datagrams", count)
         with suppress(OSError):
             os.write(to.fd, self._addressed(frame, to))
-        return 1 + count // _DATAGRAMS_PER_PACKET
+        return batches.cost(count)

@@ -279,7 +279,14 @@ class UdpStack:
         self._programs.add(program)
         self._route_cache.clear()
         self.fast_paths[program.id] = FastPath(
-            program, self.flows.hops(program.id), self._remote, self._repeats, self._stats, self.offload.on_packet
+            program,
+            self.flows.hops(program.id),
+            self._remote,
+            self._egress,
+            self._repeats,
+            self._stats,
+            self.offload.on_packet,
+            self._table.version,
         )
         self.extension.attach(program)
         self._loopback.attach(program)

@@ -1,0 +1,49 @@
+"""Sends and receives several UDP datagrams of one size in one system call (UDP_SEGMENT and UDP_GRO in udp(7))."""
+
+from __future__ import annotations
+
+import _socket
+import errno
+import socket
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+_UDP_SEGMENT = 103
+_UDP_GRO = 104
+_MAX_DATAGRAM = 65535
+_CONTROL_SIZE = socket.CMSG_SPACE(4)
+
+#: The limits on a batch that every kernel accepts: its datagrams, and their total bytes.
+MAX_BATCH_COUNT = 64
+MAX_BATCH_BYTES = 65507
+#: The errors with which a route refuses a batch: its MTU is too small, or its device cannot compute checksums.
+REFUSALS = (errno.EINVAL, errno.EMSGSIZE, errno.EIO)
+
+
+def batch_capacity(size: int) -> int:
+    """Return how many datagrams of this size fit into one batch. Empty ones cannot share a batch."""
+    return max(1, min(MAX_BATCH_COUNT, MAX_BATCH_BYTES // size)) if size else 1
+
+
+def send(sock: _socket.socket, payloads: Sequence[bytes], address: Any) -> None:
+    """Send one datagram, or a batch in which only the last may be shorter than the first. Raises OSError."""
+    if len(payloads) == 1:
+        sock.sendto(payloads[0], address)
+    else:
+        sock.sendmsg(
+            payloads, [(socket.SOL_UDP, _UDP_SEGMENT, len(payloads[0]).to_bytes(2, sys.byteorder))], 0, address
+        )
+
+
+def receive_batches(sock: _socket.socket) -> None:
+    """Allow the kernel to join the datagrams for a socket. Only `receive` can tell them apart again."""
+    with suppress(OSError):  # the kernel lacks the option
+        sock.setsockopt(socket.SOL_UDP, _UDP_GRO, 1)
+
+
+def receive(sock: _socket.socket) -> tuple[bytes, int, Any]:
+    """Return the next data, the size of its datagrams if it is a batch or else 0, and its sender. Raises OSError."""
+    data, control, _, sender = sock.recvmsg(_MAX_DATAGRAM, _CONTROL_SIZE)
+    return data, int.from_bytes(control[0][2], sys.byteorder) if control else 0, sender
