@@ -4,6 +4,8 @@ long_secure_health.py breaks every process in every way.
 """
 
 import json
+import os
+import signal
 from pathlib import Path
 
 from appswitch.control.paths import RunDir
@@ -19,6 +21,11 @@ def probe(host):
     return monitor.check(RunDir(str(host.run_dir)))
 
 
+def stuck_probe(host):
+    health = probe(host)
+    return health if health.state == monitor.STUCK else None
+
+
 def test_a_broken_process_is_named(hosts, udp_on):
     member = Member(hosts, udp_on)
     host = member.host
@@ -32,6 +39,10 @@ def test_a_broken_process_is_named(hosts, udp_on):
         state, problem, stuck = probe(host)
         assert (state, cause in problem, stuck) == (monitor.STUCK, True, (host.role("relay"),))
     member.await_healthy()
+    os.kill(relay := host.role("relay"), signal.SIGSTOP)
+    monitor.kill_unresponsive(RunDir(str(host.run_dir)), wait_until(lambda: stuck_probe(host), host.describe))
+    member.await_healthy()
+    assert host.role("relay") != relay
     with member.killed("gateway") as cause:
         assert any(cause in problem for problem in host.ask("status")["problems"])
 

@@ -49,10 +49,8 @@ def run(arguments: list[str], settings: Mapping[str, str], status_file: str) -> 
         if state != UP and time.monotonic() - since > GRACE[state]:
             if state == DOWN:
                 _start(arguments, settings)
-            elif state == SILENT:
-                _kill_supervisor(run_dir)
             else:
-                _kill(found.stuck)
+                kill_unresponsive(run_dir, found)
             since = time.monotonic()
         time.sleep(_CHECK_INTERVAL)
 
@@ -71,6 +69,14 @@ def check(run_dir: RunDir) -> NodeHealth:
     stuck = tuple(problem["pid"] for problem in problems if not problem["live"])
     text = "; ".join(problem["text"] for problem in problems if not problem["ready"])
     return NodeHealth(STUCK if stuck else UP, text, stuck)
+
+
+def kill_unresponsive(run_dir: RunDir, health: NodeHealth) -> None:
+    """Kill the processes that `check` has just found stuck, or the supervisor if it has not answered."""
+    if health.state == SILENT:
+        _kill_supervisor(run_dir)
+    else:
+        _kill(health.stuck)
 
 
 def _kill(pids: Iterable[int]) -> None:
