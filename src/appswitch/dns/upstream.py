@@ -14,6 +14,9 @@ from appswitch.dns import message as dns
 
 MAX_ENTRIES, MAX_SIZE = 2048, 4 << 20  # of the cache: answers, and their total bytes
 MAX_LIFETIME = 60  # seconds to cache an answer at most; the host's own resolver caches it for its full TTL
+#: Seconds to cache the answer that a name has no IPv6 address, if no SOA gives a TTL. The resolvers of many home
+#: routers and container engines send none, and every getaddrinfo() for such a name would wait for them.
+NO_IPV6_LIFETIME = 1
 _INVALID_TTL = 0x80000000  # a TTL from this value up counts as zero (RFC 2181, 8)
 _MIN_SOA_SIZE = 22  # bytes of data: two empty names and five numbers, of which the last limits negative caching
 
@@ -95,8 +98,11 @@ def read(message: bytes) -> UpstreamAnswer:
             minimum = int.from_bytes(message[record.end - 4 : record.end], "big")
             lifetime = min(lifetime, minimum if minimum < _INVALID_TTL else 0)
     is_cacheable = (rcode == dns.NOERROR and has_answer) or (rcode in (dns.NOERROR, dns.NXDOMAIN) and has_soa)
-    if flags & dns.TC or not is_cacheable:
+    if flags & dns.TC:
         lifetime = 0
+    elif not is_cacheable:
+        lacks_ipv6 = qtype == dns.AAAA and rcode == dns.NOERROR and not authority  # otherwise it is a referral
+        lifetime = min(lifetime, NO_IPV6_LIFETIME) if lacks_ipv6 else 0
     return UpstreamAnswer(bytes(patched[:last]), tuple(ttl_offsets), lifetime)
 
 

@@ -50,6 +50,7 @@ def cname(ttl: int) -> dnslib.RR:
 
 
 RAW = query()
+RAW6 = query(qtype="AAAA")
 
 
 @pytest.mark.parametrize(
@@ -68,6 +69,13 @@ RAW = query()
         (answered(RAW, rcode=3), 0),  # nothing says how long
         (answered(RAW), 0),
         (answered(RAW, cname(40)), 0),
+        (answered(RAW6), 1),  # only the lack of an IPv6 address needs no SOA
+        (answered(RAW6, cname(40)), 1),
+        (answered(RAW6, cname(0)), 0),
+        (answered(RAW6, soa=0), 0),
+        (answered(RAW6, soa=3600), 25),
+        (answered(RAW6, rcode=3), 0),
+        (answered(RAW6, rcode=2), 0),
         (answered(RAW, a(30), rcode=2), 0),
         (answered(RAW, rcode=5, soa=3600), 0),
         (answered(RAW, a(30))[:2] + b"\x86" + answered(RAW, a(30))[3:], 0),  # cut
