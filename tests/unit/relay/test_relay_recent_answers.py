@@ -1,5 +1,6 @@
 """Which DNS answers the relay reuses, for whom, and for how long."""
 
+import errno
 from collections import Counter
 from functools import partial
 from types import SimpleNamespace
@@ -23,6 +24,7 @@ from appswitch.relay.dns.queries import DnsQueries
 from appswitch.relay.dns.recent_answers import MAX_ANSWERS, SAMPLES, AnswerStore
 from appswitch.relay.dns.server import DnsServer
 from appswitch.relay.relay import Relay
+from appswitch.table.outside.grant_writer import GrantWriter
 from appswitch.table.store import Table
 
 NEIGHBOUR, OUTSIDE = "10.9.0.2", "192.0.2.53"
@@ -211,3 +213,35 @@ def test_a_program_gets_only_what_the_hosts_cache_would_give(scene):
     assert scene.is_reused(program)
     scene.now += 1
     assert not scene.is_reused(program)
+
+
+@pytest.fixture
+def confined(scene):
+    """A program with an allow list, whose queries the host's cache would answer."""
+    program = scene.container(allowed="db.test")
+    program.container, program.has_engine_names, program.engine_first = None, False, False
+    scene.resolvers.unchanged_until = lambda _query, _asker, now: now + 1
+    return program
+
+
+def test_a_reused_answer_renews_its_grants(scene, confined):
+    assert scene.is_reused(confined)
+    scene.queries.forget(confined, is_last=True)  # as an eviction would
+    assert scene.ask(confined) == "10.1.0.1"
+    assert list(scene.table.grants.at(confined.grantee, pack("10.1.0.1")).slots) == ["db.test"]
+
+
+def test_an_answer_is_not_reused_if_its_grants_cannot_be_stored(scene, confined, monkeypatch):
+    assert scene.is_reused(confined)
+    monkeypatch.setattr(GrantWriter, "add", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    assert scene.queries.reuse(query(), confined, pack(DOCKER_DNS)) is None
+
+
+def test_an_allow_list_sees_each_missing_name(scene, confined):
+    scene.answer = partial(answer, addresses=[], rcode=dns.NXDOMAIN)
+    assert not scene.is_reused(confined)
+
+
+def test_an_audit_sees_each_query(scene, confined):
+    confined.restriction, confined.is_confined = granting.restriction("other.test", True), False
+    assert not scene.is_reused(confined)

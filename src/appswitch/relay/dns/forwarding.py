@@ -61,14 +61,18 @@ class Forwarding:
         """Wrap the query's `deliver`, so that a server's answer is recorded, and stored for reuse if it qualifies."""
         asker = query.asker
         record = self._recording.watch(asker, query.message, query.deliver)
-        # With a list or a proxy, each answer renews the grants of its addresses, and each unlisted name is audited.
-        if asker is None or query.over_tcp or asker.restriction is not None or asker.proxies.used is not None:
+        if asker is None or query.over_tcp or asker.proxies.used is not None:
+            return record
+        # Each unlisted name is audited, and the server that may answer for a container's list is chosen each time.
+        if asker.restriction is not None and (not asker.is_confined or asker.container is not None):
             return record
         store = self._recent.store
         asked_at = self._timers.now()
 
         def on_answer(answer: bytes) -> None:
             record(answer)
+            if asker.is_confined and dns.rcode(answer) != dns.NOERROR:  # the filter must see each missing name
+                return
             if asker.container is None:  # it gets exactly what the cache of the host's resolvers would give it
                 until = self._resolvers.unchanged_until(query.message, asker, asked_at)
                 needed = 1

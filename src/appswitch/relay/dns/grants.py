@@ -9,7 +9,7 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 
 from appswitch.dns import addresses
 from appswitch.dns import message as dns
@@ -77,6 +77,19 @@ def needs_grant(table: Table, asker: RelayProgram, name: str) -> bool:
     return by_name.is_named(table.policy.access(), name)
 
 
+def _addresses_to_grant(name: str, answer: bytes) -> list[bytes]:
+    with suppress(dns.MalformedDns):
+        return addresses.of_answer(answer) if domains.is_name(name) else []
+    return []
+
+
+@lru_cache(maxsize=64)
+def _reused_grant(question: bytes, body: bytes) -> tuple[str, list[bytes]]:
+    """Return the name and the addresses to grant, given a query without its header and its answer without the ID."""
+    name = addresses.name_text(dns.question(bytes(dns.HEADER.size) + question).labels)
+    return name, _addresses_to_grant(name, bytes(2) + body)
+
+
 class DnsGrants:
     def __init__(self, timers: Timers, table: Table, virtual_range: str) -> None:
         self._timers = timers
@@ -96,9 +109,7 @@ class DnsGrants:
         self, program: int, grantee: int, name: str, query: bytes, deliver: OnAnswer, answer: bytes
     ) -> None:
         """Deliver an answer of the host's resolvers. It becomes an error if a grant that matters cannot be stored."""
-        found: list[bytes] = []
-        with suppress(dns.MalformedDns):
-            found = addresses.of_answer(answer) if domains.is_name(name) else []
+        found = _addresses_to_grant(name, answer)
         is_stored = not found or self._try(lambda: self._open().add(grantee, name, found))
         if is_stored or not (
             has_allow_list(self._table, program) or by_name.is_named(self._table.policy.access(), name)
@@ -106,6 +117,11 @@ class DnsGrants:
             self._open_for_kernel(found, partial(deliver, answer))
         else:
             deliver(dns.error(query, dns.SERVFAIL))
+
+    def renew(self, grantee: int, query: bytes, answer: bytes) -> bool:
+        """Grant the addresses of a reused answer again, as they may have been evicted. Return False on failure."""
+        name, found = _reused_grant(query[dns.HEADER.size :], answer[2:])
+        return not found or self._try(lambda: self._open().add(grantee, name, found))
 
     def grant_link(self, grantee: int, name: str) -> None:
         """Record that a program has looked up a name below `localhost`, to which it may connect next."""

@@ -83,6 +83,8 @@ class DnsQueries:
         if (found := self.recent.current().get(asker.id, server, query, self._timers.now())) is None:
             return None
         answer, counters = found
+        if asker.is_confined and counters != _FROM_TABLE and not self._grants.renew(asker.grantee, query, answer):
+            return None
         for counter in counters:
             self._stats.add(counter)
         if counters != _FROM_TABLE:  # another name may have led to the same address in between
