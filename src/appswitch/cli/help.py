@@ -20,7 +20,7 @@ ABOUT = (
 FIRST_STEPS = ("appswitch run --name web -- python3 -m http.server 80", "appswitch run -- curl http://web/")
 #: The commands, grouped by task.
 GROUPS = {
-    "Run programs": ("run", "app", "ps", "tag", "drain", "undrain", "stop"),
+    "Run programs": ("run", "app", "wait", "ps", "tag", "drain", "undrain", "stop"),
     "See services and traffic": ("services", "inspect", "flows", "events", "top", "ui"),
     "Control access": ("policy", "allow", "denials", "resolve"),
     "Operate the switch": ("up", "down", "status", "config", "logs", "doctor", "daemon"),
@@ -36,6 +36,7 @@ EXAMPLES = {
         "--name api --health http:/ready --expose 8080:80 -- ./api",
     ),
     "app": ("up -d", "run -- pytest", "logs -f api", "down"),
+    "wait": ("db:5432", "--timeout 10s db web"),
     "ps": ("", "--connections", "--port 80"),
     "tag": ("web tier=front", "web tier- --all-hosts"),
     "drain": ("web", "--host ."),

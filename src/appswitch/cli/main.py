@@ -34,6 +34,7 @@ COMMANDS = {
     "ui": "open a live map of who talks to whom in your browser",
     "inspect": "show the details of one service or program",
     "resolve": "show what a connection to a name would do, and why",
+    "wait": "wait until a service is up",
     "drain": "stop sending new connections to a program or host",
     "undrain": "send it new connections again",
     "stop": "drain a program, then terminate it",
