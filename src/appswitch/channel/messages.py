@@ -285,6 +285,7 @@ class SetAllowList(Message, op="set_allow_list"):
     number: int
     egress_allow: str  # as in `ProgramOptions`
     request: int
+    host_ports: tuple[int, ...] = ()
 
 
 class SetNode(Message, op="set_node"):

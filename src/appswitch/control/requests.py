@@ -202,6 +202,14 @@ class ChangeAllowLists(ControlRequest, op="allow"):
     remove: bool = False
 
 
+class SetOutsideAccess(ControlRequest, op="outside_access"):
+    """Replaces the allow list and the host ports of the `target` programs that have a list."""
+
+    target: str
+    entries: Sequence[str]
+    host_ports: Sequence[str]
+
+
 class OpenPort(ControlRequest, op="open"):
     """Opens a running program's port to browsers, as `run --open` does."""
 

@@ -212,9 +212,9 @@ class WorkerLoop:
                 if (program := self._worker.programs.get(number)) is not None:
                     self._worker.retag(program, tags)
                 self._supervisor.send(messages.Applied(request))
-            case messages.SetAllowList(number, egress_allow, request):
+            case messages.SetAllowList(number, egress_allow, request, host_ports):
                 if (program := self._worker.programs.get(number)) is not None:
-                    program.set_allow_list(egress_allow)
+                    program.set_allow_list(egress_allow, host_ports)
                     self._worker.decisions.forget()
                 self._supervisor.send(messages.Applied(request))
             case messages.SetWorkerCount(count):

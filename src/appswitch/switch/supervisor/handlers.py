@@ -50,6 +50,7 @@ def add_core_handlers(
     dispatcher.on(requests.Drain, draining.handle)
     dispatcher.on(requests.ChangeTags, programs.tagging.handle)
     dispatcher.on(requests.ChangeAllowLists, programs.allow_lists.handle)
+    dispatcher.on(requests.SetOutsideAccess, programs.allow_lists.set_access)
     dispatcher.on(requests.SyncSettings, partial(_sync_settings, context, cluster))
     dispatcher.on(requests.ServeMetrics, api.add_metrics)
     dispatcher.on(requests.StopSwitch, shutdown.down)

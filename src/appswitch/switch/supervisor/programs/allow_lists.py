@@ -14,9 +14,9 @@ from functools import lru_cache, partial
 
 from appswitch.channel import messages
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import ChangeAllowLists, GetAllowLists
+from appswitch.control.requests import ChangeAllowLists, GetAllowLists, SetOutsideAccess
 from appswitch.model.identity import Refusal
-from appswitch.model.options import allow_list, allow_list_changes, proxy_warnings
+from appswitch.model.options import allow_list, allow_list_changes, host_ports, proxy_warnings
 from appswitch.switch.queries.view import Row, View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -24,7 +24,7 @@ from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.programs import selection
 from appswitch.switch.supervisor.programs.confirmations import Confirmations, Unconfirmed
 from appswitch.table.store import Table
-from appswitch.trap.options import DENY
+from appswitch.trap.options import DENY, ProgramOptions
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -59,25 +59,54 @@ class AllowListChanges:
 
     def handle(self, client: ControlClient, request: ChangeAllowLists) -> None:
         """Change the selected programs' lists, and reply when they are enforced. A SwitchError changes none."""
+
+        def change(entries: list[ProgramEntry]) -> list[ProgramOptions]:
+            lists = _changed_lists(entries, request)
+            return [replace(entry.options, egress_allow=text) for entry, text in zip(entries, lists, strict=True)]
+
+        self._change(client, request.target, change, with_warnings=not request.remove)
+
+    def set_access(self, client: ControlClient, request: SetOutsideAccess) -> None:
+        """Like `handle`, but replace the lists, and the host ports too."""
+        try:
+            text, ports = allow_list.normalize(request.entries), host_ports.parse(request.host_ports)
+        except ValueError as error:
+            raise SwitchError(f"a list of destinations or host ports {error}") from None
+
+        def change(entries: list[ProgramEntry]) -> list[ProgramOptions]:
+            if ports and any(entry.container for entry in entries):
+                raise SwitchError("a container cannot have host ports: reach the machine by its address")
+            return [replace(entry.options, egress_allow=text or allow_list.NONE, host_port=ports) for entry in entries]
+
+        self._change(client, request.target, change, with_warnings=True)
+
+    def _change(
+        self,
+        client: ControlClient,
+        target: str,
+        change: Callable[[list[ProgramEntry]], list[ProgramOptions]],
+        *,
+        with_warnings: bool,
+    ) -> None:
         try:
             with closing(Table(self._context.run_dir.table)) as table:
-                entries = self._select(table, client, request.target)
-                lists = _changed_lists(entries, request)
+                entries = self._select(table, client, target)
+                changed = change(entries)
+                lists = [options.egress_allow for options in changed]
                 for text in set(lists):
                     self._context.registry.check_allow_list(text)
-                for entry, text in zip(entries, lists, strict=True):
-                    changed = replace(entry, options=replace(entry.options, egress_allow=text))
-                    table.put_program(entry.number, changed.record())
+                for entry, options in zip(entries, changed, strict=True):
+                    table.put_program(entry.number, replace(entry, options=options).record())
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
         except OSError as error:
             raise SwitchError(f"cannot write the list ({error.strerror}): free space in the run directory") from None
         result = {  # without the lists, because it must fit into the socket's buffer
             "programs": [entry.number for entry in entries],
-            "changed": lists != [entry.options.egress_allow for entry in entries],
-            "warnings": [] if request.remove else _warnings(entries, lists),
+            "changed": changed != [entry.options for entry in entries],
+            "warnings": _warnings(entries, lists) if with_warnings else [],
         }
-        sent = [self._apply(entry, text, client.uid) for entry, text in zip(entries, lists, strict=True)]
+        sent = [self._apply(entry, options, client.uid) for entry, options in zip(entries, changed, strict=True)]
         reply = {"ok": True, "result": result}
         self._confirmations.wait(client, sent, partial(self._context.control.finish, client, reply))
 
@@ -96,13 +125,14 @@ class AllowListChanges:
             )
         return entries
 
-    def _apply(self, entry: ProgramEntry, text: str, uid: int) -> Unconfirmed:
+    def _apply(self, entry: ProgramEntry, options: ProgramOptions, uid: int) -> Unconfirmed:
         """Store and send a list, even if it is unchanged: an earlier request for it may still be unconfirmed."""
-        if text != entry.options.egress_allow:
+        if options != entry.options:
             log.info("user %d has changed the allow list of program %d (%s)", uid, entry.number, entry.identity.label)
-            entry.options = replace(entry.options, egress_allow=text)
+            entry.options = options
             self._save(entry)
-        return self._confirmations.send(entry, partial(messages.SetAllowList, entry.number, text))
+        message = partial(messages.SetAllowList, entry.number, options.egress_allow, host_ports=options.host_port)
+        return self._confirmations.send(entry, message)
 
 
 def _warnings(entries: list[ProgramEntry], lists: list[str]) -> list[str]:
