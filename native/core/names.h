@@ -13,7 +13,7 @@
         X(counters) X(decide) X(decisions) X(ends) X(events) X(failed) X(flows) X(handshakes) X(hosts) \
         X(is_only_worker) X(last_reference) X(listeners) \
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
-        X(wake_ups) X(pending_installs) \
+        X(wake_ups) X(pending_installs) X(epoll_reader) \
     CLASS(PendingInstalls) X(_map) \
     CLASS(FailedCalls) X(interrupted) X(on_call) X(state) \
     CLASS(Interruptions) X(connects) X(errors) X(expected_until) X(note) \
@@ -28,7 +28,10 @@
     CLASS(OrderedDict) X(popitem) \
     CLASS(SeccompGenerator) X(fd) \
     CLASS(Epolls) X(_censuses) X(_created) X(_creators) X(_known) X(_large) X(_round) X(_scan_skips) X(is_alone) \
-        X(refresh) X(remember) X(should_skip) \
+        X(refresh) X(remember) X(should_skip) X(slow_paths) \
+    CLASS(EpollsByReader) X(_numbers) X(open) \
+    CLASS(EpollReader) X(fd) \
+    CLASS(SlowPaths) X(note) X(reported) \
     CLASS(ProgramOptions) X(egress_allow) X(egress_audit) X(transport) X(wait_for) \
     CLASS(Identity) X(tags) X(uid) \
     CREATED(Call) AT(Call, id, 0) AT(Call, tid, 1) AT(Call, flags, 2) AT(Call, nr, 3) AT(Call, arch, 4) \
@@ -102,6 +105,7 @@
         X(wrap_socket) X(at_accept) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) X(dies_of_sigpipe) \
         X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
         X(deliver_established) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \
+        X(CROWDED) X(MANY_EPOLLS) X(SLOW_EPOLLS) X(SLOW_EPOLL_SEARCH) X(correct_registration) \
         X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue) X(queued_answers) X(take_back) X(Translate)
 
 #define SKIP(...)

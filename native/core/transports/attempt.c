@@ -96,6 +96,7 @@ Object attempt_exchange(struct attempt *attempt, int ours)
         errno = error;
         checked(-1);
     }
+    epoll_correct(attempt, ours);
     epoll_change(attempt, EPOLL_CTL_DEL, attempt->sock);
     if (attempt->touched)
         discard(GET(call->program, touched), attempt->cookie);

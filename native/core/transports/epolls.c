@@ -5,6 +5,7 @@
 
 #include <dirent.h>
 #include <linux/kcmp.h>
+#include <sys/stat.h>
 
 /* The limits on a search that cannot be skipped: the size of a descriptor table, and the number of epolls.
  * Each epoll takes six of the scope's objects.
@@ -26,11 +27,22 @@ bool handle_epoll_create(struct call *call)
     return true;
 }
 
-static bool is_epoll(int directory, const char *name)
+/* Count a call that takes a slow path, until the program has been reported for it. */
+static void note_slow(const struct attempt *attempt, Object path)
 {
-    static const char LINK[] = "anon_inode:[eventpoll]";
-    char link[sizeof LINK];
-    return readlinkat(directory, name, link, sizeof link) == sizeof LINK - 1 && !memcmp(link, LINK, sizeof LINK - 1);
+    Object slow_paths = GET(GET(attempt->call->program, epolls), slow_paths);
+    if (!contains(GET(slow_paths, reported), path))
+        UPKEEP(slow_paths, note, path);
+}
+
+/* Return whether the caller has so many descriptors that its epolls may be large. */
+static bool is_crowded(const struct attempt *attempt)
+{
+    long crowded = as_int(SUPPORT(CROWDED));
+    char path[32];
+    struct stat folder;
+    snprintf(path, sizeof path, "/proc/%u/fd", attempt->call->raw.pid);
+    return attempt->number >= crowded || (!stat(path, &folder) && folder.st_size >= crowded);
 }
 
 static long max_epolls(bool is_required)
@@ -59,6 +71,8 @@ static Object probe(const struct attempt *attempt, Object process)
     long size = table_size(attempt->call);
     if (!size || size > MAX_PROBED)
         return NULL;
+    if (size > as_int(SUPPORT(CROWDED)))
+        note_slow(attempt, SUPPORT(SLOW_EPOLL_SEARCH));
     Object found = keep(PyList_New(0));
     for (struct kcmp_epoll_slot slot = {.tfd = (uint32_t)attempt->number}; slot.efd < size; slot.efd++) {
         if (syscall(SYS_kcmp, core.pid, (pid_t)attempt->call->raw.pid, KCMP_EPOLL_TFD, attempt->sock, &slot) < 0) {
@@ -202,6 +216,11 @@ enum registered epoll_find(struct attempt *attempt, bool is_required)
     Object epolls = GET(attempt->call->program, epolls), holder = NULL;
     if (!GET_INT(epolls, _round))
         return MOVABLE;
+    if (core.epoll_reader >= 0)
+        return epoll_find_by_reader(attempt, epolls, is_required);
+    bool crowded = is_crowded(attempt);
+    if (crowded && !is_required)
+        return IMMOVABLE;
     Object process = caller_process(attempt->call);
     refresh(attempt, epolls, process);
     if (!is_required && should_skip_scan(epolls, process))
@@ -211,6 +230,8 @@ enum registered epoll_find(struct attempt *attempt, bool is_required)
         return UNKNOWN;
     if (length(candidates) > max_epolls(is_required))
         return IMMOVABLE;
+    if (length(candidates) > (crowded ? 0 : as_int(SUPPORT(MANY_EPOLLS))))
+        note_slow(attempt, SUPPORT(SLOW_EPOLLS));
     for (Py_ssize_t at = 0; at < length(candidates); at++) {
         Object candidate = item(candidates, at);
         int has =
@@ -233,6 +254,14 @@ enum registered epoll_find(struct attempt *attempt, bool is_required)
     return MOVABLE;
 }
 
+/* Call epoll_ctl(). Another thread of the program may have deleted the item already. */
+static int control(const struct attempt *attempt, int operation)
+{
+    struct epoll_event event = attempt->registration;
+    int result = epoll_ctl(attempt->epoll, operation, attempt->number, &event);
+    return result < 0 && operation == EPOLL_CTL_DEL && errno == ENOENT ? 0 : result;
+}
+
 /* Add one of our files to that epoll, or delete it. An epoll identifies an item by file and descriptor number, so the
  * file is briefly placed at the caller's number in our own descriptor table.
  */
@@ -241,16 +270,15 @@ void epoll_change(const struct attempt *attempt, int operation, int fd)
     if (attempt->epoll < 0)
         return;
     int number = attempt->number;
-    struct epoll_event event = attempt->registration;
     if (fd == number) {
-        checked(epoll_ctl(attempt->epoll, operation, number, &event));
+        checked(control(attempt, operation));
         return;
     }
     int saved = fcntl(number, F_DUPFD_CLOEXEC, 0);
     if (saved >= 0 || errno != EBADF)
         own(saved);
     checked(dup3(fd, number, O_CLOEXEC));
-    int result = epoll_ctl(attempt->epoll, operation, number, &event), error = errno;
+    int result = control(attempt, operation), error = errno;
     if (saved >= 0) {
         dup3(saved, number, O_CLOEXEC);
         close_now(saved);

@@ -171,6 +171,7 @@ static bool swap(struct attempt *attempt, int ours)
     if (is_cancelled(errno))
         return false;
     checked(-errno);
+    epoll_correct(attempt, ours);
     if (attempt_close_last(attempt))
         return true;
     long old = as_int(PYTHON(swap_dups, call->program, call_object(call),

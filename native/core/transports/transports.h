@@ -30,6 +30,9 @@ struct attempt {
     /* Set by epoll_find(): our copy of the epoll in which the socket is registered, or -1. */
     int epoll;
     struct epoll_event registration;
+    /* Whether the epoll reader has supplied those, and its name for that epoll. */
+    bool is_read;
+    uint64_t epoll_identity;
 };
 
 /* attempt.c */
@@ -56,6 +59,11 @@ enum registered { MOVABLE, IMMOVABLE, UNKNOWN };
 bool handle_epoll_create(struct call *);
 enum registered epoll_find(struct attempt *, bool is_required);
 void epoll_change(const struct attempt *, int operation, int fd);
+
+/* epoll_reader.c */
+bool is_epoll(int directory, const char *name);
+enum registered epoll_find_by_reader(struct attempt *, Object epolls, bool is_required);
+void epoll_correct(const struct attempt *, int ours);
 
 /* touched.c */
 void touched_add(Object program, Object cookie, int name);

@@ -38,6 +38,7 @@ extern struct core {
     uint64_t *counters[COUNTER_COUNT], *pending_slots;
     struct timeval min_timeout;
     int buffer_option, buffer_size, placeholder_fd, epoll, handshakes_epoll;
+    int epoll_reader; /* the descriptor of that BPF program, or -1 */
     bool pass_rights, buffers_suffice;
     pid_t pid;
     uid_t uid;

@@ -20,7 +20,17 @@ from appswitch.launch import confine
 
 #: The name of each function is the `check` value in the output.
 _CHECKS = (
-    *(host.kernel, host.generators, host.permissions, host.switch, health, end_to_end.run, host.disk, host.policy),
+    *(
+        host.kernel,
+        host.generators,
+        host.epolls,
+        host.permissions,
+        host.switch,
+        health,
+        end_to_end.run,
+        host.disk,
+        host.policy,
+    ),
     *(host.containers, network.resolver, network.addresses, network.ports, network.tunnel, network.firewall),
     host.programs,
     unreachable,
@@ -79,8 +89,8 @@ COMMAND = Command(
     f"""
 It runs a test program that makes a connection. If no switch is up, it starts a temporary one and removes it again.
 It asks each process of the switch whether it works, and repeats the problems and warnings of `appswitch status`.
-It also checks the settings, the kernel, trap generators, permissions, disk space, the policy, container runtimes,
-addresses, ports, the sources in nsswitch.conf, and commands that need privileges, such as snaps.
+It also checks the settings, the kernel, trap generators, the epoll reader, permissions, disk space, the policy,
+container runtimes, addresses, ports, the sources in nsswitch.conf, and commands that need privileges, such as snaps.
 A problem stops something from working; a note is for your information.
 
 It sends one query to each of the host's DNS servers. In a cluster it tests up to {network.MAX_PROBED_MEMBERS} members

@@ -109,6 +109,8 @@ def _detail_rows(status: Row, show_all: bool) -> Iterator[tuple[str, object]]:
     """Yield the rows about the switch's internals, which a terminal shows only with --all."""
     if "core" in status:  # the optional C extension that speeds up the workers
         yield "core", core.describe(status["core"]["reason"])
+    if reader := status.get("epoll_reader"):  # the BPF program that keeps connects fast in large servers
+        yield "epoll reader", "in use" if reader["in_use"] else f"not in use, because {reader['reason']}"
     if "launched" in status:  # by the optional C implementation of `appswitch run`
         yield "launcher", f"has started {_plural(status['launched'], 'program')}"
     yield "restarts", status["restarts"]
@@ -189,6 +191,7 @@ services counts this host's listeners.
 traps, denied and strangers count the trapped calls, the connections that policy denied, and those that were closed
 because they came from outside AppSwitch.
 core: {compiled, reason} says whether the optional C extension is in use, or why not.
+epoll_reader: {in_use, reason} says the same of the BPF program that keeps connects fast in large servers.
 launched counts the programs that the optional C launcher has started since the supervisor process began.
 range is the network of the virtual IPs.
 cluster is null, or {label, name, address, key: {name, worn}, serf: {port, encrypted} or null}; worn is how much of its

@@ -13,6 +13,7 @@ UDP_OFFLOAD = "udp-offload"
 ACCESS = "process-access"
 SOCKET_GUARD = "socket-guard"
 NFTABLES = "nftables"
+EPOLL_READER = "epoll-reader"
 #: These are not kernel features, but optional C code: of the worker (trap/core.py) and of `run` (launch/launcher.py).
 CORE, LAUNCHER = "core", "launcher"
 
@@ -88,8 +89,8 @@ FEATURES = {
         fix="run the switch and its programs as root, on Linux 6.6 or later",
     ),
 }
-#: Features that can be disabled, but are not worth reporting to users.
-_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD})
+#: Features that can be disabled, but are reported separately or not at all.
+_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER})
 _left_out: frozenset[str] = frozenset()
 
 

@@ -26,6 +26,7 @@ import lmdb
 from appswitch.header import connection
 from appswitch.header.keys import HeaderKey, KeyRing
 from appswitch.header.window import Windows
+from appswitch.linux.bpf.epoll_reader.reader import EpollReader, Registration
 from appswitch.linux.process import epoll
 from appswitch.linux.record_log import RecordLog
 from appswitch.linux.sockets import sockaddr
@@ -36,6 +37,7 @@ from appswitch.model.identity import Identity
 from appswitch.model.policy.party import Party
 from appswitch.model.routing import cluster_ip, results
 from appswitch.model.service import Service
+from appswitch.model.serving import slow_paths
 from appswitch.peer import handoff
 from appswitch.peer.hosts import Hosts, Peer
 from appswitch.peer.tcp import socket_of
@@ -66,6 +68,7 @@ from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inspection import epolls, sigpipe
 from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
+from appswitch.trap.inspection.epolls_by_reader import EpollsByReader
 from appswitch.trap.listeners.accepting import BlockedAccepts
 from appswitch.trap.listeners.listeners import Listeners
 from appswitch.trap.network import ProgramNetwork
@@ -75,6 +78,7 @@ from appswitch.trap.program import TrappedProgram, as_int, read_options
 from appswitch.trap.recovery.pending_installs import PendingInstalls
 from appswitch.trap.signals.failed_calls import FailedCalls
 from appswitch.trap.signals.interruptions import Interruptions
+from appswitch.trap.slow_paths import SlowPaths
 from appswitch.trap.transports import acceptors, dups, egress_plans, full_queue, remote, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
@@ -101,6 +105,7 @@ CLASSES = (
     OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket,
     worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp,
     EgressPlan, NameDependency, Stamp, Grants, ByEngine, ProgramNetwork, RecordLog, OrderedDict, WakeUps,
+    EpollsByReader, EpollReader, SlowPaths,
 )  # fmt: skip
 
 #: The counters' indexes, in the order of `enum counter` in native/core/worker/worker.h.
@@ -117,6 +122,10 @@ DEVICE_OPTIONS = sockets.DEVICE_OPTIONS
 DOUBLED_OPTIONS = sockets.DOUBLED_OPTIONS
 HOSTS_PATH = hosts_file.PATH.encode()
 EPOLL_LARGE = epolls.EPOLL_LARGE
+CROWDED = epolls.CROWDED
+MANY_EPOLLS = epolls.MANY_EPOLLS
+SLOW_EPOLLS = slow_paths.EPOLLS
+SLOW_EPOLL_SEARCH = slow_paths.EPOLL_SEARCH
 MAX_CACHED_PROCESSES = epolls.MAX_CACHED
 MANY_DESCRIPTORS = epolls.MANY_DESCRIPTORS
 MAX_FDINFO_FILES = trapped_program.MAX_FDINFO_FILES
@@ -200,6 +209,11 @@ def swap_dups(program: TrappedProgram, call: Call, description: bytes, ours: int
         return dups.swap(program, call, description, ours, registered)
     finally:
         epolls.release_items(registered)
+
+
+def correct_registration(program: TrappedProgram, call: Call, old: int, new: int, *copied: int) -> None:
+    """Call `Epolls.correct`. `copied` are the fields of the registration that the core has moved, if there was one."""
+    program.epolls.correct(call, as_int(call.a0), old, new, (Registration(*copied),) if copied else ())
 
 
 def continue_remote(

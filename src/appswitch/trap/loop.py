@@ -51,6 +51,7 @@ from appswitch.trap.options import PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.recovery.restart import Recovery
 from appswitch.trap.signals.signal_tracer_link import SignalTracerLink
+from appswitch.trap.slow_paths import SlowPaths
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.tracing.generator import TracingGenerator
 from appswitch.trap.transports import remote
@@ -242,7 +243,17 @@ class WorkerLoop:
     def _attach(self, message: messages.AttachProgram) -> None:
         options = ProgramOptions.from_message(message.options)
         generator = self._generator(options, message)
-        program = TrappedProgram(message.number, message.identity, options, generator, message.diag, message.acceptors)
+        slow_paths = SlowPaths(f"{self._worker.settings.run_dir}/state", message.number)
+        program = TrappedProgram(
+            message.number,
+            message.identity,
+            options,
+            generator,
+            message.diag,
+            message.acceptors,
+            self._worker.epoll_reader,
+            slow_paths,
+        )
         self._worker.flows.reports.open(program.number, message.report)
         program.proxy_password = message.proxy_password
         if message.trace is not None:

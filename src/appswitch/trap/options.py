@@ -136,6 +136,8 @@ class WorkerSettings:
     #: The DNS servers that replace the host's (`up --resolver`).
     upstreams: tuple[str, ...] = ()
     outside_addresses: tuple[str, ...] = ()
+    #: The descriptor of the epoll reader's program (linux/bpf/epoll_reader/), or -1.
+    epoll_reader: int = -1
 
     @property
     def table(self) -> str:

@@ -18,6 +18,7 @@ from socket import SOL_SOCKET, socket
 from typing import Protocol
 
 from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.linux.bpf.epoll_reader.reader import EpollReader
 from appswitch.linux.isolation import namespace, program_cgroup
 from appswitch.linux.process import namespace_processes, pidfd, procfs, procmem
 from appswitch.linux.record_log import RecordLog
@@ -29,14 +30,17 @@ from appswitch.model.identity import Identity
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller
 from appswitch.model.serving.landlock_domains import Domain
+from appswitch.model.serving.slow_paths import DUPLICATES
 from appswitch.trap.addresses.port_range import open_range
 from appswitch.trap.answering import answers
 from appswitch.trap.generators import Generator
-from appswitch.trap.inspection.epolls import Epolls
+from appswitch.trap.inspection.epolls import CROWDED, Epolls
+from appswitch.trap.inspection.epolls_by_reader import EpollsByReader
 from appswitch.trap.network import HOST_NETWORK, ProgramNetwork
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.signals.failed_calls import FailedCalls
 from appswitch.trap.signals.interruptions import Interruptions
+from appswitch.trap.slow_paths import SlowPaths
 
 _INT_SIZE = 4
 _MAX_PIDFDS = 512
@@ -114,7 +118,7 @@ class TrappedProgram:
     """One program, with all its processes. `number` is its id, and `generator` delivers its trapped calls.
 
     `diag` is a sock_diag socket in its namespace. `acceptors` are TCP listeners there, which the TCP transport connects
-    to. They are keyed by address family and by whether they accept IPv4.
+    to. They are keyed by address family and by whether they accept IPv4. `reader` is the switch's, if it has one.
     """
 
     # The C extension (native/core/) reads these on every call, and slots are faster.
@@ -130,6 +134,8 @@ class TrappedProgram:
         generator: Generator,
         diag: int,
         acceptors: list[int],
+        reader: EpollReader | None = None,
+        slow_paths: SlowPaths | None = None,
     ) -> None:
         self.number = number
         self.identity = identity
@@ -188,7 +194,13 @@ class TrappedProgram:
         self._port_range = -1
         self._pidfds: OrderedDict[int, int] = OrderedDict()
         self._groups = BoundedDict[int, int](_MAX_CACHED_THREADS, evict_all=True)  # each thread's process id
-        self.epolls = Epolls(self.group, self._fdinfo_file)
+        self._reader = reader
+        self._slow_paths = slow_paths or SlowPaths()
+        self.epolls = (
+            Epolls(self.group, self._fdinfo_file, self._slow_paths)
+            if reader is None
+            else EpollsByReader(self.group, self._fdinfo_file, self._slow_paths, reader)
+        )
         self._fdinfo: dict[tuple[int, int], int] = {}  # open fdinfo files, by thread and descriptor number
         #: Where its outside connections are made. An extension may replace this, and set `container`, in `attach`.
         self.network: ProgramNetwork = HOST_NETWORK
@@ -218,6 +230,7 @@ class TrappedProgram:
 
     def close(self) -> None:
         self.members.discard(self.number)
+        self._slow_paths.withdraw(is_recovered=self.is_recovered)
         self.network.close()
         self.forget_threads()
         for fd, _ in self.undelivered.values():
@@ -352,11 +365,23 @@ class TrappedProgram:
             pid = self._groups[tid] = pidfd.thread_group(tid)
         return pid
 
+    def has_no_duplicates(self, ours: int) -> bool:
+        """Return whether a socket is known to have no descriptors but the caller's and `ours`, a copy of that."""
+        reading = None if self._reader is None else self._reader.read(ours)
+        return reading is not None and reading.references == 2
+
+    def descriptors_of(self, call: Call, inode: int) -> list[int]:
+        """Return the numbers at which the caller has a socket. This goes through all its descriptors."""
+        links, wanted = procfs.links(call.tid), f"socket:[{inode}]"
+        if len(links) >= CROWDED:
+            self._slow_paths.note(DUPLICATES)
+        return [number for number, link in links.items() if link == wanted]
+
     def holders(self, call: Call, inode: int) -> list[tuple[int, int]]:
         """Return (process, number) for every descriptor of a socket, in all processes of the program."""
         link = f"socket:[{inode}]"
         group = self.group(call.tid)
-        descriptors = [(group, n) for n in procfs.descriptors_of_kind(call.tid, link)]
+        descriptors = [(group, n) for n in self.descriptors_of(call, inode)]
         for pid in namespace_processes.of(procfs.network_namespace(call.tid)):
             if pid != group:
                 descriptors += [(pid, n) for n in procfs.descriptors_of_kind(pid, link)]
@@ -417,9 +442,14 @@ class TrappedProgram:
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
         self.generator.replace(call, ours, number, cloexec)
 
-    def exchange(self, call: Call, number: int, old: int, new: int) -> None:
-        """Replace `old` by `new` at the caller's `number`, at its duplicates in that process, and in its epolls."""
-        numbers = [number, *(n for n in procfs.same_socket(call.tid, old) if n != number)]
+    def exchange(self, call: Call, number: int, old: int, new: int, *, is_single: bool = False) -> None:
+        """Replace `old` by `new` at the caller's `number`, at its duplicates in that process, and in its epolls.
+
+        `is_single` is the result of `has_no_duplicates` from before we made further copies of `old`.
+        """
+        numbers = [number]
+        if not is_single and not self.has_no_duplicates(old):
+            numbers += [n for n in self.descriptors_of(call, os.fstat(old).st_ino) if n != number]
         flags = [bool(self.status_flags(call, n) & os.O_CLOEXEC) for n in numbers]
         for n, cloexec in zip(numbers, flags, strict=True):
             self.replace(call, new, n, cloexec)

@@ -19,6 +19,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol
 
+from appswitch.linux.bpf.epoll_reader.reader import EpollReader
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.process import epoll, procfs
 from appswitch.linux.sockets import sock_diag
@@ -189,6 +190,7 @@ class Worker:
         self.balancer: Final = ProgramBalancer(self.hosts, connections)
         self.source_ports = SourcePorts(settings.index, settings.workers)
         self.last_reference: Final = epoll.LastReference()  # tells whether a close() was a socket's last one
+        self.epoll_reader: Final = EpollReader(settings.epoll_reader) if settings.epoll_reader >= 0 else None
         self.option_oracle: Final = OptionOracle()  # tries socket options on a real TCP socket
         self.peers = handoff.Peers(f"{settings.run_dir}/state/pids")  # recognises Unix sockets that the switch made
         self.buffers: Final = handoff.Buffers.probe()  # sizes the buffers of Unix socket pairs

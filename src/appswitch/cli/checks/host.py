@@ -21,6 +21,7 @@ from appswitch.features.containers.engines.settings import ENGINES, installed
 from appswitch.features.kernel import hooks
 from appswitch.launch import namespace_setup, outer_listener, privileged_programs
 from appswitch.linux import features, libc
+from appswitch.linux.bpf.epoll_reader import loading
 from appswitch.linux.host import probe
 from appswitch.linux.isolation import control_groups, program_cgroup
 from appswitch.linux.process import access
@@ -50,6 +51,23 @@ def kernel(facts: HostFacts) -> Iterator[Finding]:
     if os.statvfs("/proc/sys").f_flag & os.ST_RDONLY:
         text = "/proc/sys is read-only, so programs get the kernel's default network settings instead of the host's"
         yield Finding(NOTE, text, "mount it writable; for Docker, add --security-opt systempaths=unconfined")
+
+
+def epolls(facts: HostFacts) -> Iterator[Finding]:
+    """Check that the running switch has the epoll reader, or that a new one would."""
+    if reader := facts.status.get("epoll_reader"):
+        reason, state = reader["reason"], "is in use"
+    else:
+        fd, reason = loading.load()
+        state = "is available"
+        if fd >= 0:
+            os.close(fd)
+    if reason is None:
+        yield Finding(OK, f"the epoll reader {state}, so connects stay fast in servers with many sockets")
+    elif reason == loading.NEEDS_ROOT:
+        yield Finding(OK, f"the optional epoll reader, for servers with many sockets, is not available: {reason}")
+    else:
+        yield from_message(NOTE, f"servers with many sockets connect slowly without the epoll reader; {reason}")
 
 
 def permissions(facts: HostFacts) -> Iterator[Finding]:

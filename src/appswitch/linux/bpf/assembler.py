@@ -12,8 +12,8 @@ _LDDW, _PSEUDO_MAP_FD = 0x18, 1
 _LOAD, _STORE, _STORE_IMMEDIATE, _ATOMIC = 0x61, 0x63, 0x62, 0xC3
 _ALU, _JUMP, _REGISTER = 0x07, 0x05, 0x08
 _CALL, _EXIT = 0x85, 0x95
-_ADD, _MOV = 0x00, 0xB0
-_JUMPS = {"always": 0x00, "==": 0x10, "&": 0x40, "!=": 0x50}
+_ADD, _MULTIPLY, _MOV = 0x00, 0x20, 0xB0
+_JUMPS = {"always": 0x00, "==": 0x10, ">=": 0x30, "&": 0x40, "!=": 0x50}
 _SIZES = {1: 0x10, 2: 0x08, 4: 0x00, 8: 0x18}
 
 
@@ -38,8 +38,14 @@ class Assembler:
     def mov(self, destination: Register, value: Register | int) -> None:
         self._emit_with_operand(_ALU | _MOV, destination, value, 0)
 
+    def add(self, destination: Register, value: Register | int) -> None:
+        self._emit_with_operand(_ALU | _ADD, destination, value, 0)
+
+    def multiply(self, destination: Register, value: Register | int) -> None:
+        self._emit_with_operand(_ALU | _MULTIPLY, destination, value, 0)
+
     def jump(self, target: str, condition: str = "always", left: Register = R0, right: Register | int = 0) -> None:
-        """Jump to a label if `left` and `right` meet the condition: "==", "!=", "&" (any common bit) or "always"."""
+        """Jump to a label if the condition holds: "==", "!=", ">=" (unsigned), "&" (any common bit) or "always"."""
         self._emit_with_operand(_JUMP | _JUMPS[condition], left, right, target)
 
     def load(self, destination: Register, base: Register, offset: int, size: int) -> None:
@@ -63,7 +69,7 @@ class Assembler:
     def address(self, destination: Register, offset: int) -> None:
         """Load the address of a stack slot. `offset` is negative."""
         self.mov(destination, R10)
-        self._emit_with_operand(_ALU | _ADD, destination, offset, 0)
+        self.add(destination, offset)
 
     def map(self, destination: Register, fd: int) -> None:
         """Load a reference to the map with this descriptor, as an argument for a helper."""

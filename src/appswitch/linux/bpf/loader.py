@@ -13,7 +13,7 @@ ALLOW_MULTI, REPLACE = 2, 4
 
 _PROG_LOAD, _PROG_ATTACH = 5, 8
 _PSEUDO_MAP_FD = 1 << 4
-_LICENSE = b"Apache-2.0\0"
+_LICENSE = "Apache-2.0"
 _SECTION_PREFIX = "hook/"
 _LOG_SIZE = 1 << 24
 
@@ -42,17 +42,26 @@ def read_object(elf: bytes, maps: Mapping[str, int]) -> dict[str, bytes]:
     return programs
 
 
-def load(name: str, code: bytes, kind: int, attach_type: int = 0, *, explain: bool = False) -> int:
+def load(
+    name: str,
+    code: bytes,
+    kind: int,
+    attach_type: int = 0,
+    *,
+    explain: bool = False,
+    flags: int = 0,
+    license_name: str = _LICENSE,
+) -> int:
     """Load a program and return its descriptor. Raises OSError.
 
     With `explain`, a failed load is repeated with a 16 MiB log, and the error quotes the verifier's last lines.
     """
-    instructions, license_ = to_buffer(code), to_buffer(_LICENSE)
+    instructions, license_ = to_buffer(code), to_buffer(license_name.encode() + b"\0")
 
     def attempt(log: Buffer | None) -> int:
         head = struct.pack("=IIQQ", kind, len(code) // 8, ctypes.addressof(instructions), ctypes.addressof(license_))
         logging = struct.pack("=IIQ", 1, len(log), ctypes.addressof(log)) if log else bytes(16)
-        return bpf(_PROG_LOAD, head + logging + struct.pack("=8x15sx4xI", name.encode(), attach_type))
+        return bpf(_PROG_LOAD, head + logging + struct.pack("=4xI15sx4xI", flags, name.encode(), attach_type))
 
     try:
         return attempt(None)

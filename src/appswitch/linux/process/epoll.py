@@ -53,6 +53,14 @@ def registered(tid: int, epoll_number: int, number: int, ours: int) -> bool | No
         slot.toff += 1  # another file was registered under the same number; try the next one
 
 
+def is_epoll(tid: int, number: int) -> bool:
+    """Return whether a thread's descriptor is an epoll."""
+    try:
+        return os.readlink(f"/proc/{tid}/fd/{number}") == EVENTPOLL
+    except OSError:
+        return False
+
+
 def is_same(first: tuple[int, int], second: tuple[int, int]) -> bool:
     """Return whether two descriptors, each given as a thread and a number, refer to one epoll (kcmp(2))."""
     return bool(libc.syscall(NR.kcmp, first[0], second[0], _KCMP_FILE, first[1], second[1]) == 0)
@@ -150,6 +158,11 @@ def data_of(fdinfo: str) -> set[int]:
 def put(epoll: int, item: EpollItem, new: int) -> None:
     """Register our descriptor `new` in a program's epoll, as if the program had registered it at `item.number`."""
     _change_at_number(epoll, item.number, (new, _CTL_ADD, item.events, item.data))
+
+
+def update(epoll: int, item: EpollItem, fd: int) -> None:
+    """Change the events and the data of a registration that `put` has made."""
+    _change_at_number(epoll, item.number, (fd, _CTL_MOD, item.events, item.data))
 
 
 def take(epoll: int, number: int, fd: int) -> None:

@@ -7,6 +7,7 @@ import os
 import signal
 import socket
 from contextlib import suppress
+from itertools import takewhile
 from typing import NamedTuple
 
 #: The numbers of fields in proc_pid_stat(5).
@@ -278,6 +279,20 @@ def links(tid: int) -> dict[int, str]:
         except OSError:
             continue
     return targets
+
+
+def low_descriptors(tid: int, end: int) -> set[int]:
+    """Return a thread's descriptor numbers below `end`, without listing all others. Raises OSError."""
+    with os.scandir(f"/proc/{tid}/fd") as entries:  # in ascending order
+        return set(takewhile(lambda number: number < end, (int(entry.name) for entry in entries)))
+
+
+def descriptor_count(tid: int) -> int:
+    """Return the number of a thread's open descriptors without listing them. It is 0 before Linux 6.2."""
+    try:
+        return os.stat(f"/proc/{tid}/fd").st_size
+    except OSError:
+        return 0
 
 
 def descriptors_of_kind(tid: int, link: str) -> list[int]:

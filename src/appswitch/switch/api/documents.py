@@ -38,6 +38,7 @@ class Status(TypedDict):
 
     version: str
     core: Annotated[dict[str, Any], "Whether the workers use the optional C implementation, and if not, why."]
+    epoll_reader: Annotated[dict[str, Any], "Whether the workers read epolls with BPF, and if not, why."]
     launched: Annotated[int, "Programs that the C version of `run` has started since the supervisor process began."]
     run_dir: str
     range: Annotated[str, "The network from which names get their virtual IPs."]

@@ -36,7 +36,7 @@ from appswitch.switch import logfile, published_ports, unserved_programs
 from appswitch.switch.api import documents
 from appswitch.switch.policy import exchange
 from appswitch.switch.policy import health as policy_health
-from appswitch.switch.queries import inspection, port_owners, resolution
+from appswitch.switch.queries import inspection, port_owners, resolution, slow_programs
 from appswitch.switch.queries.connections import connections_with_peer_parts
 from appswitch.switch.queries.gateways import GatewayListing
 from appswitch.switch.queries.problems import problems
@@ -69,6 +69,7 @@ def status(view: View, table: Table) -> StatusRow:
         "version": __version__,
         "capabilities": list(capabilities.CURRENT),
         "core": core.document(),
+        "epoll_reader": {"in_use": view.why_no_epoll_reader is None, "reason": view.why_no_epoll_reader},
         "launched": view.launched,
         "run_dir": view.run_dir.path,
         "range": str(view.network),
@@ -109,7 +110,7 @@ def status(view: View, table: Table) -> StatusRow:
         ],
         "trust_problems": [] if view.health.is_router_out else table.records.get(TRUST_PROBLEMS, "") or [],
         "problems": [],
-        "warnings": switch_health.warnings(hosts),
+        "warnings": [*switch_health.warnings(hosts), *slow_programs.warnings(view)],
         "health": {},
     }
     health = view.health.with_problems(problems(view, table, rows, hosts, document))

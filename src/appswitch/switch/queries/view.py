@@ -43,6 +43,8 @@ class View:
     stopped: tuple[int, ...] = ()
     #: The number of programs that the launcher, the C version of `appswitch run`, has started.
     launched: int = 0
+    #: Why the workers do not have the epoll reader (linux/bpf/epoll_reader/), or None if they do.
+    why_no_epoll_reader: str | None = None
     #: The last programs that were killed because their tracer, the process that ptraces them, died.
     killed_with_tracer: tuple[str, ...] = ()
     dns_forward: str = "all"  # the setting of that name

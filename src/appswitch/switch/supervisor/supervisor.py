@@ -397,6 +397,7 @@ class Supervisor:
             problems=(*self._cluster.problems(), *pinning.problems()),
             health=self._health.result,
             stopped=tuple(self._draining.stopped),
+            why_no_epoll_reader=self._roles.epoll_reader.reason,
             launched=self._programs.launched,
             outside_addresses=self._settings.outside_addresses,
             killed_with_tracer=tuple(self._programs.tracers.killed),

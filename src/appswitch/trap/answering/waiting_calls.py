@@ -265,7 +265,8 @@ class PendingBinds:
 def unanswered(path: str) -> dict[int, int]:
     """Return the threads whose calls a worker has not answered, each with its program."""
     with open(path, "rb") as file:
-        return {slot & _TID: slot >> 32 for slot in memoryview(file.read()).cast("Q") if slot}
+        used = file.read().rstrip(b"\0")
+    return {slot & _TID: slot >> 32 for slot in memoryview(used + bytes(-len(used) % 8)).cast("Q") if slot}
 
 
 def current_program(path: str) -> int:

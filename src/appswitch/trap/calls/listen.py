@@ -125,6 +125,7 @@ def _create_listener(
     """Create the listener for the native socket `sock`. `held` is the socket that the program has, usually the same."""
     worker.listeners.check_limit(program)
     number = as_int(call.a0)
+    is_single = program.has_no_duplicates(held.fileno())
     address, port = name_of(sock)
     if port == 0:
         bind_ephemeral(worker, program, sock, sockaddr.encode(family, address, 0))
@@ -162,13 +163,13 @@ def _create_listener(
         listener.options, listener.inherited = options, inherited
         try:
             inode = os.fstat(held.fileno()).st_ino
-            other_holder = _other_holder(program, call, held, inode)
+            other_holder = None if is_single else _other_holder(program, call, held, inode)
             if other_holder is not None and held is sock:
                 shared_listeners.detach_original(listener)
             publish(worker, listener)
             worker.listeners.watch_for_close(listener, unix_listener.fileno(), is_forwarded=program.options.forward)
             try:
-                program.exchange(call, number, held.fileno(), unix_listener.fileno())
+                program.exchange(call, number, held.fileno(), unix_listener.fileno(), is_single=is_single)
             except (FileNotFoundError, ProcessLookupError):  # after a signal, the restarted call adopts the listener
                 other_holder = other_holder or Descriptor(*listener.holder)
             if other_holder is not None:

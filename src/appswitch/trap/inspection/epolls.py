@@ -3,6 +3,8 @@
 This is the only reason why epoll_create() is trapped. After one, the process's descriptors are scanned for epolls, and
 kcmp(2) then tells whether an epoll contains a given socket. An epoll is identified by (process, descriptor number).
 A process that was costly to scan gets a census (epoll_census.py), which replaces most of its later scans.
+
+Root's switch avoids most of this with the subclass in epolls_by_reader.py.
 """
 
 from __future__ import annotations
@@ -12,15 +14,20 @@ import os
 from collections.abc import Callable
 
 from appswitch.linux.arch import NUMBERS
+from appswitch.linux.bpf.epoll_reader.reader import Registration
 from appswitch.linux.libc import closing_fd
 from appswitch.linux.process import epoll, namespace_processes, pidfd, procfs
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.serving.slow_paths import EPOLL_SEARCH, EPOLLS
 from appswitch.trap.inspection.epoll_census import EpollCensus
+from appswitch.trap.slow_paths import SlowPaths
 
 #: The maximum number of cached processes, of cached large epolls, and of remembered creators.
 MAX_CACHED = 512
 #: A process with more epolls than this gets TCP instead of a Unix pair, so that no registration needs to move.
 MAX_EPOLLS_SEARCHED = 16
+#: With more epolls than this, checking them doubles the cost of a connect.
+MANY_EPOLLS = 64
 _MAX_EPOLLS_ACROSS_PROCESSES, _NO_LIMIT = 256, 1 << 30
 #: An epoll counts as large if its fdinfo exceeds EPOLL_LARGE bytes (about 200 registrations). Reading it costs 2 µs per
 #: item, and blocks the program's threads. So it is not read again for one connect for each _BYTES_PER_SKIP.
@@ -28,9 +35,14 @@ EPOLL_LARGE, _BYTES_PER_SKIP = 16_000, 62
 #: Likewise, a scan of many descriptors in a process, or in its program, is not repeated for one connect for each
 #: _DESCRIPTORS_PER_SKIP beyond those numbers.
 MANY_DESCRIPTORS, _MANY_IN_PROGRAM, _DESCRIPTORS_PER_SKIP = 256, 1024, 16
+#: kcmp(2) walks through a whole epoll. A process with this many descriptors gets TCP, which then costs less.
+CROWDED = 1024
 #: A process with more epolls than this gets no census, because the kernel keeps all marks in one list.
 _MAX_MARKED = 256
 _CREATE_CALLS = {number for name, number in NUMBERS.items() if name.startswith("epoll_create")}
+
+#: All registrations of a socket at one moment.
+Reading = tuple[Registration, ...]
 
 
 class Epolls:
@@ -39,10 +51,14 @@ class Epolls:
     `group` returns the process of a thread. `fdinfo` returns a cached fdinfo file, given a thread and a number.
     """
 
-    __slots__ = ("_censuses", "_created", "_creators", "_fdinfo", "_group", "_known", "_large", "_round", "_scan_skips")
+    __slots__ = ("_censuses", "_created", "_creators", "_fdinfo", "_group", "_known", "_large", "_round", "_scan_skips",
+                 "slow_paths")  # fmt: skip
 
-    def __init__(self, group: Callable[[int], int], fdinfo: Callable[[int, int], int]) -> None:
+    def __init__(
+        self, group: Callable[[int], int], fdinfo: Callable[[int, int], int], slow_paths: SlowPaths | None = None
+    ) -> None:
         self._group, self._fdinfo = group, fdinfo
+        self.slow_paths = slow_paths or SlowPaths()
         self._created = 0  # the number of epoll_create() calls so far
         #: The threads whose epoll_create() the kernel may not have executed yet, so that a scan would miss the epoll.
         self._creators: dict[int, None] = {}
@@ -166,6 +182,8 @@ class Epolls:
         total = sum(map(len, links.values()))
         excess = max(0, len(links[group]) - MANY_DESCRIPTORS, total - _MANY_IN_PROGRAM)
         self._scan_skips[group] = excess // _DESCRIPTORS_PER_SKIP
+        if total >= CROWDED:
+            self.slow_paths.note(EPOLL_SEARCH)
         epolls = [(pid, n) for pid in processes for n, link in links[pid].items() if link == epoll.EVENTPOLL]
         return epolls, total > MANY_DESCRIPTORS
 
@@ -193,13 +211,16 @@ class Epolls:
         return matches, gone
 
     def movable(
-        self, call: Call, number: int, ours: int, *, may_skip: bool = False
+        self, call: Call, number: int, ours: int, reading: Reading | None = None, *, may_skip: bool = False
     ) -> list[tuple[int, epoll.EpollItem]] | None:
         """Return each registration of the caller's socket, as (a copy of the epoll's descriptor, the item).
 
         Returns None if the socket may have a registration that cannot be moved: a fired EPOLLONESHOT, or one in a large
-        epoll or among too many epolls. `may_skip` is as in `containing`. The caller owns the copies.
+        epoll or among too many epolls. With `may_skip`, it also does so instead of a costly search. `reading` is a
+        result of `registrations`, if the caller has one. The caller owns the copies.
         """
+        if may_skip and self._round and _is_crowded(call.tid, number):
+            return None
         if not (candidates := self.containing(call, number, ours, MAX_EPOLLS_SEARCHED, may_skip=may_skip)):
             return None if candidates is None else []
         matches: list[tuple[int, epoll.EpollItem]] = []
@@ -240,13 +261,19 @@ class Epolls:
         """Replace `old` by `new` under this number in the caller's epolls. Both are our own descriptors."""
         if not self._round:
             return
-        for location in self.containing(call, number, old) or ():
+        locations = self.containing(call, number, old) or ()
+        _, searched = self._known.get(self._group(call.tid), (0, []))
+        if len(searched) > MANY_EPOLLS or (searched and _is_crowded(call.tid, number)):
+            self.slow_paths.note(EPOLLS)
+        for location in locations:
             try:
                 item, length = epoll.registration(self._fdinfo(*location), number)
             except FileNotFoundError:  # the cached file may be of an earlier thread with this id
                 with closing_fd(procfs.open_fdinfo(*location)) as file:
                     item, length = epoll.registration(file, number)
             self._note_length((self._group(location[0]), location[1]), length)  # or the core would read it first
+            if length > EPOLL_LARGE:
+                self.slow_paths.note(EPOLLS)
             if item is not None and (copy := pidfd.copy_of(*location)) >= 0:
                 if copy == number:  # epoll keys an item by its number, so the move must put the socket there
                     copy = os.dup(copy)
@@ -255,6 +282,21 @@ class Epolls:
                     epoll.move(copy, number, old, new, *item)
                 finally:
                     os.close(copy)
+
+    def registrations(self, ours: int) -> Reading | None:
+        """Return a socket's registrations for a later `correct`, or None if they cannot be read cheaply."""
+        return None
+
+    def correct(self, call: Call, number: int, old: int, new: int, copied: Reading | None) -> None:
+        """Repeat for `new` what other threads have done to the registrations of `old` since they were `copied`.
+
+        Call this once the caller has `new` at `number`, because it can then no longer change those of `old`.
+        """
+
+
+def _is_crowded(tid: int, number: int) -> bool:
+    """Return whether a thread that has this descriptor has so many that its epolls may be large."""
+    return number >= CROWDED or procfs.descriptor_count(tid) >= CROWDED
 
 
 def _may_be_creating(tid: int) -> bool:

@@ -33,7 +33,7 @@ from appswitch.peer.handoff import Note
 from appswitch.table import redirects
 from appswitch.table.connections.ends import BOUND, SHARES_PORT, TCP, End, Options
 from appswitch.trap.addresses import bound_ports
-from appswitch.trap.inspection.epolls import release_items
+from appswitch.trap.inspection.epolls import Reading, release_items
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.transports import dups
 from appswitch.trap.worker import Worker
@@ -80,6 +80,7 @@ class Attempt:
         self.flags = -1  # until `open_flags` has read them
         self._description = b""  # the descriptor's /proc/PID/fdinfo
         self.registered: list[tuple[int, epoll.EpollItem]] = []
+        self._reading: Reading | None = None  # what `registered` was made from
         self._options_to_copy: list[tuple[int, bytes]] | None = None
 
     def __enter__(self) -> Attempt:
@@ -232,7 +233,9 @@ class Attempt:
     def find_registrations(self) -> bool:
         """Find the epolls that have the caller's socket, for `swap`. Return False if one cannot be updated."""
         release_items(self.registered)
-        registrations = self.program.epolls.movable(self.call, self.number, self.sock.fileno(), may_skip=self.is_native)
+        epolls, ours = self.program.epolls, self.sock.fileno()
+        self._reading = epolls.registrations(ours)
+        registrations = epolls.movable(self.call, self.number, ours, self._reading, may_skip=self.is_native)
         self.registered = registrations or []
         return registrations is not None
 
@@ -262,6 +265,7 @@ class Attempt:
             if self.is_native and error.errno in (errno.ENOENT, errno.ESRCH):
                 return False
             raise
+        self.program.epolls.correct(self.call, self.number, self.sock.fileno(), ours.fileno(), self._reading)
         if not self.is_native or self._close_last():
             return True
         restored = dups.swap(self.program, self.call, self._description, ours.fileno(), self.registered)

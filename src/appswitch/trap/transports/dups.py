@@ -70,7 +70,7 @@ def _register(
 def exchange(program: TrappedProgram, call: Call, description: bytes, ours: int) -> None:
     """Install a TCP socket at the duplicates' numbers in the calling process, and in its epolls."""
     try:
-        for number in procfs.descriptors_of_kind(call.tid, f"socket:[{procfs.inode(description)}]"):
+        for number in program.descriptors_of(call, procfs.inode(description)):
             if number == as_int(call.a0):
                 continue  # a tracer is still replacing it
             old = program.copy(call, number)

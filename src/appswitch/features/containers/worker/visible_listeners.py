@@ -31,7 +31,7 @@ def show(program: TrappedProgram, call: Call, native: int, port: int) -> None:
     """Give the calling process a copy of the native socket, if it has room."""
     with suppress(OSError, Failure):  # the call was interrupted, or its process has exited
         limit = procfs.open_files_limit(call.tid)
-        number = free_number(set(procfs.descriptors(call.tid)), limit)
+        number = free_number(procfs.low_descriptors(call.tid, copy_numbers(limit).stop), limit)
         if number is not None and not procfs.same_socket(call.tid, native):
             program.connection_ports.add(port)
             program.replace(call, native, number, True)

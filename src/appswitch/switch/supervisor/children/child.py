@@ -85,6 +85,8 @@ class Child:
     _body: Callable[[socket.socket], NoReturn]
     death_signal: signal.Signals = signal.SIGTERM
     outlives_supervisor: bool = False
+    #: The supervisor's descriptors that stay open in the process.
+    inherited: tuple[int, ...] = ()
     pid: int = 0
     pidfd: int = -1
     killed: bool = False
@@ -116,7 +118,11 @@ class Child:
             parent_end.setblocking(False)
             try:
                 self.pid, self.pidfd = forks.spawn(
-                    self.name, lambda: self._body(child_end), [child_end.fileno()], self.death_signal, on_exit
+                    self.name,
+                    lambda: self._body(child_end),
+                    [child_end.fileno(), *self.inherited],
+                    self.death_signal,
+                    on_exit,
                 )
             except BaseException:
                 parent_end.close()

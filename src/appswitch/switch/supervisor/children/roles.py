@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NoReturn
 
+from appswitch.linux.bpf.epoll_reader import loading
 from appswitch.model.identity import DOMAIN
 from appswitch.relay.extension import RelayExtension
 from appswitch.relay.relay import Relay
@@ -47,6 +48,7 @@ class Roles:
         self._load_cluster_security = load_cluster_security
         self._sockets = sockets
         self._run_dir = settings.run_dir
+        self.epoll_reader = loading.load()
         self.relay = Child("relay", "appswitch-relay", self._run_relay)
         # SIGTERM would make the router leave the cluster, but the host must stay a member.
         self.router = Child("router", "appswitch-rtr", self._run_router, death_signal=signal.SIGKILL)
@@ -61,7 +63,8 @@ class Roles:
 
     def add_worker(self) -> None:
         index = len(self.workers)
-        self.workers.append(Child(f"worker-{index}", f"appswitch-wrk{index}", partial(self._run_worker, index)))
+        body, inherited = partial(self._run_worker, index), (self.epoll_reader.fd,)
+        self.workers.append(Child(f"worker-{index}", f"appswitch-wrk{index}", body, inherited=inherited))
 
     def worker_settings(self, index: int) -> WorkerSettings:
         return WorkerSettings(
@@ -73,6 +76,7 @@ class Roles:
             listeners_per_user=LISTENERS_PER_PROGRAM * self._settings.per_user,
             on_demand=self._settings.permanent_workers <= index < self._settings.workers,
             upstreams=self._settings.upstreams,
+            epoll_reader=self.epoll_reader.fd,
         )
 
     def _run_worker(self, index: int, channel: socket.socket) -> NoReturn:
