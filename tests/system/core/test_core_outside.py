@@ -50,9 +50,9 @@ poller = select.epoll()
 
 @pytest.fixture(scope="module")
 def internet(appswitch_command, sanitized):
-    """Root's switch, whose programs are an ordinary user's."""
+    """Root's switch, whose programs are an ordinary user's. It searches for epolls as a user's own switch does."""
     with world(appswitch_command, mode=modes.MODES[2]) as made:
-        sanitizers.up(made[0], appswitch_command, sanitized, "1")
+        sanitizers.up(made[0], appswitch_command, sanitized | {"APPSWITCH_WITHOUT": "epoll-reader"}, "1")
         yield made
         sanitizers.assert_unharmed(made[0])
 

@@ -4,13 +4,10 @@ Work is counted, not timed: the lines of Python, the system calls and the bytes 
 """
 
 import contextlib
-import re
 import socket
 import statistics
-import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
@@ -21,43 +18,13 @@ from support import modes, needs
 from support.program import DEADLINE, wait_until
 from support.switch import Switch
 from system.scaling import operations
+from system.scaling.meter import Meter, Work, counting_environment, has_grown
 from system.scaling.operations import OPERATIONS, READING_DESCRIPTORS
 
 WORKERS, PROGRAMS = 2, 3
 #: At the usual size an operation costs the median of its rounds. At the larger size one round must be as cheap, which
 #: leaves out timers, and work that is spread over many calls.
 USUAL_ROUNDS, MAX_ROUNDS = 3, 10
-
-
-class Work(NamedTuple):
-    lines: int
-    system_calls: int
-    bytes_read: int
-
-
-#: The larger switch may need this share more, plus what a process does just after it has answered.
-TOLERANCE, SLACK = 0.1, Work(lines=60, system_calls=8, bytes_read=2000)
-
-
-class Meter:
-    """Counts the work of one process of a switch. `directory` has its count of lines."""
-
-    def __init__(self, pid: int, directory: Path, stack: contextlib.ExitStack) -> None:
-        self._proc, self._lines, self._system_calls = Path(f"/proc/{pid}"), directory / str(pid), 0
-        self._log = stack.enter_context((directory / f"strace-{pid}").open("w+b", buffering=0))
-        tracer = stack.enter_context(subprocess.Popen(["strace", "-qqe", "raw=all", "-o", self._log.name, f"-p{pid}"]))
-        stack.callback(tracer.terminate)
-        wait_until(lambda: f"TracerPid:\t{tracer.pid}\n" in (self._proc / "status").read_text(), lambda: "strace")
-
-    def read(self) -> Work:
-        wait_until(lambda: "State:\tS" in (self._proc / "status").read_text(), lambda: "the process to become idle")
-        self._system_calls += self._log.read().count(b"\n")
-        bytes_read = int(re.findall(r"rchar: (\d+)", (self._proc / "io").read_text())[0])
-        return Work(int.from_bytes(self._lines.read_bytes(), "little"), self._system_calls, bytes_read)
-
-
-def has_grown(usual: Work, large: Work) -> bool:
-    return any(b > a * (1 + TOLERANCE) + slack for a, b, slack in zip(usual, large, SLACK, strict=True))
 
 
 def measure(switch: Switch, name: str, control: socket.socket, meter: Meter) -> Work:
@@ -110,9 +77,8 @@ def crowd(switch: Switch, python: str, scale: int) -> Iterator[dict[str, socket.
 @contextlib.contextmanager
 def at_scale(switch: Switch, python: str, scale: int, counts: Path) -> Iterator[Callable[[str], Work]]:
     """Start a switch of this size, and yield a function that measures an operation in the process that serves it."""
-    counting = {"PYTHONPATH": str(Path(__file__).with_name("counting")), "LINE_COUNTS": str(counts)}
     up = [*switch.command_line([])[:1], "up", *switch.mode.up_options, "--workers", str(WORKERS * scale)]
-    assert switch.start(up, "up", switch.mode.switch_owner, counting).wait() == 0
+    assert switch.start(up, "up", switch.mode.switch_owner, counting_environment(counts)).wait() == 0
     with crowd(switch, python, scale) as controls, contextlib.ExitStack() as stack:
         pids = {row["role"]: row["pid"] for row in switch.ask("status")["processes"]}
         roles = {row["name"]: f"worker-{row['worker']}" for row in read_programs(str(switch.run_dir / "table"))}
@@ -148,7 +114,7 @@ def test_no_call_costs_more_at_ten_times_the_size(
         for name in OPERATIONS:
             rounds = [run(name) for _ in range(USUAL_ROUNDS)]
             usual[name] = Work(*map(statistics.median_low, zip(*rounds, strict=True)))
-    assert all(usual["listen"]), "a counter does not work"
+    assert all(usual["listen"][:3]), "a counter does not work"
     with at_scale(new_switch(env=env), python, 10, tmp_path) as run:
         for name in OPERATIONS:
             if all(has_grown(usual[name], large := run(name)) for _ in range(MAX_ROUNDS)):

@@ -81,7 +81,8 @@ def test_transport_is_unix_wherever_that_is_possible(
     switch: Switch, holding: Callable[..., tuple[Program, dict[str, Ports]]]
 ) -> None:
     program, ports = holding(switch, "--transport", "unix")
-    assert transports(switch, ports) == WITH_UNIX
+    has_reader = switch.ask("status")["epoll_reader"]["in_use"]
+    assert transports(switch, ports) == WITH_UNIX | ({"epolls_too_many": "unix"} if has_reader else {})
     counters = switch.cli("status", "-o", "json")["counters"]
     assert counters["unix"] >= sum(kind == "unix" for kind in WITH_UNIX.values())
     program.stdin.close()

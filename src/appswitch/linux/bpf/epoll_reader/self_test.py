@@ -37,18 +37,22 @@ def load_tested() -> int:
 
 def load_for(kernel_offsets: offsets.KernelOffsets) -> int:
     """Like `load_tested`, with these offsets."""
-    code = bytecode.assemble(kernel_offsets)
+    fd = load_program(bytecode.assemble(kernel_offsets))
+    if not _passes(EpollReader(fd)):
+        os.close(fd)
+        raise ReaderUnavailable("it fails its self-test on this kernel: try a newer AppSwitch")
+    return fd
+
+
+def load_program(code: bytes) -> int:
+    """Load the assembled program without testing it. Raises ReaderUnavailable."""
     try:
-        fd = loader.load("appswitch_epoll", code, _PROG_TYPE_SYSCALL, flags=_SLEEPABLE, license_name=bytecode.LICENSE)
+        return loader.load("appswitch_epoll", code, _PROG_TYPE_SYSCALL, flags=_SLEEPABLE, license_name=bytecode.LICENSE)
     except OSError as error:
         raise ReaderUnavailable(
             f"the kernel refuses its BPF program ({error.strerror}): "
             "it needs CAP_BPF and CAP_PERFMON, and a kernel that is not locked down for confidentiality"
         ) from None
-    if not _passes(EpollReader(fd)):
-        os.close(fd)
-        raise ReaderUnavailable("it fails its self-test on this kernel: try a newer AppSwitch")
-    return fd
 
 
 def _passes(reader: EpollReader) -> bool:

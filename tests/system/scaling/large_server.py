@@ -1,0 +1,146 @@
+"""The programs of test_large_servers.py: `large_server.py server` or `large_server.py client ADDRESS PORT`.
+
+The client runs the functions that the test names on its stdin, and answers each with a byte. ADDRESS and PORT are those
+of a listener outside.
+"""
+
+import contextlib
+import os
+import resource
+import select
+import socket
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+LOCAL = ("10.99.0.1", 80)
+#: What `grow` adds: registered descriptors, and further epolls.
+IDLE, EPOLLS = 2000, 128
+TIMEOUT = 30
+
+
+class Client:
+    def __init__(self, outside):
+        self.addresses = {"local": LOCAL, "outside": outside}
+        self.spare = os.eventfd(0)
+        self.epoll, self.others = select.epoll(), []
+        self.threads = ThreadPoolExecutor(2)
+
+    def grow(self):
+        """Become large, but leave a low number free for the next socket, as closed connections do."""
+        for _ in range(IDLE):
+            self.epoll.register(os.eventfd(0), select.EPOLLIN)
+        self.others = [select.epoll() for _ in range(EPOLLS)]
+        os.close(self.spare)
+
+    def before(self, where, epoll=None):
+        """Register a socket and then connect it, as nginx does."""
+        epoll = epoll or self.epoll
+        with socket.socket() as sock:
+            epoll.register(sock, select.EPOLLOUT)
+            sock.connect(self.addresses[where])
+            assert (sock.fileno(), select.EPOLLOUT) in epoll.poll(TIMEOUT)
+
+    def after(self, where):
+        """Connect a socket and then register it, as Go does."""
+        with socket.socket() as sock:
+            sock.connect(self.addresses[where])
+            self.epoll.register(sock, select.EPOLLOUT)
+
+    def last_epoll(self, where):
+        self.before(where, self.others[-1] if self.others else self.epoll)
+
+    def new_epoll(self, where):
+        with select.epoll() as epoll:
+            self.before(where, epoll)
+
+    def child_before(self, where):
+        self._in_child(self.before, where)
+
+    def child_after(self, where):
+        self._in_child(self.after, where)
+
+    def _in_child(self, function, where):
+        if not (child := os.fork()):
+            try:
+                function(where)
+                os._exit(0)
+            finally:
+                os._exit(1)
+        assert os.waitpid(child, 0)[1] == 0
+
+    def listen(self):
+        socket.create_server(("", 0)).close()
+
+    def duplicate(self, where):
+        with socket.socket() as sock, sock.dup():
+            sock.connect(self.addresses[where])
+
+    def repeat(self, times, name, *arguments):
+        for _ in range(int(times)):
+            getattr(self, name)(*arguments)
+
+    def wait_in_accept(self, threads):
+        threading.stack_size(1 << 17)
+        listener = socket.create_server(("", 0))
+        for _ in range(int(threads)):
+            threading.Thread(target=listener.accept, daemon=True).start()
+
+    def beside_changes(self, where):
+        """Connect many times while other threads add, change and remove the epoll's other registrations."""
+        done = threading.Event()
+
+        def change():
+            while not done.is_set():
+                with socket.socket(socket.AF_UNIX) as sock:
+                    self.epoll.register(sock, select.EPOLLIN | select.EPOLLONESHOT)
+                    self.epoll.modify(sock, select.EPOLLPRI | select.EPOLLONESHOT)
+
+        changers = [self.threads.submit(change) for _ in range(2)]
+        try:
+            self.repeat(20, "before", where)
+        finally:
+            done.set()
+        for changer in changers:
+            changer.result()
+
+    def begin(self, where, events):
+        """Start a connect in another thread, after registering its socket for `events` unless they are 0."""
+        self.sock = socket.socket()
+        if int(events):
+            self.epoll.register(self.sock, int(events))
+        self.connect = self.threads.submit(self.sock.connect, self.addresses[where])
+
+    def change(self, before, after):
+        if not int(before):
+            self.epoll.register(self.sock, int(after))
+        elif int(after):
+            self.epoll.modify(self.sock, int(after))
+        else:
+            self.epoll.unregister(self.sock)
+
+    def finish(self, events):
+        """Check that the connected socket is registered for exactly these events."""
+        self.connect.result(TIMEOUT)
+        with self.sock, open(f"/proc/self/fdinfo/{self.epoll.fileno()}") as listing:
+            lines = [line.split() for line in listing if f" ino:{os.fstat(self.sock.fileno()).st_ino:x} " in line]
+        found = [int(words[3], 16) & ~(select.EPOLLERR | select.EPOLLHUP) for words in lines]
+        assert found == ([int(events)] if int(events) else []), found
+
+
+def serve():
+    listener, connections = socket.create_server(("", LOCAL[1])), []
+    print("ready", flush=True)
+    while True:
+        with contextlib.suppress(ConnectionError):
+            connections.append(listener.accept()[0])
+
+
+if __name__ == "__main__":
+    resource.setrlimit(resource.RLIMIT_NOFILE, (4096, 4096))
+    if sys.argv[1] == "server":
+        serve()
+    client = Client((sys.argv[2], int(sys.argv[3])))
+    while words := os.read(0, 100).decode().split():
+        getattr(client, words[0])(*words[1:])
+        os.write(0, b".")
