@@ -7,7 +7,7 @@ Name: appswitch
 Version: $version
 Release: $release
 Summary: Names, addresses and policy for unmodified programs
-License: Apache-2.0 AND MIT AND LGPL-2.1-or-later
+License: Apache-2.0 AND MIT AND (MIT OR GPL-2.0-only) AND LGPL-2.1-or-later
 # The container runtime and the launcher are statically linked.
 Provides: bundled(glibc) = $static_libc
 AutoReqProv: no

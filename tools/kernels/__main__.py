@@ -21,6 +21,7 @@ _EMULATORS = {
 _SCRIPT = """
 uname -srm
 appswitch doctor
+python3 -m pytest tests/system/linux/test_epoll_reader.py
 python3 tools/demo.py
 python3 -m pytest tests/system/trap/emulated.py
 python3 -m pytest tests/system/kernel/test_kernel_one_host.py

@@ -67,7 +67,8 @@ def _collect(tree: Path) -> str:
                 shutil.copy(str(file.locate()), site / file)
     write(tree / "bin/python3._pth", f"../{_STDLIB}\n../{_STDLIB}/lib-dynload\n../site\nimport site\n")
     write(tree / UNIT_TEMPLATE, (_ROOT / "packaging/systemd/system/appswitch.service").read_text())
-    shutil.copy(_ROOT / "LICENSE", tree)
+    for name in ("LICENSE", "LICENSE-MIT"):
+        shutil.copy(_ROOT / name, tree)
     shutil.copy(sys.executable, python)
     loader = run("patchelf", "--print-interpreter", python).strip()
     listing = subprocess.run(["ldd", sys.executable, *tree.rglob("*.so")], capture_output=True, text=True).stdout

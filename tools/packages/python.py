@@ -11,7 +11,7 @@ from appswitch.cli import completion
 from . import manual
 
 _FOLDERS = ("src", "native", "tools")
-_FILES = ("pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE")
+_FILES = ("pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE", "LICENSE-MIT")
 _BUILT = shutil.ignore_patterns("__pycache__", "*.so", "*.egg-info", "bin")
 COMPLETIONS = {
     "bash": "share/bash-completion/completions/appswitch",

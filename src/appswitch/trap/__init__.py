@@ -22,8 +22,8 @@ them give a program another network than the host's. A program that needs a miss
 
 - `decisions` and `peer/balancer.py` own the decisions and the round-robin positions. The core asks them, and counts
   turns.
-- `program`, `inspection/epolls.py` and `inspection/epoll_census.py` own the programs with their threads and epolls. The
-  core reads them, and counts new epolls.
+- `program` and the epoll modules of `inspection/` own the programs with their threads and epolls. The core reads them,
+  counts new epolls, and runs the epoll reader's BPF program itself.
 - `listeners/listeners.py` owns the listeners, which the core only reads.
 - `table/connections/ends.py` owns the ends, and `end_index.py` beside it knows which worker has each. The core reads
   and adds ends.

@@ -68,6 +68,13 @@ def test_the_licence_of_the_static_libc_is_named() -> None:
     assert "doc/appswitch/copyright" in listing("whl")
 
 
+def test_the_licence_of_the_epoll_reader_is_named() -> None:
+    copyright_file = 'dpkg-deb --fsys-tarfile "$0" | tar -xO ./usr/share/doc/appswitch/copyright'
+    assert b"License: Expat or GPL-2" in subprocess.check_output(["sh", "-c", copyright_file, package("deb")])
+    assert b"(MIT OR GPL-2.0-only)" in subprocess.check_output(["rpm", "-qp", "--qf", "%{LICENSE}", package("rpm")])
+    assert "licenses/LICENSE-MIT" in listing("whl")
+
+
 def test_the_wheel_has_the_tag_that_auditwheel_confirms() -> None:
     assert package("whl").name.endswith(f"-{manylinux_tag(package('whl'))}.whl")
 
@@ -103,6 +110,7 @@ def test_the_lifecycle_of_the_deb_on_a_bare_system(release: str) -> None:
         system(f"for name in {' '.join(COMMANDS)}; do appswitch $name -h >/dev/null; done; appswitch doctor")
         system(f"echo 'workers = 1' >>{SETTINGS}; appswitch up --node-interface lo; {WEB}")
         assert status(system)["core"]["compiled"]
+        assert status(system)["epoll_reader"] == {"in_use": True, "reason": None}
         check_sandbox(system)
         with systems.unnoticed(system):
             system(f"{NEXT_DEB} dpkg -i /next.deb")

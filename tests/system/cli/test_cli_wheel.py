@@ -29,7 +29,7 @@ def test_the_life_of_an_installed_wheel(tmp_path: Path, monkeypatch: pytest.Monk
     source, venv, link = tmp_path / "source", tmp_path / "venv", tmp_path / "appswitch"
     for name in ("src", "native/launcher", "native/container", "tools"):
         shutil.copytree(ROOT / name, source / name, ignore=shutil.ignore_patterns("__pycache__", "*.so", "bin"))
-    for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE"):
+    for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE", "LICENSE-MIT"):
         shutil.copy(ROOT / name, source)
     subprocess.run([sys.executable, Path(__file__).parent / "src/build_free_threaded.py"], cwd=source, check=True)
     [wheel] = source.glob("dist/*linux*.whl")
@@ -43,6 +43,7 @@ def test_the_life_of_an_installed_wheel(tmp_path: Path, monkeypatch: pytest.Monk
         switch.up("--workers", "1")
         switch.check(["true"], status=0)
         assert switch.ask("status")["launched"] == 1
+        assert switch.ask("status")["epoll_reader"]["in_use"] == (switch.mode.switch_owner.uid == 0)
     assert link.read_text().endswith(launcher.script_body(str(site)))
     subprocess.run([*pip, "uninstall", "--yes", "appswitch"], check=True)
     assert list(venv.rglob("*appswitch*")) == []

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.linux.bpf.epoll_reader import loading
 from support import modes
 from support.switch import Switch
 
@@ -29,6 +30,11 @@ def shared(appswitch_command: Callable[[modes.Person], Path]) -> Iterator[Switch
         switch.close()
 
 
+def test_the_epoll_reader_is_in_use(shared: Switch) -> None:
+    """All these kernels have BTF. A user's own switch, below, runs without the reader."""
+    assert shared.ask("status")["epoll_reader"] == {"in_use": True, "reason": None}
+
+
 @pytest.mark.parametrize("name", ["registered", "listeners", "connecting", "settings", "streams"])
 def test_scenes(shared: Switch, compare: Callable[..., None], name: str) -> None:
     compare(shared, f"{name}.py", options=("--transport", "unix"))
@@ -40,4 +46,6 @@ def test_scenes_over_tcp(shared: Switch, compare: Callable[..., None]) -> None:
 
 @pytest.mark.parametrize("mode", [modes.MODES[1]], ids=str, indirect=True)
 def test_a_users_first_run_with_a_name_and_a_datagram(new_switch: Callable[..., Switch], python: str) -> None:
-    assert new_switch().check([python, "-c", DATAGRAM], name="me", status=0, timeout=300).stdout == "hello\n"
+    switch = new_switch()
+    assert switch.check([python, "-c", DATAGRAM], name="me", status=0, timeout=300).stdout == "hello\n"
+    assert switch.ask("status")["epoll_reader"] == {"in_use": False, "reason": loading.NEEDS_ROOT}
