@@ -31,7 +31,8 @@ def assemble(offsets: KernelOffsets) -> bytes:
     """Return the program. Its context is described in `reader`."""
     asm = Assembler()
     asm.mov(_CONTEXT, R1)
-    asm.store(_CONTEXT, _COUNT, UNRELIABLE, 4)
+    asm.mov(R0, UNRELIABLE)  # older kernels store only registers into a context
+    asm.store(_CONTEXT, _COUNT, R0, 4)
     _find_file(asm, offsets)
     _read(asm, _FILE, offsets.file_references, 8)
     asm.add(R0, offsets.references_bias)

@@ -50,8 +50,8 @@ def load_program(code: bytes) -> int:
         return loader.load("appswitch_epoll", code, _PROG_TYPE_SYSCALL, flags=_SLEEPABLE, license_name=bytecode.LICENSE)
     except OSError as error:
         raise ReaderUnavailable(
-            f"the kernel refuses its BPF program ({error.strerror}): "
-            "it needs CAP_BPF and CAP_PERFMON, and a kernel that is not locked down for confidentiality"
+            f"the kernel refuses its BPF program ({os.strerror(error.errno or 0)}): "
+            "give the switch CAP_BPF and CAP_PERFMON, on a kernel that is not locked down for confidentiality"
         ) from None
 
 
