@@ -37,6 +37,7 @@ nav:
       - health.md
       - instances.md
       - policy.md
+      - faults.md
       - clusters.md
       - containers.md
       - kubernetes.md

@@ -27,6 +27,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     the standby's snapshot   0.3.0   switch/standby/snapshot.py
     service table            0.1.0   table/store.py, table/codec.py
     grants                   0.4.0   table/outside/grants.py
+    injected faults          after 0.4.0   table/faults.py
     counters                 0.1.0   table/telemetry/counters.py
     flows and events         0.2.0   table/telemetry/history.py
     ends of connections      0.1.0   table/connections/ends.py

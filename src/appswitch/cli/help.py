@@ -22,7 +22,7 @@ FIRST_STEPS = ("appswitch run --name web -- python3 -m http.server 80", "appswit
 GROUPS = {
     "Run programs": ("run", "app", "wait", "ps", "tag", "drain", "undrain", "stop"),
     "See services and traffic": ("services", "inspect", "flows", "events", "top", "ui"),
-    "Control access": ("policy", "allow", "denials", "resolve"),
+    "Control access": ("policy", "allow", "denials", "resolve", "fault"),
     "Operate the switch": ("up", "down", "status", "config", "logs", "doctor", "daemon"),
     "Connect hosts": ("token", "join", "members", "leave", "reservations", "trust", "audit", "key"),
     "Run containers": ("container", "kubernetes"),

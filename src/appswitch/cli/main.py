@@ -41,6 +41,7 @@ COMMANDS = {
     "policy": "check, apply and roll back the access policy",
     "allow": "show or change the allow list of a running program",
     "tag": "change the tags of a running program",
+    "fault": "inject network faults, to test how programs cope",
     "token": "create, list or revoke tokens for joining",
     "trust": "make a cluster secure, and manage its authority",
     "audit": "show a secure cluster's joins, removals and other changes",

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from appswitch.cli import layout
+from appswitch.cli import fault_text, layout
 from appswitch.cli.ask import ask, check_answering
 from appswitch.cli.main import print_result
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, Values
@@ -50,17 +50,24 @@ def describe(status: Row, listeners: Sequence[Row], width: int | None, *, show_a
     problems, counts = _problem_rows(status, show_all), _counter_rows(status["counters"], show_all)
     overview = list(_overview_rows(status, listeners))
     warnings = [("warning", text) for text in status.get("warnings", [])]
+    injected = [(f"injected fault {row['id']}", _fault_text(row)) for row in status.get("injected_faults", [])]
     if width is None:
         no_problems = ("problems", "none" if "problems" in status else "this switch's version does not report it")
         details = _detail_rows(status, show_all)
-        return table(_HEADER, [*(problems or [no_problems]), *warnings, *overview, *details, *counts])
+        return table(_HEADER, [*(problems or [no_problems]), *warnings, *injected, *overview, *details, *counts])
     overview += _detail_rows(status, show_all) if show_all else _unusual_rows(status)
     paragraphs = [_problem_lines(status, problems, width), _pairs(overview, width)]
     for _, text in warnings:
         paragraphs[0] += layout.wrap(printable(f"Warning: {text}"), width)
+    for subject, text in injected:
+        paragraphs[0] += layout.wrap(f"{subject.capitalize()}: {text}", width)
     if counts:
         paragraphs.append(["Since it started:", *_pairs(counts, width)])
     return "\n\n".join("\n".join(lines) for lines in paragraphs)
+
+
+def _fault_text(row: Row) -> str:
+    return f"{fault_text.describe(row)}; {_plural(row['hits'], 'hit')}, ends in {age(row['expires_in'])}"
 
 
 def _problem_lines(status: Row, problems: Sequence[tuple[str, str]], width: int) -> list[str]:
@@ -200,6 +207,7 @@ trust_problems: [text] lists the problems of a secure cluster.
 missing: [{feature, since, without}] lists each feature that the kernel lacks, what provides it, and the consequence.
 unserved: [{pid, uid, name, command}] lists the programs that have outlived their switch and must be restarted.
 fenced: [{program (id), name, pid, uid, reason}] lists the programs that have stalled a worker, and now have their own.
+injected_faults lists the faults in force, as `appswitch fault list` does.
 gateway is null, or {roles, addresses, ports, problems}.
 gateway_connections: {ingress, egress} counts open connections, including those of replaced gateway processes.""",
 )

@@ -165,6 +165,34 @@ class ManagePolicy(ControlRequest, op="policy"):
     allow_unknown_keys: bool = False
 
 
+class AddFault(ControlRequest, op="add_fault"):
+    """Injects a fault between `client`, or all clients, and `to`. The reply comes once it is enforced.
+
+    `delay` belongs to the effect of that name. `cut` closes the open connections. The fault lasts `seconds`.
+    """
+
+    to: str
+    client: str | None = None
+    effect: Literal["refuse", "hang", "delay", "dns-fail"] | None = None
+    delay: Seconds = 0.0
+    cut: bool = False
+    first: PositiveInt32 | None = None
+    rate: float = 1.0
+    seconds: Seconds | None = None
+
+
+class ListFaults(ControlRequest, op="injected_faults"):
+    """Lists the injected faults that are in force, and with `ended` also the last ones that have ended."""
+
+    ended: bool = False
+
+
+class ClearFaults(ControlRequest, op="clear_faults"):
+    """Ends the injected faults with these `ids`, or else all, and returns them with their final hits."""
+
+    ids: Sequence[int] | None = None
+
+
 # Running programs
 
 

@@ -18,6 +18,8 @@ SERVICES = "services"
 ACCESS = "access"
 #: Another host has claimed a virtual IP that this one has too.
 SHARED_CLAIMS = "shared-claims"
+#: A fault was injected that applies to open UDP conversations.
+FAULTS = "faults"
 
 
 class Watcher:

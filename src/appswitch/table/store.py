@@ -11,11 +11,12 @@ from __future__ import annotations
 import errno
 import os
 import struct
+import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import lmdb
 
@@ -51,6 +52,9 @@ from appswitch.table.storage import TableStorage, put_or_delete, translate_error
 from appswitch.table.telemetry import events
 from appswitch.table.telemetry.denials import Denials
 
+if TYPE_CHECKING:
+    from appswitch.table.faults import FaultTable
+
 MAP_SIZE = 1 << 30  # address space, not memory: LMDB touches only what is used
 #: Rows per transaction in a large write. Other writers wait meanwhile, for about a millisecond.
 BATCH_SIZE = 64
@@ -59,6 +63,7 @@ BATCH_SIZE = 64
 RESERVED, _LOCK_FILE_SIZE = 1 << 20, 40 << 10
 _ID = struct.Struct("!Q")
 _OPENINGS = b"openings"
+_FAULTS_UNTIL = b"faults until"
 
 
 def make(path: str) -> None:
@@ -149,6 +154,19 @@ class Table:
     def grants(self) -> Grants:
         """The addresses that programs got for outside names, opened at first use. Raises OSError if that fails."""
         return Grants(self.directory)
+
+    @cached_property
+    def faults(self) -> FaultTable:
+        """The injected faults. Ask `has_faults` first, so that a switch without any does not load their code."""
+        from appswitch.table.faults import FaultTable
+
+        return FaultTable(self._storage, self._meta, _FAULTS_UNTIL)
+
+    def has_faults(self) -> bool:
+        """Return whether an injected fault is in force."""
+        with self._env.begin() as txn:
+            until = txn.get(_FAULTS_UNTIL, db=self._meta)
+        return until is not None and time.monotonic() < unpack(until)
 
     def close(self) -> None:
         if "grants" in vars(self):

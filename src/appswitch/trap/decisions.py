@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from functools import cached_property
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_loopback
@@ -16,7 +17,7 @@ from appswitch.model.containers.container import grantee
 from appswitch.model.options.health import COMMAND
 from appswitch.model.options.proxy import ProxyServer
 from appswitch.model.routing import balance
-from appswitch.model.routing.cluster_ip import Translate
+from appswitch.model.routing.cluster_ip import FaultedTranslate, Translate
 from appswitch.model.routing.results import Audited, Decision, Deny, Direct, DirectFirst, Reach
 from appswitch.model.routing.route import Caller, Lookup, route_address
 from appswitch.model.service import TCP, Service
@@ -28,11 +29,16 @@ from appswitch.table.routes import Dependencies, Routes
 from appswitch.table.store import Table
 from appswitch.trap.program import TrappedProgram
 
+if TYPE_CHECKING:
+    from appswitch.table.fault_matching import FaultMatcher
+
 _MAX_DECISIONS = 10_000
 #: The maximum number of cached rotations.
 _MAX_ROTATIONS = 512
 #: The maximum number of rows in all orders of one rotation.
 _MAX_ROWS = 1024
+#: The table version of an entry that an injected fault may apply to. Such an entry is never reused.
+_FAULTED = -1
 
 #: A cached decision. It starts with the table version at which it was last valid, and is replaced when that changes.
 CacheEntry = tuple[int, Decision | Translate, Dependencies]
@@ -87,14 +93,25 @@ class Decisions:
                     return decision
         decision, dependencies = self._routes.connect(program.caller, destination, port)
         if type(decision) is Reach and is_loopback(destination) and self.needs_router(program, port, decision):
-            # The C extension leaves this kind to Python.
-            decision = Audited(
-                decision.instances, decision.destination, decision.source, decision.client, decision.verdicts
-            )
+            decision = _left_to_python(decision)
+        if self._table.has_faults() and self.fault_matcher.may_match(program.linked_caller, destination, port):
+            version = _FAULTED
+            decision = _left_to_python(decision)
+            dependencies = dependencies._replace(addresses=None)
         if len(self._known) >= _MAX_DECISIONS:
             self.forget()
         self._known[key] = version, decision, dependencies
         return decision
+
+    def is_faulted(self, program: TrappedProgram, destination: bytes, port: int) -> bool:
+        """Return whether an injected fault may apply to the connect that `decide` has just decided."""
+        return self._known[program.number, destination, port][0] == _FAULTED
+
+    @cached_property
+    def fault_matcher(self) -> FaultMatcher:
+        from appswitch.table.fault_matching import FaultMatcher  # imported late, because most switches have no faults
+
+        return FaultMatcher(self._table, self._routes.names)
 
     def _forget_loopback(self) -> None:
         for key in [key for key in self._known if is_loopback(key[1])]:
@@ -142,6 +159,17 @@ class Decisions:
         """Empty the cache, because it is full or a program's tags or allow list have changed."""
         self._known.clear()
         self._plans.clear()
+
+
+def _left_to_python(decision: Decision | Translate) -> Decision | Translate:
+    """Return the decision as a type that the C extension does not execute. For the outside, it also needs a plan."""
+    if type(decision) is Reach:
+        route = decision.instances, decision.destination, decision.source, decision.client, decision.verdicts
+        return Audited(*route, is_redirected=decision.is_redirected)
+    if type(decision) is Translate:
+        to = decision
+        return FaultedTranslate(to.service, to.untranslated, to.by_proxy, to.is_vip, to.listed)
+    return decision
 
 
 class Rotation(NamedTuple):

@@ -216,6 +216,11 @@ class TrappedProgram:
         caller = Caller(self.identity, options.egress, self.container, self.number, self.restriction, options.proxies)
         return caller._replace(is_sandboxed=True, links=options.link) if options.sandbox else caller
 
+    @property
+    def linked_caller(self) -> Caller:
+        """Like `caller`, with the program's aliases even if it has no sandbox. Injected faults match by them."""
+        return self.caller._replace(links=self.options.link)
+
     def set_allow_list(self, egress_allow: str, host_ports: tuple[int, ...]) -> None:
         self.options = replace(self.options, egress_allow=egress_allow, host_port=host_ports)
         self.restriction = granting.restriction(egress_allow, self.options.egress_audit)

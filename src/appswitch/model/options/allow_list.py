@@ -40,7 +40,7 @@ class AllowEntry(NamedTuple):
 
     @property
     def is_network(self) -> bool:
-        return _is_network(self.target)
+        return is_network(self.target)
 
     def __str__(self) -> str:
         if not self.ports:
@@ -67,10 +67,10 @@ class AllowList:
         self._networks: dict[bool, dict[int, dict[int, PortSpans]]] = {True: {}, False: {}}
         parsed_ports: dict[str | None, PortSpans] = {None: ()}
         for word in text.split() if text != NONE else ():
-            target, ports_text = _split(word)
+            target, ports_text = split_ports(word)
             if (ports := parsed_ports.get(ports_text)) is None:
-                ports = parsed_ports[ports_text] = _parse_ports(ports_text or "")
-            if _is_network(target):
+                ports = parsed_ports[ports_text] = parse_ports(ports_text or "")
+            if is_network(target):
                 first, _, length = target.partition("/")
                 address = pack(first)
                 host_bits = (32 if is_v4(address) else 128) - int(length) if length else 0
@@ -171,23 +171,23 @@ def _parse_entry(text: str) -> AllowEntry:
         raise ValueError(f"{_FORMS}, or {NONE}")
     if text.startswith("@"):
         raise ValueError("a file can be named only on the command line and in app.toml: list its entries instead")
-    target, ports = _split(text)
+    target, ports = split_ports(text)
     if target == "*":
         raise ValueError("to allow everything, leave the list out; to learn what is needed, use --egress-audit")
     if "," in target or (ports and re.search(r",[^,]*[.:]", ports)):
         raise ValueError("commas separate only ports: separate entries by spaces, within quotes in a shell")
-    target = _normalize_network(target) if _is_network(target) else domains.normalize(target)
+    target = normalize_network(target) if is_network(target) else domains.normalize(target)
     if target == "localhost" or target.endswith(".localhost") or target == "::1" or _is_loopback4(target):
         raise ValueError("localhost is the program's own: to reach a port of the machine's, use --host-port")
     # A host that is called like the keyword keeps its trailing dot.
-    return AllowEntry(f"{NONE}." if target == NONE else target, () if ports is None else _parse_ports(ports))
+    return AllowEntry(f"{NONE}." if target == NONE else target, () if ports is None else parse_ports(ports))
 
 
 def _is_loopback4(target: str) -> bool:
-    return target.startswith("127.") and _is_network(target)
+    return target.startswith("127.") and is_network(target)
 
 
-def _split(text: str) -> tuple[str, str | None]:
+def split_ports(text: str) -> tuple[str, str | None]:
     """Split an entry into its target and its ports, if it has any."""
     if match := text.startswith("[") and re.fullmatch(r"\[([^\]]*:[^\]]*)\](/\d+)?(?::(.*))?", text):
         return match[1] + (match[2] or ""), match[3]
@@ -199,11 +199,11 @@ def _split(text: str) -> tuple[str, str | None]:
     return target, ports if colon else None
 
 
-def _is_network(target: str) -> bool:
+def is_network(target: str) -> bool:
     return ":" in target or (target[-1:].isdecimal() and re.fullmatch(r"[\d.]+(/[\d.]+)?", target) is not None)
 
 
-def _normalize_network(text: str) -> str:
+def normalize_network(text: str) -> str:
     try:
         interface = ipaddress.ip_interface("" if "%" in text else text)
     except ValueError:
@@ -218,7 +218,7 @@ def _normalize_network(text: str) -> str:
     return str(network.network_address if network.num_addresses == 1 else network)
 
 
-def _parse_ports(text: str) -> PortSpans:
+def parse_ports(text: str) -> PortSpans:
     words, spans = text.split(","), []
     for word in words:
         port = whole(word, 1, 65535)
@@ -244,7 +244,7 @@ def from_url(text: str) -> AllowEntry | None:
     if text.startswith("@") or (match := _URL.fullmatch(text[:_MAX_ENTRY_LENGTH])) is None:
         return None
     scheme, host, port, rest = (match[1] or "").lower().rpartition("+")[2], match[2], match[3], match[4] or ""
-    if not scheme and "@" not in text and (not rest.startswith("/") or port or _is_network(host)):
+    if not scheme and "@" not in text and (not rest.startswith("/") or port or is_network(host)):
         return None
     port = port or _SCHEME_PORTS.get("ssh" if not scheme and rest.startswith(":") else scheme)
     try:

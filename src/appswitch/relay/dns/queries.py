@@ -6,7 +6,8 @@ import logging
 import math
 import time
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
+from typing import TYPE_CHECKING
 
 from appswitch.dns import message as dns
 from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, end_search
@@ -29,6 +30,9 @@ from appswitch.relay.dns.stand_ins import StandIns
 from appswitch.relay.dns.views import NameViews, reserved_addresses
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
+
+if TYPE_CHECKING:
+    from appswitch.relay.dns.faults import LookupFaults
 
 log = logging.getLogger("appswitch.relay")
 
@@ -69,6 +73,7 @@ class DnsQueries:
         parts = DnsParts(table, stats, self._views, dns_filter, self._upstream)
         self._steps: list[Step] = [
             self._drop_non_queries,
+            self._inject_fault,
             *extension_steps(parts),  # containers: the engine's DNS server may know a name of the table too
             self._answer_from_table,
             self._end_search_for_reserved_name,
@@ -118,8 +123,8 @@ class DnsQueries:
             return None
         return action()
 
-    def _choose_action(self, query: ProgramQuery) -> Action:
-        for step in self._steps:
+    def _choose_action(self, query: ProgramQuery, after: Step | None = None) -> Action:
+        for step in self._steps[self._steps.index(after) + 1 :] if after else self._steps:
             if (action := step(query)) is not None:
                 return action
         raise AssertionError("the last step takes every query")
@@ -135,6 +140,27 @@ class DnsQueries:
     def _drop_non_queries(self, query: ProgramQuery) -> Action | None:
         """Send nothing in reply to a message that is no query."""
         return partial(query.deliver, None) if isinstance(query.from_table, Ignore) else None
+
+    def _inject_fault(self, query: ProgramQuery) -> Action | None:
+        """Fail a lookup that an injected fault takes. If one has passed it over, answer it without caching that."""
+        asker = query.asker
+        if asker is None or not self._table.has_faults() or (lookup := self._faults.lookup_of(query, asker)) is None:
+            return None
+        if lookup.fault is not None:
+            return partial(query.deliver, dns.error(query.message, dns.SERVFAIL))
+        action = self._choose_action(query, after=self._inject_fault)
+
+        def answer_once() -> None:
+            action()
+            self.recent.clear()
+
+        return answer_once
+
+    @cached_property
+    def _faults(self) -> LookupFaults:
+        from appswitch.relay.dns.faults import LookupFaults  # imported late, because most switches have no faults
+
+        return LookupFaults(self._table, self._stats, self.recording, self._resolver_file.search_domains)
 
     def _answer_from_table(self, query: ProgramQuery) -> Action | None:
         """Answer for the names and addresses of programs, and reject malformed queries."""

@@ -70,6 +70,11 @@ class DnsRecording:
                 if program.restriction.allowed.match_name(name):
                     self._addresses.add(program.identity.label, ip_address(address).packed, name)
 
+    def record_failure(self, asker: RelayProgram, name: str, reason: str) -> None:
+        """Record a lookup that is known to fail, whatever further queries it makes."""
+        assert asker.identity is not None
+        self._flows.add(unresolved(asker.identity.label, asker.id, name, reason))
+
     def watch(
         self, asker: RelayProgram | None, query: bytes, deliver: Callable[[bytes], None], *, outside: bool = True
     ) -> Callable[[bytes], None]:

@@ -49,6 +49,10 @@ class ConversationRecorder:
             flow = flow._replace(service=decision.service)
         self._outcomes.rejected(program.identity, decision, (address, packet.port), flow)
 
+    def injected(self, program: RelayProgram, packet: Packet, verdict: str, reason: str) -> None:
+        """Record a datagram that an injected fault has refused or dropped."""
+        self._outcomes.add(self._flow(program, packet)._replace(verdict=verdict, rule=reason))
+
     def refused_remotely(self, program: RelayProgram, packet: Packet, reason: Reason) -> None:
         if reason is Reason.POLICY:
             self._outcomes.add(self._flow(program, packet).denied("the policy of the server's host"))

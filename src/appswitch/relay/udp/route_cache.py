@@ -53,6 +53,8 @@ class RouteCache:
         self._table = table
         self._routes = routes
         self._version = -1
+        #: Whether an injected fault was in force at that version of the table.
+        self.has_faults = False
         self._cached = BoundedDict[Hashable, CachedRoute](MAX_ROUTES, evict_all=True)
         #: By the client's id, and the addresses and the server's port of a conntrack key.
         self.precedents = BoundedDict[tuple[Owner, bytes, bytes], Precedent](MAX_ROUTES, evict_all=True)
@@ -66,6 +68,7 @@ class RouteCache:
         if (version := self._table.version()) == self._version:
             return False
         self._version = version
+        self.has_faults = self._table.has_faults()
         self.clear()
         return True
 

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from random import Random
+from typing import TYPE_CHECKING
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.containers import detours
 from appswitch.model.routing import balance
 from appswitch.model.routing.redirect import ToHost
-from appswitch.model.routing.results import Reach, Refuse
+from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.service import UDP, Service
 from appswitch.model.telemetry.flow import NO_LISTENER
 from appswitch.relay.extension import RelayExtension
@@ -30,6 +31,9 @@ from appswitch.relay.udp.unlisted_receivers import UnlistedReceivers
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
+
+if TYPE_CHECKING:
+    from appswitch.relay.udp.faults import DatagramFaults
 
 _MAX_ROUND_ROBINS = 65536  # ports of services whose round-robin position is remembered
 
@@ -67,6 +71,7 @@ class Routing:
     _outcomes: Outcomes
     _recorder: ConversationRecorder
     _random: Random
+    _faults: Callable[[], DatagramFaults]
 
     def __post_init__(self) -> None:
         self._round_robin = BoundedDict[tuple[bytes, int], int](_MAX_ROUND_ROBINS, evict_all=True)
@@ -75,6 +80,16 @@ class Routing:
         """Route a new conversation. Return None if the datagram was refused, or waits for another host's answer."""
         if (route := self._find_route(first)) is None:
             return None
+        if self._route_cache.has_faults and (matching := self._faults().matching(first.program, first.packet)):
+            is_denied = isinstance(self._routes.decide(first.program.caller, route.lookup), Deny)
+            if not is_denied and self._faults().take(first.program, first.packet, matching):
+                return None
+            hop = self._take(first, route)
+            self._route_cache.clear()  # otherwise the next conversation might repeat this one, past the faults
+            return hop
+        return self._take(first, route)
+
+    def _take(self, first: FirstDatagram, route: CachedRoute) -> Hop | None:
         if route.lookup.target is not None:  # an address that a container engine assigned
             return self._extension.begin_at_engine_address(first.program, first.packet, route.lookup, first.now)
         if route.detour:

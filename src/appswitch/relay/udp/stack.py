@@ -10,6 +10,8 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from functools import cached_property
+from typing import TYPE_CHECKING
 
 from appswitch.dns.forward import Stats
 from appswitch.header.datagram import ANSWER, TELL, Datagram
@@ -53,12 +55,15 @@ from appswitch.relay.udp.route_cache import RouteCache
 from appswitch.relay.udp.routing import Routing
 from appswitch.relay.udp.stale_routes import StaleRoutes
 from appswitch.relay.udp.unlisted_receivers import UnlistedReceivers
-from appswitch.table.changes import SHARED_CLAIMS
+from appswitch.table.changes import FAULTS, SHARED_CLAIMS
 from appswitch.table.cluster import gateways, records
 from appswitch.table.policy import CUT
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
+
+if TYPE_CHECKING:
+    from appswitch.relay.udp.faults import DatagramFaults
 
 
 class UdpStack:
@@ -84,6 +89,7 @@ class UdpStack:
         self._random = random.Random()
         self._watchers = ExitStack()
         self._watch(CUT, lambda: policy_changes.drop_forbidden(table, self.flows, self._routes.names))
+        self._watch(FAULTS, lambda: self._faults.end_conversations(self._programs.by_id.get))
         self._watch(CHECK, lambda: self._update_health(*self._programs.by_id.values()))
         self._watch(SHARED_CLAIMS, lambda: self._loopback.on_claims_change())
         for kind in (gateways.GATEWAY, gateways.FAILOVER, records.DRAINED):
@@ -207,6 +213,7 @@ class UdpStack:
             self.outcomes,
             self._recorder,
             self._random,
+            lambda: self._faults,
         )
         self.reopening = Reopening(
             table,
@@ -243,6 +250,12 @@ class UdpStack:
             self.outcomes,
             self._stats,
         )
+
+    @cached_property
+    def _faults(self) -> DatagramFaults:
+        from appswitch.relay.udp.faults import DatagramFaults  # imported late, because most switches have no faults
+
+        return DatagramFaults(self._table, self._routes.names, self.flows, self._recorder, self._stats)
 
     def _begin_direct(self, program: RelayProgram, packet: Packet, now: float, to: bytes) -> Hop | None:
         return self.extension.begin_outside(program, packet, now, to) or self._egress.begin(program, packet, now, to)

@@ -33,6 +33,25 @@ class Process(TypedDict):
     pid: int
 
 
+#: An injected fault. `from` is a keyword, so this cannot be a class.
+FaultDocument = TypedDict(
+    "FaultDocument",
+    {
+        "id": int,
+        "from": Annotated[str | None, "The client, or null for all on this host."],
+        "to": str,
+        "effect": Annotated[str | None, "refuse, hang, delay or dns-fail. Null if it only cuts."],
+        "delay": Annotated[float, "Seconds by which a connect is delayed."],
+        "cut": bool,
+        "first": int | None,
+        "rate": float,
+        "hits": int,
+        "expires_in": Annotated[float, "Seconds until it ends."],
+        "state": Annotated[str, "active, spent (it has had its first hits), expired or cleared."],
+    },
+)
+
+
 class Status(TypedDict):
     """The state of the switch."""
 
@@ -65,6 +84,7 @@ class Status(TypedDict):
     unserved: Annotated[list[dict[str, Any]], "Programs that have outlived their switch."]
     missing: Annotated[list[dict[str, Any]], "Features that this kernel lacks."]
     fenced: Annotated[list[dict[str, Any]], "Programs that stalled a worker, and now have their own."]
+    injected_faults: Annotated[list[FaultDocument], "The faults of `appswitch fault` that are in force."]
 
 
 class ProgramBase(TypedDict):

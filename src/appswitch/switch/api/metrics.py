@@ -113,6 +113,7 @@ def _switch_metrics(status: Row) -> Iterator[Family]:
     yield _gauge("programs", "Programs under the switch.", status["programs"])
     yield _gauge("fenced_programs", "Programs that stalled a worker, and now have their own.", len(status["fenced"]))
     yield _gauge("unserved_programs", "Programs that have outlived their switch.", len(status["unserved"]))
+    yield _gauge("injected_faults_in_force", "Injected faults that have not ended.", len(status["injected_faults"]))
     yield Family("restarts", "counter", "Restarts of the switch's processes.", [Sample({}, status["restarts"])])
 
 

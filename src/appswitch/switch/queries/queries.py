@@ -108,6 +108,7 @@ def status(view: View, table: Table) -> StatusRow:
             for entry in view.entries
             if entry.fenced
         ],
+        "injected_faults": _injected_faults(table),
         "trust_problems": [] if view.health.is_router_out else table.records.get(TRUST_PROBLEMS, "") or [],
         "problems": [],
         "warnings": [*switch_health.warnings(hosts), *slow_programs.warnings(view)],
@@ -117,6 +118,14 @@ def status(view: View, table: Table) -> StatusRow:
     document["problems"] = [problem.text for problem in health.problems]
     document["health"] = health.document()
     return document
+
+
+def _injected_faults(table: Table) -> list[documents.FaultDocument]:
+    if not table.has_faults():
+        return []
+    from appswitch.switch.faults.requests import rows  # imported late, because most switches have no faults
+
+    return rows(table)
 
 
 def summed(counts: Iterable[dict[str, int]]) -> dict[str, int]:

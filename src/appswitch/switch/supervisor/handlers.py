@@ -10,6 +10,7 @@ from appswitch.control import capabilities, requests
 from appswitch.control.errors import SwitchError
 from appswitch.router import membership, other_hosts
 from appswitch.switch.queries import history, queries, traffic
+from appswitch.switch.queries.view import View
 from appswitch.switch.settings.effective import Settings, actual_socket
 from appswitch.switch.supervisor.children.api_sockets import ApiSockets
 from appswitch.switch.supervisor.cluster import Cluster
@@ -64,6 +65,9 @@ def add_core_handlers(
 
     # These may be slow, so each runs in a process of its own, and returns its result.
     dispatcher.forked(requests.ManagePolicy, policy.answer)
+    dispatcher.forked(requests.AddFault, _answer_about_faults)
+    dispatcher.forked(requests.ListFaults, _answer_about_faults)
+    dispatcher.forked(requests.ClearFaults, _answer_about_faults)
     dispatcher.listing(requests.GetStatus, queries.status)
     dispatcher.listing(requests.ListServices, queries.services)
     dispatcher.listing(requests.ListMembers, queries.members)
@@ -83,6 +87,12 @@ def add_core_handlers(
     dispatcher.query(requests.FindHosts, lambda _, table, request: other_hosts.running(table, request.name))
 
     dispatcher.measure_before(requests.GetHealth, requests.GetStatus, requests.ListMembers)
+
+
+def _answer_about_faults(view: View, request: requests.AddFault | requests.ListFaults | requests.ClearFaults) -> object:
+    from appswitch.switch.faults.requests import answer  # imported late, because most switches have no faults
+
+    return answer(view, request)
 
 
 def _send_capabilities(context: SupervisorContext, client: ControlClient, _: requests.GetCapabilities) -> None:

@@ -95,6 +95,7 @@ DESCRIPTIONS = {
     "python_events": "events other than calls and timers for which the compiled core entered Python",
     "kernel": "connections that the kernel generator made directly",
     "fallback": "connections to or from the kernel generator that the switch passed on",
+    "injected_faults": "hits of injected faults",
 }
 INDEX = {name: index for index, name in enumerate(DESCRIPTIONS)}
 _FILE_SIZE = 4096

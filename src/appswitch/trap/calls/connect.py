@@ -19,6 +19,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
+from typing import NoReturn
 
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sockaddr
@@ -115,6 +116,8 @@ def _route(attempt: Attempt, destination: bytes, port: int) -> None:
         _connect_to_resolver(attempt, destination, port)
         return
     decision = attempt.worker.decide(attempt.program, destination, port)
+    if attempt.worker.decisions.is_faulted(attempt.program, destination, port) and _inject(attempt, destination, port):
+        return
     router = attempt.worker.loopback_router
     if router is not None and is_loopback(destination) and router(attempt, destination, port, decision):
         return
@@ -126,6 +129,22 @@ def _route(attempt: Attempt, destination: bytes, port: int) -> None:
     attempt.cluster_ip = destination, port
     attempt.fallbacks = cluster_ip.choices(decision, attempt.cluster_ip, first, decide)
     _execute(attempt, *next(attempt.fallbacks))
+
+
+def _inject(attempt: Attempt, destination: bytes, port: int) -> bool:
+    """Refuse or hold the connect, if an injected fault takes it. Otherwise return False."""
+    from appswitch.trap.calls import faults  # imported late, because most switches have no faults
+
+    if (fault := faults.take(attempt.worker, attempt.program, destination, port)) is None:
+        return False
+    if not fault.holds:
+        _refuse(attempt, destination)
+    identity = attempt.program.identity
+    _, visible = vip_and_destination(identity, destination)
+    note = attempt.note(REMOTE, attempt.bound_source(visible) or source_address(identity, visible), visible, port)
+    connect = BackgroundConnect.begin(attempt, note)
+    faults.hold(connect, fault, partial(detached_route.resolve, connect, attempt.started_at, attempt.call.tid))
+    return True
 
 
 def _execute(attempt: Attempt, destination: bytes, port: int, decision: Decision) -> None:
@@ -285,6 +304,10 @@ def _reject(attempt: Attempt, destination: bytes, port: int, decision: Deny | Re
     attempt.worker.flows.rejected(attempt.program.identity, decision, (destination, port), flow, attempt.started_at)
     if decision.error != errno.ECONNREFUSED:
         raise Failure(decision.error)
+    _refuse(attempt, destination)
+
+
+def _refuse(attempt: Attempt, destination: bytes) -> NoReturn:
     closed_address = loopback_address(attempt.family, CLOSED_PORT, v4=is_v4(destination))
     code = attempt.connect_native(closed_address) if attempt.is_native else errno.ECONNREFUSED
     if code == errno.EINPROGRESS:

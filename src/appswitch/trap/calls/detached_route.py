@@ -10,6 +10,7 @@ from __future__ import annotations
 import _socket
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 
 from appswitch.linux.events import clock
@@ -17,11 +18,22 @@ from appswitch.linux.isolation import namespace
 from appswitch.linux.sockets import placeholder, sock_diag
 from appswitch.model.address import pack
 from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.results import ByEngine, ByGateway, ByProxy, Deny, GoOutside, Reach, Refuse
+from appswitch.model.routing.results import (
+    ByEngine,
+    ByGateway,
+    ByProxy,
+    Decision,
+    Deny,
+    Direct,
+    GoOutside,
+    Reach,
+    Refuse,
+)
 from appswitch.model.telemetry.flow import NO_LISTENER, Flow
 from appswitch.table.connections.ends import REMOTE, End
 from appswitch.trap.calls import host_loopback, unknown_port
 from appswitch.trap.inspection.socket_finder import SocketFinder
+from appswitch.trap.network import HOST_NETWORK
 from appswitch.trap.program import TrappedProgram, read_options
 from appswitch.trap.transports import detached_egress, remote
 from appswitch.trap.transports.attempt import flow_of
@@ -46,10 +58,12 @@ def execute(
     *,
     thread: int = 0,
     may_ask: bool = True,
+    rule: str = "",
 ) -> None:
     """Route and start the connect, by `to_service` or, to the outside, by `direct`. Without that it is refused.
 
     `thread` has called connect(), if that is known. With `may_ask`, other hosts are asked for a port that may be new.
+    If the connect is allowed, its flow shows `rule` in place of the policy's.
     """
     worker = connect.worker
     program = connect.program
@@ -61,13 +75,18 @@ def execute(
         usable = (choice for choice in choices if isinstance(choice.decision, Reach | ByEngine | Deny))
         address, port, decision = next(usable, (address, port, Refuse(NO_LISTENER)))
     elif may_ask and (asked := unknown_port.address_to_ask(worker, program, address, port, decision)):
-        retry = partial(execute, connect, started_at, to_service, direct, thread=thread, may_ask=False)
+        retry = partial(execute, connect, started_at, to_service, direct, thread=thread, may_ask=False, rule=rule)
         unknown_port.wait(connect, asked, retry)
         return
     worker.flows.audit_decision(decision, program.number, (address, port))
+    if rule:
+        decision = _with_rule(decision, rule)
+    is_by_engine = isinstance(decision, ByEngine) or (
+        isinstance(decision, Direct) and program.network is not HOST_NETWORK
+    )
     if isinstance(decision, Reach):
         to_service(decision, port)
-    elif isinstance(decision, ByEngine) and isinstance(connect, BackgroundConnect):
+    elif is_by_engine and isinstance(connect, BackgroundConnect):
         FallbackConnect(connect, [cluster_ip.Choice(address, port, decision)], started_at).start()
     elif isinstance(decision, ByGateway):
         GatewayConnect(connect, decision, flow().decided(decision), started_at).start()
@@ -84,22 +103,35 @@ def execute(
             connect.fail(failure.error)
 
 
+def _with_rule(decision: Decision, rule: str) -> Decision:
+    if isinstance(decision, Reach):
+        return replace(decision, verdicts=[verdict._replace(rule=rule) for verdict in decision.verdicts])
+    if isinstance(decision, GoOutside):
+        return replace(decision, verdict=decision.verdict._replace(rule=rule))
+    return decision
+
+
 def through_proxy(connect: DetachedConnect, decision: ByProxy, flow: Flow, started_at: int) -> None:
     from appswitch.trap.transports.proxy import ProxyConnect  # imported late, because few hosts are behind a proxy
 
     ProxyConnect(connect, decision, flow, started_at).start()
 
 
-def resolve(connect: BackgroundConnect, started_at: int, thread: int = 0) -> None:
-    """Route a background connect. A service's instances are dialled over the host's TCP, wherever they are."""
+def resolve(connect: BackgroundConnect, started_at: int, thread: int = 0, rule: str = "") -> None:
+    """Route a background connect. A service's instances are reached over the host's TCP, wherever they are."""
 
     def to_service(decision: Reach, port: int) -> None:
         rows = connect.worker.balancer.order(decision, connect.program)
         connect.worker.balancer.count(rows)
-        remote.dial(connect, decision, port, rows, started_at)
+        if rows[0].remote:
+            remote.dial(connect, decision, port, rows, started_at)
+        else:
+            from appswitch.trap.calls import detached_local  # imported late, because few connects need it
 
-    direct = partial(detached_egress.dial, connect, started_at) if connect.program.container is None else None
-    execute(connect, started_at, to_service, direct, thread=thread)
+            detached_local.dial(connect, decision, port, rows, started_at)
+
+    direct = partial(detached_egress.dial, connect, started_at) if connect.program.network is HOST_NETWORK else None
+    execute(connect, started_at, to_service, direct, thread=thread, rule=rule)
 
 
 def left_over(worker: Worker) -> dict[int, int]:
@@ -128,4 +160,11 @@ def _recover(worker: Worker, program: TrappedProgram, end: End, finder: SocketFi
     except OSError:
         placeholder.fail(sock)
         return
-    resolve(BackgroundConnect(worker, program, end, finder, sock.getsockname()[1], peer), clock.now())
+    connect = BackgroundConnect(worker, program, end, finder, sock.getsockname()[1], peer)
+    if worker.table.has_faults():
+        from appswitch.trap.calls import faults  # imported late, because most switches have no faults
+
+        if (fault := faults.holding(worker, program, *end.peer)) is not None:
+            faults.hold(connect, fault, partial(resolve, connect, clock.now(), 0))
+            return
+    resolve(connect, clock.now())

@@ -72,6 +72,10 @@ class DetachedConnect(ABC):
             on_failure.pop_all()
         return sock
 
+    def is_still_wanted(self) -> bool:
+        """Return whether the program still waits for the connection. If not, the connect is over."""
+        return True
+
     @abstractmethod
     def succeed(self, real: _socket.socket) -> None:
         """Take ownership of `real`, which is connected, and from now on carries only the program's data."""
@@ -143,6 +147,14 @@ class BackgroundConnect(DetachedConnect):
                 os.close(fd)
             on_failure.pop_all()
             return cls(worker, program, end, finder, sock.getsockname()[1], peer)
+
+    def is_still_wanted(self) -> bool:
+        if self.state is BackgroundState.PENDING and (sock := self._copy_placeholder()) is not None:
+            with closing(sock):
+                if tcp.is_connecting(sock):
+                    return True
+        self.close()
+        return False
 
     # The outcome
 
@@ -300,12 +312,8 @@ class BackgroundConnect(DetachedConnect):
             else:
                 self._timer.start(HANDOVER_TIMEOUT_WITH_DATA)
             return
-        if self.state is BackgroundState.PENDING and (sock := self._copy_placeholder()) is not None:
-            with closing(sock):
-                if tcp.is_connecting(sock):
-                    self._timer.start(CHECK_INTERVAL)
-                    return
-        self.close()
+        if self.is_still_wanted():
+            self._timer.start(CHECK_INTERVAL)
 
     def _copy_placeholder(self) -> _socket.socket | None:
         """Return a copy of the program's placeholder, or None if it has closed that."""

@@ -38,6 +38,8 @@ def prepare(worker: Worker, program: TrappedProgram, destination: bytes, port: i
         return decision
 
     decision = decide(destination, port)
+    if decisions.is_faulted(program, destination, port):
+        return None
     if isinstance(decision, Translate) and decision.by_proxy:
         decision = next(cluster_ip.choices(decision, (destination, port), 0, decide)).decision
     if not isinstance(decision, Direct | ByEngine) or is_link_local6(destination):

@@ -6,7 +6,7 @@ import { MAX_FLOWS, flowTable } from "./flows.js";
 import { draw, moveFocus } from "./map.js";
 import { addressesOf, groupings, nodesOf, picture, withDnsNames } from "./model.js";
 import { fit, fitAll, zoom } from "./viewport.js";
-import { commandLine, count, joined } from "./words.js";
+import { commandLine, count, faultNote, joined } from "./words.js";
 
 /** Milliseconds between two readings of the traffic at least, and of the listings, which change less often. */
 const TRAFFIC_EVERY = 400;
@@ -118,7 +118,7 @@ function render() {
   byId("unmatched").hidden = !nodes.length || found.boxes.length > 0;
   const run = commandLine(["appswitch", "run", ...documents.options]);
   say("examples", `${run} --name web -- python3 -m http.server 80\n${run} --name me -- curl http://web/`);
-  say("note", joined(found.leftOut && `${count(found.leftOut, "low-traffic arrow")} hidden. Search or open a group to see more.`, ...documents.traffic.warnings));
+  say("note", joined(found.leftOut && `${count(found.leftOut, "low-traffic arrow")} hidden. Search or open a group to see more.`, ...documents.traffic.warnings, ...(documents.status.injected_faults ?? []).map(faultNote)));
 }
 
 const say = (id, text) => update(byId(id), [new Text(text)]);

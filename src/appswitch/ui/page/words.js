@@ -8,6 +8,10 @@ export const count = (many, noun) => `${many.toLocaleString("en")} ${noun}${many
 export const clock = (time) => new Date(time).toLocaleTimeString("en-GB");
 export const joined = (...parts) => parts.filter((part) => part).join(" · ");
 
+/** One line about a fault of `appswitch fault`. */
+export const faultNote = ({ id, effect, from, to, hits }) =>
+  `Injected fault ${id}: ${effect ?? "cut"} from ${from ?? "all clients"} to ${to}, ${count(hits, "hit")}`;
+
 export function duration(microseconds) {
   if (microseconds == null) return "";
   if (microseconds < 1e3) return `${microseconds} µs`;

@@ -11,7 +11,8 @@ import logging
 import os
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
-from functools import cache, partial
+from functools import cache, cached_property, partial
+from typing import TYPE_CHECKING
 
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.compiler import routes
@@ -35,6 +36,9 @@ from appswitch.table.outside.hosts_file import HostsFile
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
+if TYPE_CHECKING:
+    from appswitch.table.fault_matching import FaultMatcher
+
 log = logging.getLogger("appswitch.compiler")
 
 #: The key in `HookedProgram.written` of the routes to other hosts' real addresses.
@@ -49,10 +53,15 @@ class HookedProgram:
     identity: Identity
     egress: str = ""
     has_health_command: bool = False  # then its `curl localhost` must reach this instance and no other
+    links: Mapping[str, str] = field(default_factory=dict)  # its aliases for other names
     inputs: object = None  # what all its routes depend on; a change invalidates them
     map: BpfMap | None = None
     written: dict[bytes, routes.RouteEntries] = field(default_factory=dict)  # mirrors the map, by virtual IP
     overflowed: bool = False  # its routes did not fit, and that was logged
+
+    @property
+    def caller(self) -> Caller:
+        return Caller(self.identity, self.egress, program=self.number, links=self.links)
 
 
 class RouteMaps:
@@ -77,6 +86,7 @@ class RouteMaps:
         #: The addresses of each virtual IP's single programs. Their routes change with those of the virtual IP.
         self._instance_addresses: dict[bytes, set[bytes]] = {}
         self._backends: Mapping[Instance, Backend] = {}
+        self._had_faults: list[int] = []  # the IDs of the injected faults that were in force at the last update
 
     def read_host_routes(self) -> bool:
         """Reload the host's networks and named addresses within the virtual range. Return whether they have changed."""
@@ -84,6 +94,25 @@ class RouteMaps:
         spans = (egress.span_of(route.network) for route in routed())
         self._host_networks = sorted(span for span in spans if span[0] <= last and first <= span[1])
         return self._host_networks != before or self._read_named() != self._named
+
+    def has_expired_faults(self) -> bool:
+        """Return whether the maps still reflect an injected fault that has ended."""
+        return self._fault_ids() != self._had_faults
+
+    def _fault_ids(self) -> list[int]:
+        return [fault.id for fault in self._table.faults.in_force()] if self._table.has_faults() else []
+
+    @cached_property
+    def _fault_matcher(self) -> FaultMatcher:
+        from appswitch.table.fault_matching import FaultMatcher  # imported late, because most switches have no faults
+
+        return FaultMatcher(self._table, self._decisions.names)
+
+    def _is_faulted(self, client: HookedProgram, destination: bytes, port: int) -> bool:
+        return bool(self._had_faults) and self._fault_matcher.may_match(client.caller, destination, port)
+
+    def _has_outside_fault(self, client: HookedProgram) -> bool:
+        return bool(self._had_faults) and self._fault_matcher.may_match_outside(client.caller)
 
     def _read_named(self) -> list[egress.Span]:
         first, last = self._virtual[0]
@@ -95,6 +124,7 @@ class RouteMaps:
         self._backends = backends
         self._sync_programs()
         self._named = self._read_named()
+        self._had_faults = self._fault_ids()
         # The clients' own IPs are always included, because a program that lost its IP still reaches itself.
         client_vips = [client.identity.vip for client in self.by_number.values()]
         before, self._generations = self._generations, self._table.address_generations(client_vips)
@@ -103,7 +133,8 @@ class RouteMaps:
         changed |= self._update_instance_addresses(changed)
         access, instances = self._table.policy.access(), cache(self._instances)
         for client in self.by_number.values():
-            inputs = access, client.identity, client.egress, self._host_networks, self._named
+            routed_by = access, client.identity, client.egress, self._host_networks, self._named
+            inputs = *routed_by, self._had_faults, self._has_outside_fault(client)
             try:
                 if client.map is not None and inputs == client.inputs:
                     self._write(client, client.map, _HOST_PORTS, self._host_routes(client, instances))
@@ -130,8 +161,7 @@ class RouteMaps:
         return affected
 
     def decide(self, client: HookedProgram, destination: bytes, port: int) -> Decision:
-        caller = Caller(client.identity, client.egress, program=client.number)
-        decision, _ = self._decisions.connect(caller, destination, port, is_live=self._is_live)
+        decision, _ = self._decisions.connect(client.caller, destination, port, is_live=self._is_live)
         if isinstance(decision, Translate):  # the hooks cannot take a detour over a container engine's network
             decision = decision.untranslated
         return decision
@@ -149,6 +179,7 @@ class RouteMaps:
             identity = Identity(record["name"], pack(record["vip"]), app_tags.pairs(record["tags"]), record["uid"])
             client = self.by_number.setdefault(number, HookedProgram(number, identity))
             client.identity, client.egress = identity, record["options"]["egress"]
+            client.links = record["options"].get("link") or {}
             client.has_health_command = (record["options"].get("health") or [""])[0] == COMMAND
 
     def _instances(self, vip: bytes) -> list[Service]:
@@ -187,7 +218,14 @@ class RouteMaps:
 
         is_remote = any(claim.host for claim in self._table.claims(vip))
         return routes.for_virtual_ip(
-            client.identity, address, rows, decide, self._gate_id, claimed=claimed, is_remote=is_remote
+            client.identity,
+            address,
+            rows,
+            decide,
+            self._gate_id,
+            claimed=claimed,
+            is_remote=is_remote,
+            is_faulted=partial(self._is_faulted, client),
         )
 
     def _host_routes(self, client: HookedProgram, instances: Callable[[bytes], list[Service]]) -> routes.RouteEntries:
@@ -197,7 +235,9 @@ class RouteMaps:
             if row.remote and (host := self._table.host_addresses.get("", row.host)) is not None:
                 unclaimed = (address for address in host.addresses if address not in self._generations)
                 endpoints |= {(address, row.port) for address in unclaimed}
-        return routes.for_host_ports(client.identity, endpoints, partial(self.decide, client), self._gate_id)
+        return routes.for_host_ports(
+            client.identity, endpoints, partial(self.decide, client), self._gate_id, partial(self._is_faulted, client)
+        )
 
     def _gate_id(self, row: Service) -> int | None:
         backend = self._backends.get((row.host, row.instance))
@@ -222,7 +262,13 @@ class RouteMaps:
         client.map, client.written = new_map, {}
         access = self._table.policy.access()
         others = routes.for_other_addresses(
-            client.identity, access, self._virtual, self._host_networks, egress=client.egress, named=self._named
+            client.identity,
+            access,
+            self._virtual,
+            self._host_networks,
+            egress=client.egress,
+            named=self._named,
+            is_faulted=self._has_outside_fault(client),
         )
         self._write(client, new_map, b"", others)  # these routes belong to no virtual IP
         for vip in set(self._generations).union(*self._instance_addresses.values()):

@@ -160,7 +160,7 @@ class Compiler:
     def _tick(self) -> None:
         self._loop.call_later(_RENEW_INTERVAL, self._tick)
         self._renew_lease()
-        if self._route_maps.read_host_routes():
+        if self._route_maps.read_host_routes() or self._route_maps.has_expired_faults():
             self._compile_soon()
 
     def _renew_lease(self) -> None:

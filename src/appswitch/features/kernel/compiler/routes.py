@@ -52,10 +52,12 @@ def for_virtual_ip(
     *,
     claimed: bool,
     is_remote: bool,
+    is_faulted: Callable[[bytes, int], bool] = lambda address, port: False,
 ) -> RouteEntries:
     """Return the routes to the listeners (`rows`) of a virtual IP.
 
-    `claimed` means that a program has the IP, and `is_remote` that one on another host does.
+    `claimed` means that a program has the IP, and `is_remote` that one on another host does. Connects that an
+    injected fault may apply to (`is_faulted`) go to a worker, unless they are denied.
     """
     forms = [vip, ULA + vip[len(MAPPED) :]] if is_v4(vip) else [vip]  # an IPv4 virtual IP also has an IPv6 alias
     other_ports = layout.plain_route(layout.REFUSE_UNLESS_NEW) if is_remote else _REFUSED
@@ -71,7 +73,9 @@ def for_virtual_ip(
             bound = (row.bound for row in rows if row.port == port and is_loopback(row.bound))
             loopbacks = {LOOPBACK4, LOOPBACK6, OTHER_LOOPBACK, *bound}
         for address in (*forms, *loopbacks):
-            entries[key(address, port)] = _route(client, decide(address, port), gate_id)
+            decision = decide(address, port)
+            needs_worker = not isinstance(decision, Deny) and is_faulted(address, port)
+            entries[key(address, port)] = _WORKER if needs_worker else _route(client, decision, gate_id)
     return entries
 
 
@@ -85,10 +89,15 @@ def for_host_ports(
     endpoints: Iterable[tuple[bytes, int]],
     decide: Callable[[bytes, int], Decision],
     gate_id: GateLookup,
+    is_faulted: Callable[[bytes, int], bool] = lambda address, port: False,
 ) -> RouteEntries:
     """Return the routes for those of other hosts' real addresses and ports that lead to the client's application."""
-    decisions = {key(*endpoint): decide(*endpoint) for endpoint in endpoints}
-    return {at: _route(client, decision, gate_id) for at, decision in decisions.items() if found_service(decision)}
+    decisions = {endpoint: decide(*endpoint) for endpoint in endpoints}
+    return {
+        key(*endpoint): _WORKER if is_faulted(*endpoint) else _route(client, decision, gate_id)
+        for endpoint, decision in decisions.items()
+        if found_service(decision)
+    }
 
 
 def for_engine_address(address: bytes) -> RouteEntries:
@@ -134,13 +143,16 @@ def for_other_addresses(
     *,
     egress: str,
     named: Sequence[Span] = (),
+    is_faulted: bool = False,
 ) -> RouteEntries:
     """Return ordered ranges for all remaining addresses; the first match decides, as `model.routing.route` would.
 
     `virtual` has the addresses that only switches assign, the virtual range first. `routed` has the host's networks.
     `named` has virtual addresses that may be real servers'. Only a worker knows whether they are for this client.
+    With `is_faulted`, an injected fault may apply to an outside address, so a worker makes all such connections.
     """
-    ranges = list(_ranges(client, access, virtual, routed, named, egress))
+    allowed = (TO_OUTSIDE, 0) if egress == "allow" and not is_faulted else (TO_WORKER, 0)
+    ranges = list(_ranges(client, access, virtual, routed, named, egress, allowed))
     if len(ranges) > MAX_RANGES:
         ranges[MAX_RANGES - 1 :] = [layout.range_route(_ALL_ADDRESSES, _ALL_PORTS, TO_WORKER)]
     return {layout.ROUTE_KEY.pack(ANY, index, True): route for index, route in enumerate(ranges)}
@@ -153,8 +165,8 @@ def _ranges(
     routed: Iterable[Span],
     named: Sequence[Span],
     egress: str,
+    allowed: tuple[int, int],
 ) -> Iterator[bytes]:
-    allowed = (TO_OUTSIDE, 0) if egress == "allow" else (TO_WORKER, 0)
     denied, unreachable = (REFUSE, errno.EACCES), (REFUSE, errno.EHOSTUNREACH)
     for span in _LOOPBACKS:
         yield layout.range_route(span, _ALL_PORTS, REFUSE, errno.ECONNREFUSED)

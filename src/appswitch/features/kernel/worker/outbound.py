@@ -11,6 +11,7 @@ from __future__ import annotations
 import _socket
 import errno
 import os
+import select
 import socket
 
 from appswitch.features.kernel import layout
@@ -90,8 +91,36 @@ class _FallbackConnect(DetachedConnect):
     def start(self) -> None:
         if self.end.peer[1] == DNS_PORT:
             self._connect_to_resolver()
-        else:
-            detached_route.execute(self, self._started_at, self._connect_to_service, self._dial_outside)
+        elif not (self.worker.table.has_faults() and self._inject()):
+            self._route()
+
+    def _route(self, rule: str = "") -> None:
+        detached_route.execute(self, self._started_at, self._connect_to_service, self._dial_outside, rule=rule)
+
+    def _inject(self) -> bool:
+        """Reset or hold the connection, if an injected fault takes it. Otherwise return False."""
+        from appswitch.trap.calls import faults  # imported late, because most switches have no faults
+
+        if (fault := faults.take(self.worker, self.program, *self.end.peer)) is None:
+            return False
+        if not fault.holds:
+            self.fail(errno.ECONNREFUSED)
+            return True
+        events = self.worker.events
+
+        def on_closed(_events: int) -> None:
+            events.unwatch(self._near, handle)
+            self.abort()
+            self.fail(errno.ECONNABORTED)
+
+        def proceed(rule: str) -> None:
+            events.unwatch(self._near, handle)
+            self._route(rule)
+
+        # A delayed client may have sent its request and shut down. One that hangs has given up by then.
+        handle = events.watch(self._near.fileno(), on_closed, select.EPOLLERR if fault.delay else select.EPOLLRDHUP)
+        faults.hold(self, fault, proceed)
+        return True
 
     def _connect_to_resolver(self) -> None:
         try:

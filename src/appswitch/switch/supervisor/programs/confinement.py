@@ -22,7 +22,7 @@ from appswitch.trap.options import ProgramOptions
 _READING = (
     *(requests.GetCapabilities, requests.GetStatus, requests.GetTrustStatus, requests.GetFlowTotals, requests.GetApp),
     *(requests.ListServices, requests.ListMembers, requests.ListDenials, requests.ListReservations),
-    requests.GetAllowLists,
+    *(requests.GetAllowLists, requests.ListFaults),
     *(requests.ListPrograms, requests.Inspect, requests.ResolveTarget, requests.FindHosts, requests.ClusterQuery),
 )
 

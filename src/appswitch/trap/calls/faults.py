@@ -1,0 +1,81 @@
+"""Applies injected faults (`appswitch fault`) to TCP connects. A worker imports this module when it meets the first.
+
+A connect that hangs or is delayed becomes a `DetachedConnect`, so the program waits as it would for a slow network.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import partial
+
+from appswitch.linux.events.timers import Timer
+from appswitch.model import faults
+from appswitch.model.faults import InjectedFault
+from appswitch.model.routing import cluster_ip
+from appswitch.model.routing.results import Deny
+from appswitch.model.service import TCP
+from appswitch.model.telemetry.flow import FAILED, REFUSED
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.transports.attempt import flow_of
+from appswitch.trap.transports.background import DetachedConnect
+from appswitch.trap.worker import Worker
+
+
+def take(worker: Worker, program: TrappedProgram, address: bytes, port: int) -> InjectedFault | None:
+    """Return the fault that applies to a new connect, after counting and recording its hit. A denial takes none."""
+    matching = worker.decisions.fault_matcher.matching(program.linked_caller, address, port, TCP)
+    if not matching or _is_denied(worker, program, address, port):
+        return None
+    if (fault := worker.table.faults.take(matching)) is None:
+        return None
+    worker.counters.add("injected_faults")
+    if fault.effect != faults.DELAY:  # a delayed connect is recorded with its outcome
+        verdict = REFUSED if fault.effect == faults.REFUSE else FAILED
+        worker.flows.add(flow_of(worker, program, address, port)._replace(verdict=verdict, rule=fault.reason))
+    return fault
+
+
+def holding(worker: Worker, program: TrappedProgram, address: bytes, port: int) -> InjectedFault | None:
+    """Return the fault for which an earlier worker has probably held a pending connect. That is no new hit."""
+    to = worker.decisions.fault_matcher.dialed(program.linked_caller, address, port, TCP)
+    now = time.monotonic()
+    for fault in worker.table.faults.all():
+        has_held = fault.holds and fault.taken and fault.is_in_force(now)
+        if has_held and fault.is_from(program.number, program.identity) and fault.to.matches(to):
+            return fault
+    return None
+
+
+def hold(connect: DetachedConnect, fault: InjectedFault, proceed: Callable[[str], object]) -> None:
+    """Call `proceed` when the delay is over or the fault has ended, with the rule that its flow must show, or ""."""
+    worker = connect.worker
+    is_held = True
+
+    def stop() -> None:
+        nonlocal is_held
+        is_held = False
+        timer.cancel()
+
+    def release() -> None:
+        stop()
+        if connect.is_still_wanted():
+            proceed(fault.reason if fault.effect == faults.DELAY else "")
+
+    def check() -> bool:
+        if is_held and all(each.id != fault.id for each in worker.table.faults.in_force()):
+            release()
+        return is_held
+
+    remaining = fault.expires_at - time.monotonic()
+    timer = Timer(worker.events, release)
+    timer.start(min(fault.delay, remaining) if fault.effect == faults.DELAY else remaining)
+    connect.abort = stop
+    worker.table_waiters.add(check)
+
+
+def _is_denied(worker: Worker, program: TrappedProgram, address: bytes, port: int) -> bool:
+    decision = worker.decide(program, address, port)
+    if isinstance(decision, cluster_ip.Translate):
+        decision = next(cluster_ip.choices(decision, (address, port), 0, partial(worker.decide, program))).decision
+    return isinstance(decision, Deny)

@@ -1,0 +1,99 @@
+"""Injected faults under root's switch: with another host, the kernel generator, offloaded UDP, and other users."""
+
+import pytest
+
+from support import modes
+from support.program import wait_until
+from support.released import Versions, use
+from system.faults.injecting import REFUSED, add, await_hits, clear
+from system.grants.world import GIT4, world
+from system.kernel.using import KERNEL, need_hooks
+
+RESET = {"ECONNRESET", "EPIPE"}
+
+
+@pytest.fixture(scope="module")
+def lab(appswitch_command):
+    with world(appswitch_command, 2) as internet:
+        internet.up()
+        yield internet
+
+
+def test_a_service_on_another_host(lab, program_on):
+    here, there = lab
+    db, web, neighbour = program_on(there, "db"), program_on(here, "web"), program_on(there, "web")
+    db("serve(80)")
+    here.wait_service("db", count=2)
+    web("DB = gethostbyname('db'); sock = call(DB, 80); datagrams = conversation(DB, 80)")
+    assert web("round_trip(sock), round_trip(datagrams), attempt(DB, 80)") == ["ok"] * 3
+    assert add(here, "db", cut=True)["warnings"] == ["clients on other hosts are not affected: add the fault there too"]
+    assert web("round_trip(sock), round_trip(datagrams), attempt(DB, 80)") == ["ECONNRESET", REFUSED, REFUSED]
+    assert (neighbour("attempt('db', 80)"), clear(here)) == ("ok", [3])
+    for host, client in ((here, web), (there, neighbour)):
+        add(host, "db", "hang")
+        client("sock, _ = begin_call(gethostbyname('db'), 80)")
+        assert (client("is_silent(sock)"), clear(host), client("finish(sock)")) == (True, [1], "ok")
+    assert "no program absent runs on this host" in add(here, "db", client="absent")["warnings"][0]
+    clear(here)
+
+
+def test_an_offloaded_conversation_meets_a_new_fault(lab, program_on):
+    host = lab[0]
+    program_on(host, "metrics")("serve(80, '0.0.0.0')")
+    client = program_on(host, "sender")
+    client("sock = conversation(gethostbyname('metrics'), 80)")
+    wait_until(lambda: client("[round_trip(sock) for _ in range(500)]") and host.counters()["offloaded"], host.describe)
+    add(host, "metrics")
+    assert (client("round_trip(sock)"), clear(host), client("round_trip(sock)")) == (REFUSED, [1], "ok")
+
+
+def test_the_kernel_generator_leaves_faulted_connects_to_a_worker(lab, program_on):
+    need_hooks()
+    host = lab[0]
+    cache, client = program_on(host, "cache", *KERNEL), program_on(host, "hooked", *KERNEL)
+    cache("accepted = serve(80)")
+    client("sock = call('cache', 80); round_trip(sock)")
+    fault = add(host, "cache:80", cut=True, first=2)
+    assert "with the kernel generator (cache, hooked), connect() succeeds at once" in fault["warnings"][-1]
+    *failed, last = client("[round_trip(sock)] + [attempt('cache', 80) for _ in range(3)]")
+    assert (set(failed) <= RESET, last, cache("len(accepted)"), clear(host)) == (True, "ok", 2, [3])
+    add(host, "git.test")
+    assert (client("attempt('git.test', 7)") in RESET, client("attempt('shared.test', 7)")) == (True, "ok")
+    assert clear(host) == [1]
+    add(host, "cache", "hang")
+    client("call('cache', 80).close()")
+    client.begin("attempt('cache', 80)")
+    await_hits(host, 2)
+    assert (client.still_busy(0.1), clear(host), client.end(), cache("len(accepted)")) == (True, [2], "ok", 3)
+
+    def is_direct():
+        before = host.counters()["fallback"]
+        return client(f"attempt('cache', 80), attempt({GIT4!r}, 7)") and host.counters()["fallback"] == before
+
+    add(host, "cache", seconds=0.2)
+    wait_until(lambda: is_direct() and client("attempt('cache', 80)") == "ok", host.describe)
+
+
+def test_other_users_may_only_list_and_a_restart_ends_all_faults(hosts):
+    [host] = hosts(1, mode=modes.MODES[2])
+    host.up()
+    add(host, "db")
+    user = host.mode.program_owner
+    for words in (["add", "--to=db", "--hang"], ["clear"]):
+        assert "only root and the switch's user" in host.control("fault", *words, user=user, status=1).stderr
+    assert len(host.cli("fault", "list", "-o", "json", user=user)) == 1
+    host.run(["sleep", "600"], name="db")
+    wait_until(lambda: host.ask("ps"), host.describe)
+    host.control("down", "--force", status=0)
+    host.up()
+    assert (len(host.ask("ps")), host.ask("status")["injected_faults"]) == (1, [])
+
+
+def test_an_older_switch_refuses_faults(hosts, appswitch_command, public):
+    [host] = hosts(1)
+    use(host, Versions(appswitch_command, public, "0.4.0").released)
+    host.up()
+    use(host, appswitch_command)
+    assert "too old for this command" in host.control("fault", "add", "--to=db", "--refuse", status=1).stderr
+    host.up("--upgrade")
+    assert add(host, "db")["state"] == "active"
