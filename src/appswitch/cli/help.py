@@ -50,6 +50,7 @@ EXAMPLES = {
     "ui": ("--port 8400",),
     "policy": ("suggest --since 1h > policy.toml", "check policy.toml", "apply policy.toml", "test web db:5432"),
     "allow": ("agent", "agent docs.example.com:443", "agent --remove @extra.txt"),
+    "fault": ("add --to db:5432 --refuse --first 2", "add --from api --to db --hang --for 30s", "list", "clear"),
     "denials": ("", "--exit-code --filter client=build"),
     "resolve": ("db:5432 --as web",),
     "up": ("", "--node-interface eth0 --secure", "--join TOKEN", "--upgrade"),

@@ -98,6 +98,21 @@ def test_members_of_a_network_connect_directly_and_see_their_engines_addresses(d
     assert tags(docker, "db.shop") == ["compose.project=shop", "engine.access=internal", "engine.network=back"]
 
 
+def test_an_injected_fault_finds_a_container_by_its_name_at_its_engines_address(docker: Machine) -> None:
+    reached = ask(docker, "shop-app-1", "db")
+    try:
+        docker.sh("appswitch fault add --from app --to db:7 --refuse --first 2")
+        docker.sh("appswitch fault add --to db.shop --connect-delay 10ms --first 1")
+        docker.sh("appswitch fault add --to db --dns-fail --first 1")
+        actions = ["look_up db", f"ask tcp {reached[1]} 7", f"ask udp {reached[1]} 7", "ask tcp store 7"]
+        script = "; ".join(f"probe {action}" for action in actions)
+        output = docker.sh(f"docker exec shop-app-1 sh -c '{script}'")
+        assert output.split() == ["unknown", "ECONNREFUSED", "ECONNREFUSED", *reached]
+    finally:
+        cleared = json.loads(docker.sh("appswitch fault clear -o json"))
+    assert [row["hits"] for row in cleared] == [2, 1, 1]
+
+
 def test_no_name_or_address_leads_to_another_network(docker: Machine) -> None:
     vip = docker.wait_service("db.shop", 2)[0]["vip"]
     docker.sh(f"{RUN} -d --name outsider {BOX}")

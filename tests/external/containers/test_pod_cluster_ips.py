@@ -126,6 +126,19 @@ def test_the_core_answers_and_follows_a_new_report(node: Node) -> None:
         assert node.machine.calls_in_python() - before < 50
 
 
+def test_an_injected_fault_applies_to_a_service_that_the_core_has_cached(node: Node) -> None:
+    node.report("a", "plain")
+    assert node.ask() == answers("a", "plain")
+    try:
+        node.machine.sh("appswitch fault add --to web.default.svc:80 --refuse --first 10")
+        node.machine.sh("appswitch fault add --to web.default.svc --connect-delay 1ms")
+        assert node.ask(10) == {"ECONNREFUSED"}
+        assert node.ask() == answers("a", "plain")
+    finally:
+        cleared = json.loads(node.machine.sh("appswitch fault clear -o json"))
+    assert [row["hits"] for row in cleared] == [10, 40]
+
+
 def test_endpoints_on_the_pod_network_get_their_share(node: Node) -> None:
     node.report("a", "b", "plain", selected="b")
     before = node.machine.calls_in_python()

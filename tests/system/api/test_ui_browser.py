@@ -69,6 +69,16 @@ def test_a_connection_appears_and_a_refusal_with_its_reason(page: Browser, shop:
     assert set(fetched) == {page.value("location.origin")}
 
 
+def test_an_injected_fault_is_announced_and_its_hits_are_drawn(page: Browser, shop: Shop) -> None:
+    shop.switch.cli("fault", "add", "--to=db:5432", "--refuse")
+    try:
+        assert shop.web("outcome('db', 5432)") == "ECONNREFUSED"
+        page.wait("#note", "refuse from all clients to db:5432, 1 hit")
+        page.wait(".arrow.refused", "injected fault")
+    finally:
+        shop.switch.cli("fault", "clear")
+
+
 def test_a_click_shows_details_and_commands_that_work(page: Browser, shop: Shop) -> None:
     cache, orders, proxy = (shop.actor(name, "group=shop") for name in ("cache", "orders", "proxy"))
     cache("greet(listen(6379), '')")

@@ -28,4 +28,6 @@ def await_hits(host, count):
 def reasons(host, client):
     """Return the verdict and rule of each of a client's flows that a fault has caused."""
     flows = host.ask("flows")["flows"]
-    return [(row["verdict"], row["rule"]) for row in flows if row["client"] == client and "fault" in (row["rule"] or "")]
+    return [
+        (row["verdict"], row["rule"]) for row in flows if row["client"] == client and "fault" in (row["rule"] or "")
+    ]

@@ -62,7 +62,7 @@ def test_the_command_adds_lists_and_clears(host, web):
     assert [status["counters"][name] - before[name] for name in ("injected_faults", "refused")] == [2, 0]
     assert reasons(host, "web")[-2:] == [("refused", f"injected fault {row['id']}: refuse")] * 2
     assert "refuse (first 2) from web to db:80; 2 hits" in host.cli("status")
-    assert host.cli("fault", "list").split()[7:15] == [str(row["id"]), *"web db:80 refuse (first 2) 2 spent".split()]
+    assert f"{row['id']} web db:80 refuse (first 2) 2 spent in " in " ".join(host.cli("fault", "list").split())
     assert f"Fault {row['id']} has ended after 2 hits" in host.cli("fault", "clear")
     assert host.request(ClearFaults(ids=[row["id"]]))[0]["hits"] == 2
     assert host.ask("status")["injected_faults"] == []
@@ -123,7 +123,9 @@ def test_a_hang_is_a_connect_in_progress(host, db, web):
     assert (db("len(accepted)"), clear(host)) == (accepted, [6])
     assert web("finish(four), finish(six), waiter.join(), results") == ["ok", "ok", None, ["ok"]]
     assert db("len(accepted)") == accepted + 3  # none of those that gave up
-    assert web("story(four)")[::-1] in db("[[[a.replace('::ffff:', ''), p] for a, p in story(s)] for s in accepted[-3:]]")
+    assert web("story(four)")[::-1] in db(
+        "[[[a.replace('::ffff:', ''), p] for a, p in story(s)] for s in accepted[-3:]]"
+    )
     assert reasons(host, "web")[-1] == ("failed", f"injected fault {fault['id']}: hang")
 
 
@@ -221,7 +223,9 @@ def test_a_fault_opens_nothing(host, web, program_on, python):
     assert listed(f"attempt({GIT4!r}, 7), attempt({GIT4!r}, 8)") == ["ok", "EACCES"]
     add(host, GIT4, "hang")
     assert listed(f"round_trip(conversation({GIT4!r}, 8))") == "EHOSTUNREACH"
-    assert clear(host) == [1, 0]
+    add(host, "git.test", "dns-fail")
+    assert listed("lookup('git.test')") not in ("ok", "EAI_AGAIN")
+    assert clear(host) == [1, 0, 0]
     with closing(start_sandbox(host, python, "agent", ["--egress-allow=db:80"])) as sandbox:
         sandbox(ACTOR_CODE)
         add(host, "db", "delay", delay=0.01)
@@ -241,6 +245,15 @@ def test_a_program_with_an_allow_list_may_only_list(host):
     result = host.check(["sh", "-c", script], options=["--egress-allow=none"], status=1)
     assert json.loads(result.stdout) == []
     assert "may only read from the switch" in result.stderr
+
+
+def test_the_command_says_where_a_fault_cannot_hold(host, program_on):
+    program_on(host, "site", "--open=8080")("sock = udp(8080)")
+    host.wait_service("site")
+    host.hosts_file.write_text(f"127.0.0.1 localhost\n{GIT4} pinned.test\n")
+    assert "pinned.test is in /etc/hosts" in add(host, "pinned.test", "dns-fail")["warnings"][0]
+    assert "its own UDP port" in add(host, "localhost:8080")["warnings"][0]
+    assert "links" in host.control("fault", "add", "--from=site", "--to=site", "--hang", status=0).stderr
 
 
 def test_invalid_faults_are_refused(host):

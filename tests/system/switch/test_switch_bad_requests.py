@@ -213,6 +213,7 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
         "tag": {"target": "x", "changes": []},
         "allow": {"target": "x", "entries": []},
         "outside_access": {"target": "x", "entries": [], "host_ports": []},
+        "add_fault": {"to": "x", "effect": "refuse", "cut": True},
         "open": {"program": 1, "port": 1},
         "launch-check": (launch := {"build": "", "run_dir": "", "has_run_dir_option": False, "arguments": ""}),
         "launch": launch | {"ifindex": 1, "nodename": "", "hosts": ""},

@@ -27,7 +27,9 @@ def test_targets_are_normalized(text, normalized):
     assert str(parse_target(text)) == normalized
 
 
-@pytest.mark.parametrize("text", ["", "*", ":80", "db:", "db:0", "a b", "a/b/c", "1.2.3", "shop.localhost", "db\0", "é" * 99])
+@pytest.mark.parametrize(
+    "text", ["", "*", ":80", "db:", "db:0", "a b", "a/b/c", "1.2.3", "shop.localhost", "db\0", "é" * 99]
+)
 def test_invalid_targets_are_refused(text):
     with pytest.raises(Refusal, match="--to cannot take"):
         parse_target(text)

@@ -7,7 +7,6 @@ retries. All of them get the verdict of the first.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from appswitch.dns import message as dns
@@ -16,8 +15,10 @@ from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model import faults
 from appswitch.model.faults import InjectedFault
 from appswitch.model.identity import DOMAIN
+from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.query import ProgramQuery
 from appswitch.relay.dns.recording import DnsRecording
+from appswitch.relay.dns.resolver_file import ResolverFile
 from appswitch.relay.program import RelayProgram
 from appswitch.table import names
 from appswitch.table.store import Table
@@ -46,20 +47,19 @@ class FaultedLookup:
 
 
 class LookupFaults:
-    """`search_domains` returns those of the host."""
-
     def __init__(
-        self, table: Table, stats: Stats, recording: DnsRecording, search_domains: Callable[[], Sequence[str]]
+        self, table: Table, stats: Stats, dns_filter: DnsFilter, recording: DnsRecording, resolver_file: ResolverFile
     ) -> None:
         self._table = table
         self._stats = stats
         self._recording = recording
-        self._search_domains = search_domains
+        self._filter = dns_filter
+        self._resolver_file = resolver_file
         #: The last lookup, by program and name without a search domain.
         self._lookups = BoundedDict[tuple[int, str], FaultedLookup](_MAX_LOOKUPS)
 
     def lookup_of(self, query: ProgramQuery, asker: RelayProgram) -> FaultedLookup | None:
-        """Return the query's lookup, or None if no fault applies to its name. A new lookup may be a hit."""
+        """Return the query's lookup, or None if its name is denied or has no fault. A new lookup may be a hit."""
         in_force = [fault for fault in self._table.faults.in_force() if fault.effect == faults.DNS_FAIL]
         if not in_force or asker.identity is None:
             return None
@@ -69,8 +69,12 @@ class LookupFaults:
             return None
         name = query.name
         typed = self._without_search_domain(name)
-        meant = {name, typed, asker.aliases.get(typed, typed)}
-        meant.update(match.name for match in names.matches(self._table, typed, asker.identity, asker.container))
+        target = asker.aliases.get(typed, typed)
+        programs = [match.name for match in names.matches(self._table, target, asker.identity, asker.container)]
+        is_internal = bool(programs) or asker.has_engine_names
+        if not is_internal and self._filter.denial(asker, name.removesuffix(f".{DOMAIN}")) is not None:
+            return None
+        meant = {name, typed, target, *programs}
         matching = [each for each in in_force if each.is_from(asker.id, asker.identity) and each.to.has_name(meant)]
         if not matching:
             return None
@@ -88,7 +92,7 @@ class LookupFaults:
         return FaultedLookup([each.id for each in matching], fault)
 
     def _without_search_domain(self, name: str) -> str:
-        for domain in (DOMAIN, *self._search_domains()):
+        for domain in (DOMAIN, *self._resolver_file.search_domains()):
             if name.endswith(suffix := f".{domain.lower().rstrip('.')}"):
                 return name.removesuffix(suffix)
         return name

@@ -160,7 +160,7 @@ class DnsQueries:
     def _faults(self) -> LookupFaults:
         from appswitch.relay.dns.faults import LookupFaults  # imported late, because most switches have no faults
 
-        return LookupFaults(self._table, self._stats, self.recording, self._resolver_file.search_domains)
+        return LookupFaults(self._table, self._stats, self._filter, self.recording, self._resolver_file)
 
     def _answer_from_table(self, query: ProgramQuery) -> Action | None:
         """Answer for the names and addresses of programs, and reject malformed queries."""

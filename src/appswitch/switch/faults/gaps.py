@@ -32,10 +32,13 @@ def _about_clients(view: View, fault: InjectedFault, clients: Sequence[ProgramEn
         yield f"no program {fault.client} runs on this host, so the fault applies only to one that starts here later"
     elif view.cluster is not None and not (fault.client or "").isdecimal():
         yield "clients on other hosts are not affected: add the fault there too"
-    if fault.client is None:
-        servers = [entry for entry in view.entries if fault.to.has_name(_names(entry))]
-        if any(entry.options.expose or entry.options.publish or entry.options.open for entry in servers):
-            yield f"connections to {fault.to.host} through a published port, a gateway or a link are not affected"
+    if fault.effect == faults.DNS_FAIL:
+        return
+    servers = [entry for entry in view.entries if fault.to.has_name(_names(entry))]
+    if fault.client is None and any(entry.options.expose or entry.options.publish for entry in servers):
+        yield f"connections to {fault.to.host} through a published port or a gateway are not affected"
+    if any(entry.options.open for entry in servers):
+        yield f"connections to the links of {fault.to.host}, such as NAME.localhost, are not affected"
 
 
 def _about_target(view: View, table: Table, fault: InjectedFault, clients: Sequence[ProgramEntry]) -> Iterator[str]:

@@ -54,6 +54,10 @@ class TableWaiters:
         if not self._armed:
             self._arm()
 
+    def recheck(self) -> None:
+        """Call all checks at the next poll. Polling then ends if none of them waits any more."""
+        self._seen_version = -1
+
     def expect_change(self) -> None:
         """Poll more often for a moment, because another host has sent a row that a connect waits for."""
         self._interval = _MIN_POLL_INTERVAL

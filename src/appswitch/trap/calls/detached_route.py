@@ -71,7 +71,8 @@ def execute(
     decision = worker.decide(program, address, port)
     flow = partial(flow_of, worker, program, address, port)
     if isinstance(decision, cluster_ip.Translate):
-        choices = cluster_ip.choices(decision, (address, port), 0, partial(worker.decide, program))
+        first = cluster_ip.first_index(decision.service, connect.end.cookie)
+        choices = cluster_ip.choices(decision, (address, port), first, partial(worker.decide, program))
         usable = (choice for choice in choices if isinstance(choice.decision, Reach | ByEngine | Deny))
         address, port, decision = next(usable, (address, port, Refuse(NO_LISTENER)))
     elif may_ask and (asked := unknown_port.address_to_ask(worker, program, address, port, decision)):
@@ -121,6 +122,8 @@ def resolve(connect: BackgroundConnect, started_at: int, thread: int = 0, rule: 
     """Route a background connect. A service's instances are reached over the host's TCP, wherever they are."""
 
     def to_service(decision: Reach, port: int) -> None:
+        if not connect.end.binding:  # a container has another source on its engine's network
+            connect.end.local = decision.source, connect.end.local[1]
         rows = connect.worker.balancer.order(decision, connect.program)
         connect.worker.balancer.count(rows)
         if rows[0].remote:

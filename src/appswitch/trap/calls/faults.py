@@ -56,6 +56,7 @@ def hold(connect: DetachedConnect, fault: InjectedFault, proceed: Callable[[str]
         nonlocal is_held
         is_held = False
         timer.cancel()
+        worker.table_waiters.recheck()
 
     def release() -> None:
         stop()
