@@ -17,6 +17,7 @@ from itertools import chain, islice
 
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.sockets import sockaddr
+from appswitch.model.address import pack
 from appswitch.model.routing.cluster_ip import Choice
 from appswitch.model.routing.results import ByEngine, Direct, DirectFirst, Reach
 from appswitch.model.service import Service
@@ -200,6 +201,7 @@ class FallbackConnect(DetachedConnect):
             else:
                 events.unwatch(sock, handle)
                 self.worker.counters.add("egress")
+                self.end.local = pack(sock.getsockname()[0].partition("%")[0]), self.end.local[1]
                 self.succeed(sock)
 
         handle = events.watch(sock.fileno(), on_result, egress.CONNECTED)
