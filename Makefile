@@ -317,7 +317,7 @@ fuzz-traps: core
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
 BENCHMARKS := host udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  detection workloads
+  detection workloads busy
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 	@$(if $(filter-out $(BENCHMARKS),$(or $(WHAT),none)),$(error WHAT must be one of: $(BENCHMARKS)),:)
 
@@ -337,6 +337,11 @@ bench-workloads: core
 	@tools/debian-packages.sh curl dnsmasq-base golang-go gunicorn iperf iproute2 nftables nginx-light nodejs php-fpm \
 	  php-redis python3-flask python3-redis python3-requests redis-server redis-tools wrk >/dev/null
 	@$(VENV_PYTHON) -m bench.workloads $(BENCH_ARGS)
+
+# Measure busy servers, and UDP and DNS to the outside, beside a bridge and pasta (as root); writes docs/busy-benchmarks.md.
+bench-busy: core
+	@tools/debian-packages.sh curl dnsmasq-base golang-go iproute2 nftables nginx-light passt python3 wrk >/dev/null
+	@$(VENV_PYTHON) -m bench.busy $(BENCH_ARGS)
 
 # Measure five hosts beside native TCP (as root); writes docs/cluster-benchmarks.md.
 bench-cluster: core

@@ -56,6 +56,7 @@ nav:
   - Performance:
       - Summary: performance.md
       - Workloads: workload-benchmarks.md
+      - Busy servers: busy-benchmarks.md
       - One host: benchmarks.md
       - UDP: udp-benchmarks.md
       - Kernel generator: kernel-benchmarks.md

@@ -17,6 +17,7 @@ from .harness.paths import RESULTS_DIR, ROOT
 #: The last three install many packages, so they come after everything that measures speed.
 TARGETS = (
     "bench-workloads",
+    "bench-busy",
     "bench-host",
     "bench-udp",
     "bench-kernel",

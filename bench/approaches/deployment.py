@@ -53,7 +53,11 @@ class Deployment:
         folder.mkdir()
         config, content = folder / "nginx.conf", _CONTENT.format(root=self._root, label=label)
         port = self.approach.port
-        config.write_text(web.CONFIG.format(workers=web.WORKERS, folder=folder, listen=port, content=content))
+        config.write_text(
+            web.CONFIG.format(
+                workers=web.WORKERS, connections=web.MAX_CLIENTS, folder=folder, listen=port, content=content
+            )
+        )
         place = self.approach.prepare(service, host)
         return Instance(place, label, [*place.prefix, "nginx", "-e", "stderr", "-p", str(folder), "-c", str(config)])
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import socket
@@ -76,10 +77,23 @@ class Lab:
         """Print a progress message to standard error."""
         print(text, file=sys.stderr, flush=True)
 
-    def switch(self, cpu: int | None = None, without: str = "") -> Switch:
+    def switch(
+        self,
+        cpu: int | None = None,
+        without: str = "",
+        *,
+        options: Sequence[str] = (),
+        enter: Sequence[str] = (),
+        user: int | None = None,
+    ) -> Switch:
         """Return a new switch for this run. It is not started yet."""
         self._switches += 1
-        return Switch(self.procs, self.folder / f"switch{self._switches}", cpu, without)
+        run_dir = self.folder / f"switch{self._switches}"
+        if user is not None:  # a switch also writes beside its run directory
+            run_dir.mkdir()
+            os.chown(run_dir, user, user)
+            run_dir /= "run"
+        return Switch(self.procs, run_dir, cpu, without, options, enter, user)
 
     @cached_property
     def compiler(self) -> str | None:
@@ -101,6 +115,11 @@ class Lab:
     def lookup(self) -> list[str]:
         """The command of the lookup client, lookup.c. Raises Unavailable without a compiler."""
         return self._compiled("lookup")
+
+    @cached_property
+    def stream(self) -> list[str]:
+        """The command of the UDP transfer's client and server, stream.c. Raises Unavailable without a compiler."""
+        return self._compiled("stream")
 
     @cached_property
     def link(self) -> list[str]:

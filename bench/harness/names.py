@@ -9,6 +9,7 @@ from .lab import Lab, need, wait_listening
 from .procs import until
 
 DOMAIN = "test"
+WILDCARD = "any"
 
 # Keep the user, and ignore the machine's configuration and upstream servers.
 _DNSMASQ = ["dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts"]
@@ -16,9 +17,13 @@ _MOUNT = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
 
 
 def serve(lab: Lab, cleanup: ExitStack, enter: Sequence[str], records: Mapping[str, str]) -> None:
-    """Start dnsmasq in the namespace that `enter` leads into. `records` has the address of each name in DOMAIN."""
+    """Start dnsmasq in the namespace that `enter` leads into. `records` has the address of each name in DOMAIN.
+
+    All names below WILDCARD.NAME have the address of NAME.
+    """
     need("dnsmasq")
     hosts = [f"--host-record={name}.{DOMAIN},{address}" for name, address in records.items()]
+    hosts += [f"--address=/{WILDCARD}.{name}.{DOMAIN}/{address}" for name, address in records.items()]
     server = lab.procs.spawn([*enter, *_DNSMASQ, f"--local=/{DOMAIN}/", "--local-ttl=60", *hosts])
     cleanup.callback(lab.procs.stop, server)
     until(lambda: server.poll() is not None or _is_dnsmasq(server.pid), "the start of dnsmasq")

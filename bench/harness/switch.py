@@ -16,6 +16,8 @@ from typing import Any
 from .procs import Procs, Unavailable, brief, until
 
 TAG = "group=bench"
+#: A user and group ID that Debian leaves unused.
+ORDINARY_USER = 64123
 
 
 def command() -> str:
@@ -28,7 +30,7 @@ class Switch:
     """A switch with a private run directory, running inside `with`. `cpu` pins all its processes to one CPU.
 
     `without` names the features to disable (APPSWITCH_WITHOUT), and `options` are those of `up`. `enter` is the
-    command prefix that leads into the switch's namespaces.
+    command prefix that leads into the switch's namespaces. `user` owns the switch and its programs, if that is given.
     """
 
     procs: Procs
@@ -37,6 +39,7 @@ class Switch:
     without: str = ""
     options: Sequence[str] = ()
     enter: Sequence[str] = ()
+    user: int | None = None
     _start_times: dict[int, int] = field(default_factory=dict)
 
     @property
@@ -44,9 +47,16 @@ class Switch:
         """The environment variables that direct a command to this switch."""
         return {"APPSWITCH_RUN_DIR": str(self.run_dir), "APPSWITCH_WITHOUT": self.without}
 
+    @property
+    def _cli(self) -> list[str]:
+        if self.user is None:
+            return [command()]
+        ids = [f"--reuid={self.user}", f"--regid={self.user}", "--clear-groups"]
+        return ["setpriv", *ids, "--pdeathsig=keep", "env", "--chdir=/", f"HOME={self.run_dir.parent}", command()]
+
     def __enter__(self) -> Switch:
         log = self.run_dir.with_suffix(".log")
-        argv = [*self.enter, command(), "up", *self.options]
+        argv = [*self.enter, *self._cli, "up", *self.options]
         up = self.procs.spawn(argv, out=log, err=log, env=self.env, cpu=self.cpu)
 
         def ready() -> bool:
@@ -72,7 +82,7 @@ class Switch:
 
     def _down(self) -> None:
         try:
-            self.procs.run([command(), "down", "--force"], seconds=15.0, env=self.env)
+            self.procs.run([*self._cli, "down", "--force"], seconds=15.0, env=self.env)
         except Unavailable:
             pass
         # Kill any process that `down` left. The start time guards against a reused pid.
@@ -86,7 +96,7 @@ class Switch:
 
     def status(self) -> dict[str, Any]:
         """Return the result of `appswitch status -o json`. Raises Unavailable if the switch does not answer."""
-        text = self.procs.run([command(), "status", "-o", "json"], seconds=10.0, env=self.env)
+        text = self.procs.run([*self._cli, "status", "-o", "json"], seconds=10.0, env=self.env)
         try:
             answer = json.loads(text)
             pids = [int(row["pid"]) for row in answer.get("processes", [])]
@@ -98,6 +108,10 @@ class Switch:
                 self._start_times.setdefault(pid, started_at)
         result: dict[str, Any] = answer
         return result
+
+    def token(self) -> str:
+        """Return the token with which another switch joins this one's cluster."""
+        return self.procs.run([*self._cli, "token"], seconds=10.0, env=self.env).strip()
 
     def pids(self) -> dict[int, str]:
         """Return the role of each of the switch's processes, by pid."""
@@ -112,7 +126,19 @@ class Switch:
     ) -> list[str]:
         """Return the command line that runs a program under this switch. A server needs a `name` to be found."""
         identity = ["--name", name] if name else []
-        return [*self.enter, command(), "run", *identity, "--tag", TAG, "--transport", transport, *options, "--", *argv]
+        return [
+            *self.enter,
+            *self._cli,
+            "run",
+            *identity,
+            "--tag",
+            TAG,
+            "--transport",
+            transport,
+            *options,
+            "--",
+            *argv,
+        ]
 
     def wait_service(self, name: str, server: subprocess.Popen[bytes]) -> None:
         """Wait until the service table lists `name`. Raises Unavailable if the server exits first."""
@@ -120,14 +146,14 @@ class Switch:
         def listed() -> bool:
             if server.poll() is not None:
                 raise Unavailable(f"the server {name} ended before it listened")
-            text = self.procs.run([command(), "services", "-o", "json"], seconds=10.0, env=self.env)
+            text = self.procs.run([*self._cli, "services", "-o", "json"], seconds=10.0, env=self.env)
             return name in text
 
         until(listed, f"the row of {name} in `appswitch services`", 15.0, pause=0.1)
 
     def address(self, name: str) -> str:
         """Return the virtual IP of a service that `wait_service` has seen."""
-        text = self.procs.run([command(), "services", "-o", "json"], seconds=10.0, env=self.env)
+        text = self.procs.run([*self._cli, "services", "-o", "json"], seconds=10.0, env=self.env)
         for row in json.loads(text):
             if row["name"] == name:
                 return str(row["vip"])

@@ -64,7 +64,6 @@ def haproxy(lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Route:
 
 def pasta(lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Route:
     """Publish the server's ports and map them to the client's loopback. Both hops splice, pasta's fastest path."""
-    need("pasta")
     host = _namespace(lab, stack)
     # pasta needs a device with a default route as its template. Both ends of this veth are in the same namespace.
     host.ip("link add eth0 type veth peer name eth1")
@@ -72,6 +71,12 @@ def pasta(lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Route:
     host.ip("link set eth0 up")
     host.ip("address add 198.51.100.2/24 dev eth0")
     host.ip("route add default via 198.51.100.1")
+    return pasta_on(host, lab, stack, ports)
+
+
+def pasta_on(host: Namespace, lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Route:
+    """Do what `pasta` does on this host, which must have a default route."""
+    need("pasta")
     route = Route(_namespace(lab, stack, host), _namespace(lab, stack, host))
     forwarded = ",".join(map(str, ports))
     # Without --runas, pasta drops from root to the user `nobody`, who cannot enter root's namespaces.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -19,6 +20,7 @@ NATIVE, BRIDGE, APPSWITCH = "native loopback", "veth + bridge", Lab.APPSWITCH
 SERVICE, PROXY = "bench-nginx", "bench-proxy"
 PORT = 8080
 WORKERS, THREADS, CONNECTIONS = 2, 2, 16
+MAX_CLIENTS = 1024  # of one worker
 BODY = b"x" * 612  # the size of nginx's welcome page
 
 Measure = Callable[[str], float]
@@ -28,9 +30,10 @@ worker_processes {workers};
 daemon off;
 pid {folder}/nginx.pid;
 error_log stderr crit;
-events {{ worker_connections 1024; }}
+events {{ worker_connections {connections}; }}
 http {{
     access_log off;
+    client_header_timeout 1h;
     keepalive_requests 1000000000;
     client_body_temp_path {folder}/body;
     proxy_temp_path {folder}/proxy;
@@ -82,18 +85,33 @@ def run(lab: Lab) -> None:
         lab.alternate(CASE, CELLS, variants, partial(lab.results.put, CASE), reference=lab.NO_CORE)
 
 
-def nginx(lab: Lab, name: str, listen: str, upstream: str = "", *, location: str = "") -> list[str]:
+def nginx(
+    lab: Lab,
+    name: str,
+    listen: str,
+    upstream: str = "",
+    *,
+    location: str = "",
+    workers: int = WORKERS,
+    connections: int = MAX_CLIENTS,
+    owner: int | None = None,
+) -> list[str]:
     """Configure nginx and return its command.
 
-    It serves a file, or proxies to `upstream` without keep-alive, or follows the directives in `location`.
+    It serves a file, or proxies to `upstream` without keep-alive, or follows the directives in `location`. `owner` is
+    the ordinary user who will start it.
     """
     folder = lab.folder / f"nginx-{name}"
     (folder / "root").mkdir(parents=True)
+    if owner is not None:
+        os.chown(folder, owner, owner)
     (folder / "root" / "index.html").write_bytes(BODY)
     location = f"proxy_pass http://{upstream};" if upstream else location
     content = f"location / {{ {location} }}" if location else f"root {folder}/root;"
     config = folder / "nginx.conf"
-    config.write_text(CONFIG.format(workers=WORKERS, folder=folder, listen=listen, content=content))
+    config.write_text(
+        CONFIG.format(workers=workers, connections=connections, folder=folder, listen=listen, content=content)
+    )
     return ["nginx", "-e", "stderr", "-p", str(folder), "-c", str(config)]
 
 

@@ -1,11 +1,14 @@
 /* Client of the lookup benchmark.
  *
  *   lookup NAME SECONDS      calls getaddrinfo() for so long, and at least once; prints "lookups seconds"
+ *
+ * If NAME begins with "*", each lookup has a new label in its place.
  */
 #include <netdb.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
+#include <unistd.h>
 
 static double now(void)
 {
@@ -26,10 +29,17 @@ int main(int argc, char **argv)
 		return 2;
 	}
 	do {
-		int failed = getaddrinfo(argv[1], "80", &hints, &found);
+		char new_name[256];
+		const char *name = argv[1];
+		int failed;
 
+		if (name[0] == '*') {
+			snprintf(new_name, sizeof new_name, "n%d-%ld%s", getpid(), count, name + 1);
+			name = new_name;
+		}
+		failed = getaddrinfo(name, "80", &hints, &found);
 		if (failed) {
-			fprintf(stderr, "lookup: %s: %s\n", argv[1], gai_strerror(failed));
+			fprintf(stderr, "lookup: %s: %s\n", name, gai_strerror(failed));
 			return 1;
 		}
 		freeaddrinfo(found);

@@ -17,6 +17,9 @@ WEB, APP, STORE, DNS, CLIENT = PROGRAMS = "web", "app", "store", "dns", "client"
 #: The name of a server in the outside.
 OUTSIDE = f"outside.{names.DOMAIN}"
 
+#: The device that links a host and its outside.
+UPLINK = "uplink"
+
 _ADDRESSES = dict(zip(PROGRAMS, bridge.ADDRESSES, strict=True))
 _UPLINK_ADDRESS, _OUTSIDE_ADDRESS = "198.51.100.1", "198.51.100.2"
 _LOOPBACK = "127.0.0.1"
@@ -25,6 +28,9 @@ _MASQUERADE = "table ip nat { chain out { type nat hook postrouting priority src
 
 class Network(ABC):
     """A host whose programs reach each other by name or by address, and reach the outside."""
+
+    #: The ordinary user who runs the host's programs, if root does not.
+    user: int | None = None
 
     def __init__(self, lab: Lab, host: Namespace) -> None:
         self.lab, self.host = lab, host
@@ -98,16 +104,21 @@ class Bridged(Network):
 class Switched(Network):
     """The programs run under a switch with its defaults. It forwards other names to the outside."""
 
-    def __init__(self, lab: Lab, cleanup: ExitStack) -> None:
+    def __init__(self, lab: Lab, cleanup: ExitStack, user: int | None = None, options: Sequence[str] = ()) -> None:
         super().__init__(lab, Namespace(lab.procs))
+        self.user = user
         self._serve_names(cleanup, self._outside, [OUTSIDE])
         enter = [*self.host.enter, *names.resolver(lab, _OUTSIDE_ADDRESS)]
-        self.switch = cleanup.enter_context(Switch(lab.procs, lab.folder / "switch", enter=enter))
+        self.switch = cleanup.enter_context(lab.switch(options=options, enter=enter, user=user))
+
+    def _switch_of(self, program: str) -> Switch:
+        return self.switch
 
     def _command(self, program: str, argv: Sequence[str], allowed: str) -> list[str]:
         options = ["--ip", self.address(program), *(["--egress-allow", allowed] if allowed else [])]
-        variables = [f"{name}={value}" for name, value in self.switch.env.items()]
-        return ["env", *variables, *self.switch.run(*argv, name=program, options=options)]
+        switch = self._switch_of(program)
+        variables = [f"{name}={value}" for name, value in switch.env.items()]
+        return ["env", *variables, *switch.run(*argv, name=program, options=options)]
 
 
 def _disable_time_wait(namespace: Namespace) -> None:

@@ -47,6 +47,10 @@ class Stack:
         self.seconds = f"{self.lab.settings.requests_s:g}"
         self._servers: dict[str, subprocess.Popen[bytes]] = {}
 
+    def part(self, suffix: str) -> Stack:
+        """Return another stack on the same network, which ends with this one."""
+        return Stack(self.network, f"{self.name}-{suffix}", self._cleanup)
+
     def file(self, suffix: str) -> Path:
         """Return the path for a file of this stack."""
         return self.lab.folder / f"{self.name}-{suffix}"
@@ -66,7 +70,7 @@ class Stack:
                 command, seconds=30 + 3 * self.lab.settings.requests_s, env=_NO_PROXY, name=Path(argv[0]).name
             )
         finally:
-            self._check_servers()
+            self.check_servers()
 
     def wait(self, *probe: str) -> None:
         """Run a client until it succeeds."""
@@ -78,7 +82,7 @@ class Stack:
             try:
                 self.run(probe)
             except Unavailable as error:
-                self._check_servers()
+                self.check_servers()
                 failure = str(error)
                 return False
             return True
@@ -86,17 +90,22 @@ class Stack:
         try:
             until(answers, "the first answer", _START_S, pause=0.05)
         except Unavailable as error:
-            self._check_servers()
+            self.check_servers()
             raise Unavailable(f"{error}: {failure}") from None
 
-    def _check_servers(self) -> None:
+    def wait_for_page(self, url: str) -> None:
+        """Request a page until it is served."""
+        self.wait("curl", "--disable", "--fail", "--silent", "--show-error", "--max-time", "5", url)
+
+    def check_servers(self) -> None:
+        """Raise Unavailable if a server has ended."""
         for program, server in self._servers.items():
             if server.poll() is not None:
                 log = self.file(f"{program}.log").read_text(errors="replace")
                 raise Unavailable(f"the server {program} ended: {brief(log)}")
 
 
-def _program(lab: Lab, name: str) -> str:
+def program_file(lab: Lab, name: str) -> str:
     """Return the path of a file of programs/, in a copy that servers can read after they have changed their user."""
     path = lab.folder / name
     if not path.exists():
@@ -113,7 +122,7 @@ def php_fpm() -> str:
 def _start_nginx(stack: Stack, location: str = "", program: str = WEB) -> None:
     """Start nginx, which serves a file unless `location` has other directives, and wait for its first page."""
     stack.serve(program, web.nginx(stack.lab, stack.name, str(web.PORT), location=location))
-    stack.wait("curl", "--disable", "--fail", "--silent", "--show-error", "--max-time", "5", _url(program))
+    stack.wait_for_page(_url(program))
 
 
 def _start_redis(stack: Stack) -> None:
@@ -131,7 +140,7 @@ def _wrk(stack: Stack, host: str, *, keep_alive: bool = True, allowed: str = "")
     return lambda: web.parse_load(stack.run(argv, allowed))
 
 
-def _timed(stack: Stack, *argv: str) -> Client:
+def timed(stack: Stack, *argv: str) -> Client:
     """Return one of the benchmark's own clients, whose last argument is its duration."""
     need(argv[0])
     return lambda: parse_load(stack.run([*argv, stack.seconds]))
@@ -139,7 +148,7 @@ def _timed(stack: Stack, *argv: str) -> Client:
 
 def _gunicorn(stack: Stack) -> Client:
     _start_redis(stack)
-    site = Path(_program(stack.lab, "flask_site.py"))
+    site = Path(program_file(stack.lab, "flask_site.py"))
     options = ["--workers=3", "--preload", "--log-level=error", f"--bind=0.0.0.0:{_APP_PORT}"]
     stack.serve(APP, ["gunicorn", *options, f"--chdir={site.parent}", f"{site.stem}:app"])
     _start_nginx(stack, f"proxy_pass http://{stack.network.address(APP)}:{_APP_PORT};")
@@ -152,29 +161,35 @@ def _php(stack: Stack, *, unix: bool) -> Client:
     config.write_text(_FPM_CONFIG.format(listen=socket if unix else f"0.0.0.0:{_APP_PORT}"))
     stack.serve(APP, [php_fpm(), "--nodaemonize", "--fpm-config", str(config)])
     upstream = f"unix:{socket}" if unix else f"{stack.network.address(APP)}:{_APP_PORT}"
-    parameters = {"REQUEST_METHOD": "GET", "SCRIPT_FILENAME": _program(stack.lab, "site.php")}
+    parameters = {"REQUEST_METHOD": "GET", "SCRIPT_FILENAME": program_file(stack.lab, "site.php")}
     directives = [f"fastcgi_pass {upstream};", *(f"fastcgi_param {key} {value};" for key, value in parameters.items())]
     _start_nginx(stack, " ".join(directives))
     return _wrk(stack, stack.network.address(WEB))
 
 
-def _go(stack: Stack) -> Client:
+def go_client(lab: Lab) -> str:
+    """Return the path of the Go client, which is built on first use."""
     need("go")
-    client = stack.lab.folder / "go-client"
+    client = lab.folder / "go-client"
     if not client.exists():
-        stack.lab.procs.run(["go", "build", "-o", str(client), _program(stack.lab, "get.go")], seconds=300)
+        lab.procs.run(["go", "build", "-o", str(client), program_file(lab, "get.go")], seconds=300)
+    return str(client)
+
+
+def _go(stack: Stack) -> Client:
+    client = go_client(stack.lab)
     _start_nginx(stack)
-    return _timed(stack, str(client), _url(), str(web.CONNECTIONS))
+    return timed(stack, client, _url(), str(web.CONNECTIONS))
 
 
 def _node(stack: Stack) -> Client:
     _start_nginx(stack)
-    return _timed(stack, "node", _program(stack.lab, "get.js"), _url(), str(web.CONNECTIONS))
+    return timed(stack, "node", program_file(stack.lab, "get.js"), _url(), str(web.CONNECTIONS))
 
 
 def _requests(stack: Stack) -> Client:
     _start_nginx(stack)
-    return _timed(stack, PYTHON, "-I", _program(stack.lab, "get.py"), _url())
+    return timed(stack, PYTHON, "-I", program_file(stack.lab, "get.py"), _url())
 
 
 def _redis_by_name(stack: Stack) -> Client:
@@ -185,7 +200,7 @@ def _redis_by_name(stack: Stack) -> Client:
 
 def _lookup(stack: Stack) -> Client:
     _start_redis(stack)
-    return _timed(stack, *stack.lab.lookup, STORE)
+    return timed(stack, *stack.lab.lookup, STORE)
 
 
 def _outside(stack: Stack, *, allowed: str = "") -> Client:
@@ -197,7 +212,7 @@ def _udp(stack: Stack) -> Client:
     stack.serve(APP, [*stack.lab.udp, "echo", "0.0.0.0", str(_APP_PORT)])
     argv = *stack.lab.udp, "renew", stack.network.address(APP), str(_APP_PORT), "100"
     stack.wait(*argv, "0")
-    return _timed(stack, *argv)
+    return timed(stack, *argv)
 
 
 def _nginx(stack: Stack, *, keep_alive: bool) -> Client:

@@ -1,12 +1,14 @@
-// get URL CONCURRENCY SECONDS: makes requests with Go's default client, and prints "requests seconds".
+// get [-idle N] URL CONCURRENCY SECONDS: makes requests with Go's default client, and prints "requests seconds".
 package main
 
 import (
+	"flag"
 	"fmt"
 	"io"
 	"log"
 	"net/http"
 	"os"
+	"runtime"
 	"strconv"
 	"time"
 )
@@ -32,16 +34,29 @@ func repeat(url string, deadline time.Time) (count int) {
 	return count
 }
 
+// openIdle returns descriptors that the runtime adds to its epoll, as it does with a server's connections.
+func openIdle(count int) (files []*os.File) {
+	for len(files) < count {
+		reader, writer, err := os.Pipe()
+		check(err)
+		files = append(files, reader, writer)
+	}
+	return files
+}
+
 func main() {
 	log.SetFlags(0)
-	concurrency, err := strconv.Atoi(os.Args[2])
+	idle := flag.Int("idle", 0, "the number of idle descriptors")
+	flag.Parse()
+	defer runtime.KeepAlive(openIdle(*idle))
+	concurrency, err := strconv.Atoi(flag.Arg(1))
 	check(err)
-	duration, err := time.ParseDuration(os.Args[3] + "s")
+	duration, err := time.ParseDuration(flag.Arg(2) + "s")
 	check(err)
 
 	startedAt, counts, total := time.Now(), make(chan int), 0
 	for i := 0; i < concurrency; i++ {
-		go func() { counts <- repeat(os.Args[1], startedAt.Add(duration)) }()
+		go func() { counts <- repeat(flag.Arg(0), startedAt.Add(duration)) }()
 	}
 	for i := 0; i < concurrency; i++ {
 		total += <-counts
