@@ -59,7 +59,7 @@ def _hold_connections(stack: Stack, port: int, count: int) -> None:
 def _go(stack: Stack) -> list[Client]:
     client = stacks.go_client(stack.lab)
     url = f"http://{_start_nginx(stack, WEB, web.PORT)}/"
-    return [stacks.timed(stack, client, f"-idle={count}", url, str(web.CONNECTIONS)) for count in (0, IDLE_COUNT)]
+    return [stacks.timed(stack, client, "-close", f"-idle={n}", url, str(web.CONNECTIONS)) for n in (0, IDLE_COUNT)]
 
 
 def _udp(stack: Stack) -> list[Client]:

@@ -57,8 +57,8 @@ the host. Pasta keeps root's user ID there, because some machines let only root 
 - **The proxy** (`proxy-outside`, `proxy-cluster`) has one worker, and opens a connection to another nginx for each
   request. wrk keeps {web.CONNECTIONS} connections to it, and the idle clients send nothing. The other host has a second
   switch. For the bridge and pasta, it is the same as the outside.
-- **Go** (`go`) asks nginx with its default client, which connects for many of its requests. The idle descriptors are
-  pipes in its epoll.
+- **Go** (`go`) connects to nginx for each request. Its default would keep a share of the connections that varies from
+  run to run. The idle descriptors are pipes in its epoll.
 - **UDP** (`udp`) imitates QUIC without encryption. It sends bursts of 16 datagrams of 1,350 bytes, each by its own
   call, and has four bursts in flight. 100,000 datagrams a second are 1.1 Gbit/s.
 - **The lookups** (`lookup`) call `getaddrinfo()`, one at a time, for a name of dnsmasq. The switch caches the answers,

@@ -1,4 +1,4 @@
-// get [-idle N] URL CONCURRENCY SECONDS: makes requests with Go's default client, and prints "requests seconds".
+// get [-idle N] [-close] URL CONCURRENCY SECONDS: makes requests with Go's default client, and prints "requests seconds".
 package main
 
 import (
@@ -47,7 +47,9 @@ func openIdle(count int) (files []*os.File) {
 func main() {
 	log.SetFlags(0)
 	idle := flag.Int("idle", 0, "the number of idle descriptors")
+	closes := flag.Bool("close", false, "make a new connection for each request")
 	flag.Parse()
+	http.DefaultTransport.(*http.Transport).DisableKeepAlives = *closes
 	defer runtime.KeepAlive(openIdle(*idle))
 	concurrency, err := strconv.Atoi(flag.Arg(1))
 	check(err)
