@@ -33,14 +33,14 @@ def send(sock: _socket.socket, payloads: Sequence[bytes], address: Any) -> None:
         sock.sendto(payloads[0], address)
     else:
         sock.sendmsg(
-            payloads, [(socket.SOL_UDP, _UDP_SEGMENT, len(payloads[0]).to_bytes(2, sys.byteorder))], 0, address
+            payloads, [(socket.IPPROTO_UDP, _UDP_SEGMENT, len(payloads[0]).to_bytes(2, sys.byteorder))], 0, address
         )
 
 
 def receive_batches(sock: _socket.socket) -> None:
     """Allow the kernel to join the datagrams for a socket. Only `receive` can tell them apart again."""
     with suppress(OSError):  # the kernel lacks the option
-        sock.setsockopt(socket.SOL_UDP, _UDP_GRO, 1)
+        sock.setsockopt(socket.IPPROTO_UDP, _UDP_GRO, 1)
 
 
 def receive(sock: _socket.socket) -> tuple[bytes, int, Any]:
