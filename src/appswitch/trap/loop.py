@@ -53,7 +53,6 @@ from appswitch.trap.recovery.restart import Recovery
 from appswitch.trap.signals.signal_tracer_link import SignalTracerLink
 from appswitch.trap.slow_paths import SlowPaths
 from appswitch.trap.supervisor_link import SupervisorLink
-from appswitch.trap.tracing.generator import TracingGenerator
 from appswitch.trap.transports import remote
 from appswitch.trap.worker import Handler, Worker
 
@@ -258,6 +257,8 @@ class WorkerLoop:
         program.proxy_password = message.proxy_password
         if message.trace is not None:
             try:
+                from appswitch.trap.tracing.generator import TracingGenerator  # imported late: only --trace needs it
+
                 program.generator = TracingGenerator(program, self._worker, Sink(message.trace))
             except OSError as error:
                 log.error("program %d cannot be traced: %s", program.number, error)

@@ -44,6 +44,17 @@ def test_connects_and_headers(pair, known):
     assert pair[0].counters()["core_arrivals"] > before
 
 
+def test_a_large_epoll_is_not_listed(pair, known):
+    server, client, _ = known
+    client("idle = [os.eventfd(0) for _ in range(500)]; [poller.register(fd, select.EPOLLIN) for fd in idle] and None")
+    connect = """
+s = None; s = socket(); poller.register(s, select.EPOLLOUT); s.connect((web, 80))
+assert poller.poll(TIMEOUT) == [(s.fileno(), select.EPOLLOUT)]; poller.unregister(s)
+"""
+    grown = counted(pair[1], lambda: (client(connect), talk(server, client)))
+    assert (grown["by_python"], grown["remote"]) == (0, TIMES), "only Python can list it"
+
+
 def test_a_host_that_refuses(pair, known):
     server, client, port = known
     pair[0].namespace.drop(f"tcp dport {port}", verdict="reject with tcp reset")

@@ -22,7 +22,7 @@ from appswitch.model.policy.document.review import failed_tests
 from appswitch.model.policy.owners import Owners
 from appswitch.model.policy.versions import MAX_PACKED_SIZE, Version, id_of, is_behind, number_of
 from appswitch.model.telemetry import event
-from appswitch.switch.policy import cut, exchange, health, history, owners, users
+from appswitch.switch.policy import exchange, health, history, owners, users
 from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.switch.policy.history import History
 from appswitch.switch.queries.view import View
@@ -90,7 +90,7 @@ class Store:
                 and stored.current
                 and (policy_heads.head_of(self.table).cut or stored.version(stored.current).cut)
             ):
-                report = cut.cut(self.view, self.table, stored.current).truncated()
+                report = self._cut_denied(stored.current).truncated()
                 policy_heads.put_head(self.table, policy_heads.head_of(self.table)._replace(cut=report))
             return policy_heads.head_of(self.table).failure is None
 
@@ -130,7 +130,7 @@ class Store:
                 for path in (self.path, self._runtime_path):
                     history.save(path, stored)
                 raise
-            report = cut.cut(self.view, self.table, id_) if cutting else None
+            report = self._cut_denied(id_) if cutting else None
             try:
                 self._publish(updated, heads, cut=report)
             except OSError as error:
@@ -209,7 +209,7 @@ class Store:
             self._enforce(version, _parse_version(updated, current))
             missed = (updated.version(id_) for id_ in updated.packed if is_behind(previous.current, id_))
             if version.cut or any(skipped.cut for skipped in missed):
-                report = cut.cut(self.view, self.table, current)
+                report = self._cut_denied(current)
         elif self.table.policy.is_outdated():
             self._enforce(updated.version(current), _parse_version(updated, current))
         try:
@@ -238,6 +238,11 @@ class Store:
                 title = updated.version(id_).title
                 events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, title, text)])
         exchange.publish(self.table, updated, heads, failure, cut, is_admin=bool(self._admin_secret()))
+
+    def _cut_denied(self, version_id: str) -> CutReport:
+        from appswitch.switch.policy.cut import cut  # imported late, because only a change of the policy needs it
+
+        return cut(self.view, self.table, version_id)
 
     def _enforce(self, version: Version, document: PolicyDocument) -> None:
         """Write the policy into the table. If it has changed, wait until the other processes have applied it."""
