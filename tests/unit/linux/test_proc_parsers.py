@@ -1,11 +1,13 @@
 """The readers of /proc, on real processes."""
 
+import fcntl
 import os
 import subprocess
 from collections.abc import Iterator
 
 import pytest
 
+from appswitch.linux.libc import closing_fd
 from appswitch.linux.network import proc_net
 from appswitch.linux.process import procfs
 
@@ -54,3 +56,9 @@ def test_a_process_that_has_exited_has_nothing() -> None:
 
 def test_the_boot_id_is_a_uuid() -> None:
     assert len(procfs.boot_id()) == 36
+
+
+def test_low_descriptors_are_those_below_the_end() -> None:
+    with open(os.devnull) as file, closing_fd(fcntl.fcntl(file, fcntl.F_DUPFD, 900)) as high:
+        assert {file.fileno(), high} & procfs.low_descriptors(os.getpid(), high) == {file.fileno()}
+        assert high in procfs.low_descriptors(os.getpid(), high + 1)
