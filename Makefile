@@ -6,7 +6,7 @@ SHELL := /bin/bash
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
   differential soak reloads cli-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
-  bench-all bench-detection bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
+  bench-all bench-testing test-example bench-detection bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -58,7 +58,7 @@ In depth   make compat | suites | differential       Compare with native sockets
            make kernels | pythons | oldest           Try other kernels, interpreters and libraries
 Measure    make bench               Run host and, as root, workloads (gunicorn, PHP-FPM, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
-             WHAT: host udp generators policy flows app
+             WHAT: host udp generators policy flows app testing
              as root: workloads cluster secure gateway containers kubernetes kernel health approaches detection sandbox
            make sim | sim-signing | bench-all        Simulate 5,000 hosts; rewrite all measured pages (root)
 Release    make packages            Build a deb, an rpm, a wheel and an sdist into dist/
@@ -209,6 +209,11 @@ test-nomad: core
 	@folder="$(NOMAD_DIR)" && folder="$${folder:-$$(tools/nomad.sh build/nomad)}" && \
 	  NOMAD_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/external/nomad/check_jobs.py $(PYTEST_ARGS)
 
+# examples/faults with four workers and with coverage, as an ordinary user who has installed the wheel.
+test-example: core
+	@tools/debian-packages.sh postgresql redis-server >/dev/null
+	@$(VENV_PYTHON) -m pytest tests/external/installed/check_pytest_example.py $(PYTEST_ARGS)
+
 # Build a deb, an rpm, a wheel and an sdist into dist/.
 packages: bpf
 	@tools/debian-packages.sh rpm >/dev/null
@@ -316,7 +321,7 @@ fuzz-traps: core
 	@PYTHONPATH=tests $(VENV_PYTHON) tests/system/hostile/fuzz.py $(FUZZ_SECONDS)
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
-BENCHMARKS := host udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
+BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
   detection workloads busy
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 	@$(if $(filter-out $(BENCHMARKS),$(or $(WHAT),none)),$(error WHAT must be one of: $(BENCHMARKS)),:)
@@ -406,6 +411,10 @@ bench-app: core
 bench-health: core
 	@tools/debian-packages.sh iproute2 >/dev/null
 	@$(VENV_PYTHON) -m bench.multihost.health $(BENCH_ARGS)
+
+# Measure what the pytest plugin adds to a run and to each test.
+bench-testing: core
+	@$(VENV_PYTHON) -m bench.features.testing
 
 # Measure what recording a flow costs.
 bench-flows: core

@@ -30,6 +30,7 @@ nav:
   - Guides:
       - run.md
       - apps.md
+      - testing.md
       - sandbox.md
       - allow-lists.md
       - proxy.md

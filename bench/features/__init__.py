@@ -12,4 +12,5 @@ These print a table:
     flows       the recording of a connection
     generators  a connection under each generator
     policy      a connect under many rules
+    testing     what the pytest plugin adds to a test
 """

@@ -18,15 +18,13 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.launch.confine import LaunchError
-from appswitch.linux import libc
 from appswitch.linux.isolation import program_cgroup
-from appswitch.linux.process import companion, procfs
+from appswitch.linux.process import companion, procfs, subreaper
 
 #: A request holds the run's sequence number and its timeout in seconds.
 REQUEST = struct.Struct("=Qd")
 #: A result holds the run's sequence number and its exit code, which is negative for a signal.
 RESULT = struct.Struct("=Qi")
-_PR_SET_CHILD_SUBREAPER = 36
 _EXIT_NOT_EXECUTED = 127
 _NAME = "appswitch-check"
 #: The maximum number of a process's ancestors that are searched for a runner.
@@ -51,7 +49,7 @@ class CheckRunner:
     def _serve(self, environment: Mapping[bytes, bytes], program_pidfd: int) -> None:
         """Answer requests until the program exits or the socket closes."""
         self._program_pidfd = program_pidfd
-        libc.call("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        subreaper.adopt_orphans()
         signal.signal(signal.SIGTERM, lambda *_: None)  # the signal is meant for the program, which may survive it
         while self._wait(self._socket_fd, None) and (request := os.read(self._socket_fd, REQUEST.size)):
             if not _poll_readable([self._socket_fd], 0):  # otherwise a later request has superseded this one

@@ -74,6 +74,6 @@ def parse(text: str) -> AwaitedService:
 def _normalized(host: str) -> str:
     name, slash, part = host.lower().partition("/")
     try:
-        return check_name(name.removesuffix(".").removesuffix(".appswitch")) + slash + part
+        return check_name(name) + slash + part
     except Refusal as refusal:
         raise ValueError(str(refusal)) from None

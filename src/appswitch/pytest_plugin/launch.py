@@ -1,0 +1,91 @@
+"""Puts the process that runs the tests under a private switch: pytest itself, or else each of its xdist workers.
+
+That process starts a manager, and then executes `appswitch run`, which executes Python again. It keeps its pid and its
+terminal, so debuggers and signals work as usual, and the manager sees it exit.
+"""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Generator, Sequence
+from typing import Any
+
+import pytest
+
+from appswitch.control.errors import SwitchError
+from appswitch.pytest_plugin import outside, report
+from appswitch.testing import entry
+from appswitch.testing.options import flags, with_name
+
+
+def restart_if_needed(config: pytest.Config) -> None:
+    """Execute pytest's command line again under a switch, unless it is there or only distributes the tests."""
+    if outside.is_inside() or _will_distribute(config):
+        return
+    if list(config.invocation_params.args) != sys.argv[1:]:
+        raise pytest.UsageError(
+            "--appswitch must start pytest again, but here another program has called pytest.main(): run `pytest` "
+            "itself, or add `-n 1` with pytest-xdist"
+        )
+    try:
+        entry.execute_inside(_run_flags(config), [sys.executable, *sys.orig_argv[1:]])
+    except SwitchError as error:
+        raise pytest.UsageError(f"--appswitch: {error}") from None
+
+
+def _will_distribute(config: pytest.Config) -> bool:
+    """Predict what xdist decides later."""
+    options = vars(config.known_args_namespace)
+    if options.get("usepdb") or options.get("collectonly") or options.get("numprocesses") == 0:
+        return False
+    is_distributed = options.get("dist", "no") != "no" or options.get("distload")
+    return bool(options.get("numprocesses") or (options.get("tx") and is_distributed))
+
+
+def _run_flags(config: pytest.Config) -> list[str]:
+    return flags(with_name(outside.access(config).options()))
+
+
+def register_hooks(config: pytest.Config) -> None:
+    """Add the hooks of --appswitch for this process's role."""
+    config.pluginmanager.register(WorkerLauncher(config))
+    if outside.is_inside():
+        config.pluginmanager.register(outside.MarkerEnforcer(config))
+        report.reporter(config)
+
+
+class WorkerLauncher:
+    """Starts each xdist worker under a switch of its own, and refuses to run tests anywhere else."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._is_starting_worker = False
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_xdist_setupnodes(self, specs: Sequence[Any]) -> None:
+        if outside.is_inside():
+            raise pytest.UsageError(
+                "--appswitch cannot give each worker a network, because pytest already runs in one: give -n on the "
+                "command line or in addopts of the outermost pytest"
+            )
+        launcher = [sys.executable, "-P", "-m", entry.__name__, *_run_flags(self._config), "--"]
+        for spec in specs:
+            if not spec.popen or spec.via:
+                raise pytest.UsageError(f"--appswitch works only with workers on this machine, not with --tx {spec}")
+            spec.python = f"{shlex.join(launcher)} {spec.python or shlex.quote(sys.executable)}"
+        self._is_starting_worker = True
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_sessionstart(self) -> Generator[None, Any, None]:
+        if not outside.is_inside() and not self._config.pluginmanager.has_plugin("dsession"):
+            raise pytest.UsageError(
+                "--appswitch came too late to start the tests under a switch: load the plugin with `-p appswitch` "
+                "instead of in conftest.py, and give -n only on the command line or in addopts"
+            )
+        outcome = yield
+        if self._is_starting_worker and outcome.excinfo and issubclass(outcome.excinfo[0], EOFError | OSError):
+            outcome.force_exception(pytest.UsageError("--appswitch: a worker could not start, for the reason above"))
+
+    def pytest_report_header(self) -> str:
+        return f"appswitch: {outside.access(self._config).describe()}"

@@ -1,0 +1,104 @@
+"""Adds to the report of a failed test the connections that were denied or failed, and its programs' output."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+
+from appswitch.model.routing.granting import NOT_LISTED
+from appswitch.model.telemetry.flow import DENIED, FAILED, REFUSED
+from appswitch.pytest_plugin import outside
+from appswitch.switch.api.documents import Flow
+from appswitch.testing import Network, RunningProgram
+from appswitch.testing.process import tail
+
+_PLUGIN_NAME = "appswitch-report"
+#: The maximum number of different connections in a section.
+_MAX_LINES = 20
+_OUTSIDE_HINT = "The test itself ran outside of AppSwitch. To reach programs by name, run pytest with --appswitch."
+
+
+class FailureReporter:
+    """The hooks that explain failed tests. `networks` are those of the fixtures that are set up."""
+
+    def __init__(self) -> None:
+        self.networks: list[Network] = []
+        self._whole = Network().__enter__() if outside.is_inside() else None  # it starts nothing, so it needs no exit
+        self._test: Network | None = None
+
+    def pytest_runtest_logstart(self) -> None:
+        """Open a scope, which only notes the time, so that a report has only this test's flows."""
+        outer = self._whole or (self.networks[0] if self.networks else None)
+        self._test = outer.scope().__enter__() if outer is not None else None
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_makereport(self) -> Generator[None, Any, None]:
+        outcome = yield
+        if outcome.excinfo is None and (report := outcome.get_result()).failed:
+            try:
+                report.sections += self._sections()
+            except Exception as error:  # the test's mocks are still active, and must not end the whole run
+                report.sections.append(("AppSwitch", f"No details are available: {error!r}"))
+
+    def _sections(self) -> list[tuple[str, str]]:
+        if self._whole is None and not self.networks:
+            return []
+        flows = (self._test or self.networks[0]).flows(verdict=[DENIED, REFUSED, FAILED])
+        sections = [
+            ("AppSwitch denials", describe([flow for flow in flows if flow["verdict"] == DENIED])),
+            ("AppSwitch failed connections", describe([flow for flow in flows if flow["verdict"] != DENIED])),
+        ]
+        for program in (program for network in self.networks for program in network.started):
+            code = program.poll() if isinstance(program, RunningProgram) else None
+            ending = "" if code is None else f" (exit code {code})"
+            sections.append((f"AppSwitch output of {program.name}{ending}", tail(program.output)))
+        if self._whole is None and len(self.networks) > 1:
+            sections.append(("AppSwitch", _OUTSIDE_HINT))
+        return [(title, text) for title, text in sections if text]
+
+
+def reporter(config: pytest.Config) -> FailureReporter:
+    """Return the reporter, and register it if this is its first use."""
+    found = config.pluginmanager.get_plugin(_PLUGIN_NAME)
+    if not isinstance(found, FailureReporter):
+        config.pluginmanager.register(found := FailureReporter(), _PLUGIN_NAME)
+    return found
+
+
+@contextmanager
+def including(config: pytest.Config, network: Network) -> Iterator[None]:
+    """Include a network's programs in the reports, for the duration of the block."""
+    networks = reporter(config).networks
+    networks.append(network)
+    try:
+        yield
+    finally:
+        networks.remove(network)
+
+
+def describe(flows: Sequence[Flow]) -> str:
+    """Return a line for each different flow, with its count."""
+    counts = Counter(map(_line, flows))
+    lines = [line + (f" ({count} times)" if count > 1 else "") for line, count in counts.items()]
+    if len(lines) > _MAX_LINES:
+        lines[_MAX_LINES:] = [f"and {len(lines) - _MAX_LINES} more"]
+    return "\n".join(lines)
+
+
+def _line(flow: Flow) -> str:
+    """Describe a flow. The switch's advice names options of `run`, so it is replaced with the marker."""
+    host = flow["destination"]
+    if host not in ("127.0.0.1", "::1"):
+        host = flow["dns_name"] or flow["service"] or host
+    host = f"[{host}]" if ":" in host else host
+    target = f"{host}:{flow['port']}" if flow["port"] else host
+    reason = flow["rule"] or flow["verdict"]
+    if outside.is_inside() and reason.startswith(NOT_LISTED):
+        reason = f'it is outside; to allow it, add @pytest.mark.appswitch(allow=["{target}"])'
+    elif outside.is_inside() and "--host-port" in reason:
+        reason = f"this machine listens there; to reach it, add @pytest.mark.appswitch(host_ports=[{flow['port']}])"
+    return f"{flow['client']} -> {target}: {reason}"

@@ -1,0 +1,19 @@
+"""Starts programs in a private network, and injects faults between them, for tests (docs/testing.md).
+
+    with Network() as network:
+        network.start(["redis-server", "--protected-mode", "no"], name="db", ready=6379)
+        network.run(["redis-cli", "-h", "db", "ping"], check=True)
+
+`network.py` is the API, and `process.py`, `application.py` and `fault.py` are the handles that it returns. A caller
+that runs under AppSwitch can neither start programs nor change the switch, so a *manager* process outside does both
+(`manager.py`, `manager_client.py`). Its parent removes whatever is left when the manager ends (`reaper.py`).
+"""
+
+from appswitch.control.errors import SwitchError
+from appswitch.testing.application import RunningApp
+from appswitch.testing.fault import ActiveFault
+from appswitch.testing.network import Network
+from appswitch.testing.options import RunOptions
+from appswitch.testing.process import NotReadyError, RunningProgram
+
+__all__ = ["ActiveFault", "Network", "NotReadyError", "RunOptions", "RunningApp", "RunningProgram", "SwitchError"]

@@ -1,0 +1,45 @@
+"""The handle of an application (app.toml or a Procfile) in a private network."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from typing import Self
+
+from appswitch.control.errors import SwitchError
+from appswitch.testing.process import NotReadyError
+
+
+class RunningApp:
+    """An application that `Network.up` has started. `command` runs `appswitch app` for it, and returns the output."""
+
+    def __init__(self, command: Callable[..., str]) -> None:
+        self._command = command
+        self._final_output: str | None = None
+        #: The name by which programs reach it.
+        self.name = ""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def start(self, parts: Sequence[str], timeout: float) -> None:
+        """Start these parts, or all, and wait until they are ready. Raises NotReadyError."""
+        try:
+            self._command("up", "--detach", f"--timeout={timeout}", "--", *parts)
+        except SwitchError as error:
+            raise NotReadyError(f"the application is not ready:\n{error}") from None
+        self.name = json.loads(self._command("ps", "--output=json"))[0]["app"]
+
+    @property
+    def output(self) -> str:
+        """The log of all parts, as `appswitch app logs` prints it."""
+        return self._command("logs") if self._final_output is None else self._final_output
+
+    def stop(self) -> None:
+        """Stop all parts, as `appswitch app down` does."""
+        if self._final_output is None:
+            self._command("down")
+            self._final_output = self.output

@@ -1,0 +1,40 @@
+"""The handle of an injected fault."""
+
+from __future__ import annotations
+
+import warnings
+from typing import Self
+
+from appswitch.control.requests import AddFault, ClearFaults, ListFaults
+from appswitch.testing.manager_client import ManagerClient
+
+
+class ActiveFault:
+    """A fault that is enforced from its creation until `clear` or the end of a `with` block."""
+
+    def __init__(self, manager: ManagerClient, request: AddFault) -> None:
+        row = manager.request(request)
+        self._manager = manager
+        self._final_hits: int | None = None
+        self.id: int = row["id"]
+        for message in row["warnings"]:
+            warnings.warn(message, RuntimeWarning, stacklevel=3)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.clear()
+
+    @property
+    def hits(self) -> int:
+        """The number of connects, lookups and open connections that it has affected. It stays readable at the end."""
+        if self._final_hits is not None:
+            return self._final_hits
+        return sum(row["hits"] for row in self._manager.request(ListFaults(ended=True)) if row["id"] == self.id)
+
+    def clear(self) -> None:
+        """End the fault. Connects that hang then go through."""
+        if self._final_hits is None:
+            [row] = self._manager.request(ClearFaults(ids=[self.id]))
+            self._final_hits = row["hits"]

@@ -1,0 +1,97 @@
+"""The options of `appswitch run` as keyword arguments, and the command lines that they become."""
+
+from __future__ import annotations
+
+import os
+import sys
+import sysconfig
+from collections.abc import Mapping, Sequence
+from typing import Literal, TypedDict
+
+from appswitch.text.similar import similar_names
+
+StrPath = str | os.PathLike[str]
+Texts = str | Sequence[str]
+Ports = int | str | Sequence[int | str]
+Paths = StrPath | Sequence[StrPath]
+
+#: The name of the tests under `pytest --appswitch`, and of programs without a name. They all share one localhost.
+DEFAULT_NAME = "tests"
+
+
+class RunOptions(TypedDict, total=False):
+    """The options of `appswitch run`. A repeatable one takes a list, and a duration takes seconds or text."""
+
+    name: str
+    ip: str
+    hostname: str
+    tag: Texts
+    user: str | int
+    wait_for: Texts
+    wait_timeout: float | str
+    link: Texts
+    host_port: Ports
+    transport: Literal["auto", "tcp", "unix"]
+    open: Ports
+    forward: bool
+    expose: Ports
+    at: Texts
+    balance: Literal["round-robin", "random", "spread", "least-connections", "hash"]
+    weight: int
+    exclusive_ports: bool
+    health: str
+    health_interval: float | str
+    health_timeout: float | str
+    health_failures: int
+    health_successes: int
+    egress: Literal["allow", "gateway", "deny"]
+    egress_allow: Texts
+    egress_audit: bool
+    egress_report: bool
+    egress_proxy: str
+    egress_proxy_password_file: StrPath
+    sandbox: bool
+    read: Paths
+    write: Paths
+    hide: Paths
+    pass_env: Texts
+    env_prefix: str
+    workdir: StrPath
+    generator: Literal["auto", "seccomp", "ptrace", "kernel"]
+    restart_calls: Literal["auto", "always", "never"]
+    allow_renames: bool
+    trace: bool | StrPath
+
+
+def with_name(options: RunOptions) -> RunOptions:
+    """Give a program a name if it has none, because the switch is asked about programs by name."""
+    if "name" in options:
+        return options
+    if "ip" in options:
+        return {**options, "name": "ip-" + options["ip"].encode().hex()}
+    return {"exclusive_ports": True, **options, "name": DEFAULT_NAME}
+
+
+def flags(options: Mapping[str, object]) -> list[str]:
+    """Return the flags of `run` for these options. Raises TypeError for an unknown one."""
+    words = []
+    for key, value in options.items():
+        if key not in RunOptions.__optional_keys__:
+            similar = similar_names(key, sorted(RunOptions.__optional_keys__))
+            advice = f"did you mean {similar[0]!r}?" if similar else "see `appswitch run --help`"
+            raise TypeError(f"unknown option {key!r}: {advice}")
+        flag = "--" + key.replace("_", "-")
+        for item in value if isinstance(value, Sequence) and not isinstance(value, str) else [value]:
+            if item is True:
+                words.append(flag)
+            elif item is not False and item is not None:
+                words.append(f"{flag}={os.fspath(item) if isinstance(item, os.PathLike) else item}")
+    return words
+
+
+def appswitch_command() -> list[str]:
+    """Return this installation's `appswitch`. Its script is preferred, because that may use the compiled launcher."""
+    script = os.path.join(sysconfig.get_path("scripts"), "appswitch")
+    if sys.prefix != sys.base_prefix and os.access(script, os.X_OK):
+        return [script]
+    return [sys.executable, "-P", "-m", "appswitch"]

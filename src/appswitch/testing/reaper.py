@@ -1,0 +1,85 @@
+"""The parent of a network's manager. When the manager ends, it kills all remaining processes and removes the files.
+
+It is a subreaper (prctl(2)), so daemons such as the switch stay its descendants. It is not a child of the network's
+owner, so a test that waits for all of its children does not wait for it.
+
+    python -m appswitch.testing.reaper OWNER_PID OWNER_PIDFD [OPTION OF `appswitch up`]...
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import sys
+import tempfile
+from collections.abc import Sequence
+from contextlib import suppress
+
+from appswitch.linux import libc
+from appswitch.linux.process import procfs, subreaper
+from appswitch.testing.manager import NetworkManager
+
+#: A longer temporary folder would leave no room for the paths of sockets (unix(7)).
+_MAX_TEMPORARY_PATH = 40
+
+
+def main(owner_pid: int, owner_pidfd: int, up_options: Sequence[str]) -> int:
+    if os.fork():
+        return 0
+    subreaper.adopt_orphans()
+    os.chdir("/")
+    for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGCHLD):
+        signal.signal(number, signal.SIG_DFL)  # programs would inherit what a background job ignores
+    parent = tempfile.gettempdir()
+    directory = tempfile.mkdtemp(prefix="appswitch-test-", dir=parent if len(parent) <= _MAX_TEMPORARY_PATH else "/tmp")
+    try:
+        if (manager := os.fork()) == 0:
+            _manage(directory, owner_pid, owner_pidfd, up_options)
+        signal.signal(signal.SIGTERM, lambda *_: os.kill(manager, signal.SIGTERM))
+        _close_output()
+        while os.waitpid(-1, 0)[0] != manager:
+            pass
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        _kill_descendants()
+    finally:
+        shutil.rmtree(directory, ignore_errors=True)
+    return 0
+
+
+def _manage(directory: str, owner_pid: int, owner_pidfd: int, up_options: Sequence[str]) -> None:
+    """Be the manager, and never return. The owner reads the directory from standard output, or else the error."""
+    try:
+        manager = NetworkManager(directory, owner_pid)
+        manager.start_switch(up_options)
+        with suppress(BrokenPipeError):
+            print(json.dumps(directory), flush=True)
+        _close_output()
+        manager.serve(owner_pidfd)
+    except Exception as error:
+        print(error, file=sys.stderr, flush=True)
+    finally:
+        os._exit(0)
+
+
+def _close_output() -> None:
+    """Release the pipes whose end the owner waits for."""
+    with libc.closing_fd(os.open(os.devnull, os.O_WRONLY)) as null:
+        os.dup2(null, 1)
+        os.dup2(null, 2)
+
+
+def _kill_descendants() -> None:
+    """Kill the children until none is left. Their own children become this process's."""
+    with suppress(ChildProcessError):
+        while True:
+            for pid in procfs.processes():
+                if procfs.parent(pid) == os.getpid():
+                    with suppress(OSError):
+                        os.kill(pid, signal.SIGKILL)
+            os.waitpid(-1, 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3:]))
