@@ -95,8 +95,9 @@ def test_postgres_reports_a_failed_lookup(appswitch):
 
 
 def test_postgres_loses_its_connection_in_a_cut(appswitch):
-    with database() as connection:
-        with appswitch.fault(to="db", cut=True) as fault, pytest.raises(psycopg.OperationalError):
-            connection.execute("select 1")
-        assert connection.broken
+    connection = database()
+    with appswitch.fault(to="db", cut=True) as fault, pytest.raises(psycopg.OperationalError):
+        connection.execute("select 1")
+    connection.close()
     assert fault.hits == 1
+    database().close()

@@ -12,7 +12,7 @@ import pytest
 from packages import python as python_package
 
 from support.command import python_for_everybody
-from support.modes import ORDINARY
+from support.modes import MYSELF, Person
 from support.needs import need
 from support.offline import host_network
 from support.program import Program, wait_until
@@ -21,6 +21,8 @@ from support.switch import PATH, pids_with_environment
 pytestmark = pytest.mark.slow
 
 EXAMPLE = Path(__file__).parents[3] / "examples/faults"
+#: PostgreSQL needs an account, which the other tests' ordinary user lacks. This one is `nobody`.
+USER = Person(65534, 65534) if MYSELF.uid == 0 else MYSELF
 TEST_COUNT = (EXAMPLE / "test_clients.py").read_text().count("def test_")
 
 
@@ -42,16 +44,14 @@ def project(public: Path) -> Iterator[Path]:
     need("pg_ctlcluster")
     path = Path(tempfile.mkdtemp(dir=public))
     shutil.copytree(EXAMPLE, path, dirs_exist_ok=True)
-    ORDINARY.give(path)
+    USER.give(path)
     yield path
     wait_until(lambda: not pids_with_environment(f"HOME={path}"), lambda: "all processes of the run to end")
 
 
 def output_of(environment: Path, project: Path, command: str) -> str:
     variables = {"PATH": f"{environment}/bin:{PATH}", "HOME": os.fspath(project), "PYTEST_ADDOPTS": "--basetemp=tmp"}
-    program = Program(
-        ["sh", "-c", command], directory=project, label="pytest", person=ORDINARY, env=variables, cwd=project
-    )
+    program = Program(["sh", "-c", command], directory=project, label="pytest", person=USER, env=variables, cwd=project)
     assert program.wait(600) == 0, str(program)
     return program.output()
 
