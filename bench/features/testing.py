@@ -1,7 +1,7 @@
 """Measures what the pytest plugin adds to a run and to each test: `python -m bench.features.testing`.
 
-Each figure is the median of the rounds. The exit code is 1 if the plugin adds more than 5 ms to a test. That limit
-does not apply to the last variant, in which every test changes the allow list.
+Each figure is the median of the rounds. The exit code is 1 if the plugin adds more than 5 ms to a test. In the last
+variant, every test changes the allow list.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def main() -> int:
     print("| | each test | added to a test | added to the run |\n|---|---|---|---|")
     for variant, (test, run) in zip(VARIANTS, medians, strict=True):
         print(f"| {variant.label} | {test:.2f} ms | {test - base_test:.2f} ms | {run - base_run:.0f} ms |")
-    return int(any(test - base_test > LIMIT_MS for test, _ in medians[:-1]))
+    return int(any(test - base_test > LIMIT_MS for test, _ in medians))
 
 
 if __name__ == "__main__":
