@@ -206,10 +206,22 @@ def _check_owner_of_file(path: str, uid: int) -> None:
         )
 
 
+def remove_tree(path: str) -> None:
+    """Remove a directory and its contents, without following symbolic links. Raises OSError.
+
+    Importing `shutil` for this would load three compression libraries into every process of the switch.
+    """
+    for _, directories, files, parent in os.fwalk(path, topdown=False):
+        for name in (*files, *directories):
+            try:
+                os.unlink(name, dir_fd=parent)
+            except IsADirectoryError:
+                os.rmdir(name, dir_fd=parent)
+    os.rmdir(path)
+
+
 def wipe(run_dir: RunDir, *, keep_log: bool) -> None:
     """Remove only a previous switch's files, or raise SwitchError. With `keep_log`, keep its log as switch.log.old."""
-    import shutil  # imported late, because `appswitch run` does not need it
-
     path = run_dir.log
     try:
         if keep_log and os.path.exists(run_dir.log):
@@ -221,7 +233,7 @@ def wipe(run_dir: RunDir, *, keep_log: bool) -> None:
         for name in _KNOWN_DIRECTORIES:
             path = f"{run_dir}/{name}"
             if os.path.lexists(path):
-                shutil.rmtree(path)
+                remove_tree(path)
     except FileNotFoundError:
         pass  # another process is removing the whole directory
     except OSError as error:

@@ -219,3 +219,17 @@ def test_a_file_created_during_removal_is_removed_too(tmp_path: Path, monkeypatc
     remove_run_dir(run_dir, lock)
     os.close(lock)
     assert not os.path.exists(run_dir.path)
+
+
+def test_removing_a_tree_follows_no_link(tmp_path: Path) -> None:
+    kept, tree = tmp_path / "kept", tmp_path / "tree"
+    for folder in (kept, tree / "inner"):
+        folder.mkdir(parents=True)
+        (folder / "file").touch()
+    for link in (tree / "link", tmp_path / "link"):
+        link.symlink_to(kept)
+    with pytest.raises(NotADirectoryError):
+        paths.remove_tree(str(tmp_path / "link"))
+    paths.remove_tree(str(tree))
+    assert not tree.exists()
+    assert (kept / "file").exists()

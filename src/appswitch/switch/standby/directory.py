@@ -83,11 +83,9 @@ class StandbyDirectory:
 
     def remove(self) -> None:
         """Delete the directory, unless another one has replaced it at the same path."""
-        import shutil  # imported late, to save an idle switch's memory
-
         with suppress(OSError):
             if os.path.samestat(os.lstat(self.run_dir.path), os.fstat(self.fd)):
-                shutil.rmtree(self.run_dir.path)
+                paths.remove_tree(self.run_dir.path)
 
     def close(self) -> None:
         os.close(self.fd)
