@@ -93,7 +93,7 @@ class Forwarder:
         self._apply(effects)
 
     def unchanged_until(self, query: bytes, now: float) -> float:
-        """Return the time until which the cache gives this query the same answer as now, or 0 if it has none."""
+        """Return the time until which the cache gives this query the same records as now, or 0 if it has none."""
         return self._inquiries.cache.unchanged_until(key_of(dns.parse_query(query), query), now)
 
     def forget(self, owner: Hashable) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass
 
 from appswitch.dns import message as dns
+from appswitch.dns import round_robin
 
 MAX_ENTRIES, MAX_SIZE = 2048, 4 << 20  # of the cache: answers, and their total bytes
 MAX_LIFETIME = 60  # seconds to cache an answer at most; the host's own resolver caches it for its full TTL
@@ -42,6 +43,12 @@ class UpstreamAnswer:
     message: bytes
     ttl_offsets: tuple[int, ...]
     lifetime: int
+    #: Where the requested addresses are, if there are several that may change places.
+    address_spans: tuple[slice, ...] = ()
+
+    @property
+    def addresses(self) -> list[bytes]:
+        return [self.message[span] for span in self.address_spans]
 
     @property
     def rcode(self) -> int:
@@ -52,6 +59,11 @@ class UpstreamAnswer:
     def truncated(self) -> bool:
         """Whether TC is set, so that the full answer needs TCP."""
         return bool(self.message[2] & dns.TC >> 8)
+
+    def rotated(self) -> UpstreamAnswer:
+        """Return the answer with its first address moved to the end."""
+        message = round_robin.rotate(self.message, self.address_spans)
+        return UpstreamAnswer(message, self.ttl_offsets, self.lifetime, self.address_spans)
 
     def for_client(self, query: dns.Query, raw: bytes, over_tcp: bool, age: int | None = None) -> bytes:
         """Return the response to the query `raw`, in its letter case. `age` is the seconds spent in the cache."""
@@ -79,7 +91,7 @@ def read(message: bytes) -> UpstreamAnswer:
     ttl_offsets: list[int] = []
     lifetime = MAX_LIFETIME
     rcode = flags & 15
-    has_answer = False  # it has a record of the requested type
+    requested: list[dns.ResourceRecord] = []  # the answers of the requested type
     has_soa = False  # it has an SOA, which gives the TTL of a negative answer (RFC 2308, 5)
     last = end
     for index, record in enumerate(dns.records(message, end, answers + authority + additional)):
@@ -92,52 +104,77 @@ def read(message: bytes) -> UpstreamAnswer:
         ttl_offsets.append(record.fields + 4)
         lifetime = min(lifetime, record.ttl if record.ttl < _INVALID_TTL else 0)
         if index < answers:
-            has_answer = has_answer or qtype in (record.rtype, dns.ANY)
+            if qtype in (record.rtype, dns.ANY):
+                requested.append(record)
         elif index < answers + authority and record.rtype == dns.SOA and record.end - record.data >= _MIN_SOA_SIZE:
             has_soa = True
             minimum = int.from_bytes(message[record.end - 4 : record.end], "big")
             lifetime = min(lifetime, minimum if minimum < _INVALID_TTL else 0)
-    is_cacheable = (rcode == dns.NOERROR and has_answer) or (rcode in (dns.NOERROR, dns.NXDOMAIN) and has_soa)
+    is_cacheable = (rcode == dns.NOERROR and bool(requested)) or (rcode in (dns.NOERROR, dns.NXDOMAIN) and has_soa)
     if flags & dns.TC:
         lifetime = 0
     elif not is_cacheable:
         lacks_ipv6 = qtype == dns.AAAA and rcode == dns.NOERROR and not authority  # otherwise it is a referral
         lifetime = min(lifetime, NO_IPV6_LIFETIME) if lacks_ipv6 else 0
-    return UpstreamAnswer(bytes(patched[:last]), tuple(ttl_offsets), lifetime)
+    spans = () if qtype == dns.ANY else round_robin.address_spans(message, requested)
+    return UpstreamAnswer(bytes(patched[:last]), tuple(ttl_offsets), lifetime, spans)
+
+
+@dataclass(slots=True)
+class _CachedAnswer:
+    answer: UpstreamAnswer
+    stored_at: float
+    order: round_robin.AddressOrder
+
+    def has_expired(self, now: float) -> bool:
+        return int(now - self.stored_at) >= self.answer.lifetime
 
 
 class Cache:
-    """A least-recently-used cache, limited in entries and in bytes."""
+    """A least-recently-used cache, limited in entries and in bytes.
+
+    An answer with several addresses is used only once the server has shown whether it varies their order.
+    """
 
     def __init__(self, entries: int = MAX_ENTRIES, size: int = MAX_SIZE) -> None:
         self._max_entries, self._max_size = entries, size
-        self._entries: dict[Hashable, tuple[float, UpstreamAnswer]] = {}
+        self._entries: dict[Hashable, _CachedAnswer] = {}
         self._size = 0
 
     def get(self, key: Hashable, now: float) -> tuple[UpstreamAnswer, int] | None:
-        """Return the cached answer and its age in whole seconds, or None if it is missing or has expired."""
-        if (entry := self._entries.pop(key, None)) is None:
+        """Return the cached answer and its age in whole seconds, or None if the server must be asked."""
+        if (entry := self._usable(key, now)) is None:
             return None
-        stored_at, answer = entry
-        age = int(now - stored_at)
-        if age >= answer.lifetime:
-            self._size -= len(answer.message)
-            return None
-        self._entries[key] = entry  # move it to the end, as the most recently used
-        return answer, age
+        if entry.order.varies:
+            entry.answer = entry.answer.rotated()
+        return entry.answer, int(now - entry.stored_at)
 
     def unchanged_until(self, key: Hashable, now: float) -> float:
-        """Return the time until which `get` gives the same answer and age as now, or 0 if it has none."""
-        if (cached := self.get(key, now)) is None or (stored_at := self._entries[key][0]) > now:
+        """Return the time until which `get` gives the same records and age as now, or 0 if it has none."""
+        if (entry := self._usable(key, now)) is None or entry.stored_at > now:
             return 0.0
-        return stored_at + cached[1] + 1
+        return entry.stored_at + int(now - entry.stored_at) + 1
+
+    def _usable(self, key: Hashable, now: float) -> _CachedAnswer | None:
+        if (entry := self._entries.pop(key, None)) is None:
+            return None
+        self._entries[key] = entry  # move it to the end, as the most recently used
+        if entry.answer.address_spans:  # it stays after it has expired, to be compared with the next answer
+            return entry if entry.order.is_known and not entry.has_expired(now) else None
+        if entry.has_expired(now):
+            self._drop(key)
+            return None
+        return entry
 
     def put(self, key: Hashable, answer: UpstreamAnswer, now: float) -> None:
         """Store an answer that has just arrived, unless it is uncacheable or too large."""
+        order = round_robin.AddressOrder()
+        if answer.address_spans and (old := self._entries.get(key)) is not None:
+            order = old.order.after(old.answer.addresses, answer.addresses, has_expired=old.has_expired(now))
         self._drop(key)
         if not 0 < len(answer.message) <= self._max_size // 16 or answer.lifetime <= 0:
             return
-        self._entries[key] = now, answer
+        self._entries[key] = _CachedAnswer(answer, now, order)
         self._size += len(answer.message)
         while len(self._entries) > self._max_entries or self._size > self._max_size:
             self._drop(next(iter(self._entries)))
@@ -148,5 +185,4 @@ class Cache:
 
     def _drop(self, key: Hashable) -> None:
         if key in self._entries:
-            _, answer = self._entries.pop(key)
-            self._size -= len(answer.message)
+            self._size -= len(self._entries.pop(key).answer.message)

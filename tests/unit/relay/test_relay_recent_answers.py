@@ -224,6 +224,14 @@ def confined(scene):
     return program
 
 
+def test_a_programs_reused_answers_keep_the_rotation_of_the_hosts_cache(scene, confined):
+    orders = (["10.1.0.1", "10.1.0.2"], ["10.1.0.2", "10.1.0.1"])
+    scene.answer = lambda message: answer(message, orders[scene.asked % 2])
+    assert [*Counter(scene.ask(confined) for _ in range(100)).values(), scene.asked] == [50, 50, SAMPLES]
+    for address in orders[0]:
+        assert list(scene.table.grants.at(confined.grantee, pack(address)).slots) == ["db.test"]
+
+
 def test_a_reused_answer_renews_its_grants(scene, confined):
     assert scene.is_reused(confined)
     scene.queries.forget(confined, is_last=True)  # as an eviction would

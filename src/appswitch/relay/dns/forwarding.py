@@ -75,7 +75,7 @@ class Forwarding:
                 return
             if asker.container is None:  # it gets exactly what the cache of the host's resolvers would give it
                 until = self._resolvers.unchanged_until(query.message, asker, asked_at)
-                needed = 1
+                needed = (samples_needed(answer) or 1) if until else 0  # that cache may rotate the addresses
             else:
                 until = asked_at + CONTAINER_LIFETIME
                 needed = self._samples_needed(asker.container, query.server, answer)

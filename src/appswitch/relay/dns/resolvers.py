@@ -75,7 +75,7 @@ class Resolvers:
             self._submit(forwarder, query, program.id, over_tcp, deliver)
 
     def unchanged_until(self, query: bytes, program: RelayProgram, now: float) -> float:
-        """Return until when a program outside containers gets the same answer from the host's cache as now, or 0."""
+        """Return until when a program outside containers gets the same records from the host's cache as now, or 0."""
         return 0.0 if program.by_gateway else self._host_forwarder.unchanged_until(query, now)
 
     def _submit(
