@@ -6,14 +6,19 @@ terminal, so debuggers and signals work as usual, and the manager sees it exit.
 
 from __future__ import annotations
 
+import os
 import shlex
+import socket
 import sys
 from collections.abc import Generator, Sequence
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from appswitch.control.errors import SwitchError
+from appswitch.linux.process import procfs
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.pytest_plugin import outside, report
 from appswitch.testing import entry
 from appswitch.testing.options import flags, with_name
@@ -43,8 +48,36 @@ def _will_distribute(config: pytest.Config) -> bool:
     return bool(options.get("numprocesses") or (options.get("tx") and is_distributed))
 
 
-def _run_flags(config: pytest.Config) -> list[str]:
-    return flags(with_name(outside.access(config).options()))
+def _run_flags(config: pytest.Config, more_ports: Sequence[str] = ()) -> list[str]:
+    access = outside.access(config)
+    return flags(with_name(access._replace(host_ports=(*access.host_ports, *more_ports)).options()))
+
+
+def _own_random_ports() -> list[str]:
+    """Return the ephemeral ports of this process's TCP servers, which no configuration can name in advance.
+
+    Plugins such as pytest-rerunfailures open one for the workers. They may call listen() later, in a thread.
+    """
+    ports = set()
+    for number in procfs.sockets(os.getpid()):
+        with suppress(OSError):  # another thread has closed it
+            ports.add(_server_port(number))
+    return [str(port) for port in sorted(ports) if port >= FIRST_EPHEMERAL_PORT]
+
+
+def _server_port(number: int) -> int:
+    """Return the port of the socket with this descriptor if it is an unconnected TCP socket, and otherwise 0."""
+    was_blocking = os.get_blocking(number)
+    with socket.socket(fileno=os.dup(number)) as sock:
+        os.set_blocking(number, was_blocking)  # a default timeout has just changed that
+        if sock.getsockopt(socket.SOL_SOCKET, socket.SO_PROTOCOL) != socket.IPPROTO_TCP:
+            return 0
+        if sock.family not in (socket.AF_INET, socket.AF_INET6):
+            return 0
+        with suppress(OSError):
+            sock.getpeername()
+            return 0
+        return int(sock.getsockname()[1])
 
 
 def register_hooks(config: pytest.Config) -> None:
@@ -61,6 +94,7 @@ class WorkerLauncher:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._is_starting_worker = False
+        self._own_ports: list[str] = []
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_xdist_setupnodes(self, specs: Sequence[Any]) -> None:
@@ -69,12 +103,17 @@ class WorkerLauncher:
                 "--appswitch cannot give each worker a network, because pytest already runs in one: give -n on the "
                 "command line or in addopts of the outermost pytest"
             )
-        launcher = [sys.executable, "-P", "-m", entry.__name__, *_run_flags(self._config), "--"]
+        self._own_ports = _own_random_ports()
+        launcher = [sys.executable, "-P", "-m", entry.__name__, *_run_flags(self._config, self._own_ports), "--"]
         for spec in specs:
             if not spec.popen or spec.via:
                 raise pytest.UsageError(f"--appswitch works only with workers on this machine, not with --tx {spec}")
             spec.python = f"{shlex.join(launcher)} {spec.python or shlex.quote(sys.executable)}"
         self._is_starting_worker = True
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_configure_node(self, node: Any) -> None:
+        node.workerinput[outside.MAIN_PORTS_KEY] = self._own_ports
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_sessionstart(self) -> Generator[None, Any, None]:

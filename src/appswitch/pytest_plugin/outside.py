@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import mmap
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
@@ -13,6 +15,9 @@ from appswitch.launch import allow_list_file
 from appswitch.model.options import allow_list, host_ports
 from appswitch.testing.manager_client import ENCLOSING_DIRECTORY, ManagerClient
 from appswitch.testing.options import DEFAULT_NAME, RunOptions
+
+#: The key in a worker's `workerinput` for the ports at which it may reach xdist's main process.
+MAIN_PORTS_KEY = "appswitch_main_ports"
 
 _MARKER_USAGE = '@pytest.mark.appswitch takes only allow=["example.com:443"] and host_ports=[5432]'
 
@@ -30,6 +35,9 @@ class OutsideAccess(NamedTuple):
         allowed = [*self.allow, *(f"host port {port}" for port in self.host_ports)]
         return f"private network, outside access: {', '.join(allowed) or 'none'}"
 
+    def digest(self) -> bytes:
+        return hashlib.sha256(repr(self).encode()).digest()
+
     def check(self) -> None:
         """Raise ValueError if an entry or a port is invalid."""
         allow_list_file.expand(self.allow or [allow_list.NONE])
@@ -44,6 +52,7 @@ def is_inside() -> bool:
 def access(config: pytest.Config, item: pytest.Item | None = None) -> OutsideAccess:
     """Return what all tests may reach, and what the markers of `item` add. Raises UsageError if that is invalid."""
     allow, ports = list(config.getini("appswitch_allow")), list(config.getini("appswitch_host_ports"))
+    ports += getattr(config, "workerinput", {}).get(MAIN_PORTS_KEY, ())
     markers = list(item.iter_markers("appswitch")) if item is not None else []
     for marker in markers:
         if marker.args or marker.kwargs.keys() - {"allow", "host_ports"}:
@@ -76,19 +85,22 @@ class MarkerEnforcer:
     def __init__(self, config: pytest.Config) -> None:
         assert ENCLOSING_DIRECTORY is not None
         self._manager = ManagerClient(ENCLOSING_DIRECTORY)
-        self._current: OutsideAccess | None = access(config)
+        digest = access(config).digest()
+        # This is shared memory, because plugins such as pytest-forked set a test up in a child process.
+        self._enforced = mmap.mmap(-1, len(digest))
+        self._enforced[:] = digest
         self._program = 0
 
     @pytest.hookimpl(tryfirst=True)  # before any fixture
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
         try:
-            if (wanted := access(item.config, item)) != self._current:
+            if (wanted := access(item.config, item)).digest() != self._enforced[:]:
                 self._enforce(wanted)
         except (pytest.UsageError, SwitchError) as error:
             raise pytest.fail.Exception(str(error), pytrace=False) from None
 
     def _enforce(self, wanted: OutsideAccess) -> None:
-        self._current = None  # if this fails, the next test tries again
+        self._enforced[:] = bytes(len(self._enforced))  # if this fails, the next test tries again
         if not self._program:  # the tests' process was the first program
             rows = self._manager.request(ListPrograms())
             self._program = min(row["id"] for row in rows if row["name"] == DEFAULT_NAME)
@@ -96,4 +108,4 @@ class MarkerEnforcer:
         self._manager.request(
             SetOutsideAccess(target=str(self._program), entries=[entries], host_ports=wanted.host_ports)
         )
-        self._current = wanted
+        self._enforced[:] = wanted.digest()

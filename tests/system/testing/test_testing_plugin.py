@@ -82,6 +82,14 @@ def test_each_worker_has_a_closed_network_and_reports_explain_failures(project: 
     assert re.search(r"AppSwitch output of db -+\ngw1 is listening", output)
 
 
+def test_other_plugins_may_serve_the_workers_and_fork(project: Project) -> None:
+    shutil.copy(SOURCES / "other_plugins.py", project.path / "conftest.py")
+    shutil.copy(SOURCES / "inner_plugins_suite.py", project.path / "test_inner.py")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        project.environment["MARKER_PORT"] = str(server.getsockname()[1])
+        assert " 2 passed in " in project.run("-p", "xdist", "-n", "1", "--appswitch", status=0)
+
+
 def test_applications_are_in_the_closed_network_too(project: Project) -> None:
     shutil.copy(SOURCES / "inner_app_suite.py", project.path / "test_inner.py")
     shutil.copy(SOURCES / "echo_server.py", project.path)
