@@ -26,7 +26,14 @@ from appswitch.testing.options import flags, with_name
 
 def restart_if_needed(config: pytest.Config) -> None:
     """Execute pytest's command line again under a switch, unless it is there or only distributes the tests."""
-    if outside.is_inside() or _will_distribute(config):
+    if outside.is_inside():
+        return
+    if "pydevd" in sys.modules:  # the debugger of VS Code and PyCharm
+        raise pytest.UsageError(
+            "--appswitch must start Python again, which an editor's debugger cannot follow: use --pdb or breakpoint() "
+            "instead, or debug without --appswitch"
+        )
+    if _will_distribute(config):
         return
     if list(config.invocation_params.args) != sys.argv[1:]:
         raise pytest.UsageError(

@@ -29,6 +29,9 @@ from appswitch.linux import libc
 DIRECTORY_VARIABLE = "PYTEST_APPSWITCH"
 #: Its value, if any. It is read at the start, because tests may clear the environment.
 ENCLOSING_DIRECTORY = os.environ.get(DIRECTORY_VARIABLE)
+#: Debuggers such as debugpy add themselves to each Python that is started directly. With their threads, the switch
+#: could not create its user namespace.
+_THROUGH_SHELL = ("/bin/sh", "-c", 'exec "$@"', "sh")
 
 
 class ManagerClient:
@@ -75,8 +78,9 @@ class ManagerClient:
 def start_manager(up_options: Sequence[str]) -> ManagerClient:
     """Start a manager with its switch. Both end when this process does. Raises SwitchError."""
     with libc.closing_fd(os.pidfd_open(os.getpid())) as owner:
+        reaper = [sys.executable, "-P", "-m", "appswitch.testing.reaper", str(os.getpid()), str(owner), *up_options]
         started = subprocess.run(
-            [sys.executable, "-P", "-m", "appswitch.testing.reaper", str(os.getpid()), str(owner), *up_options],
+            [*_THROUGH_SHELL, *reaper],
             stdin=subprocess.DEVNULL,
             capture_output=True,
             pass_fds=[owner],

@@ -153,6 +153,13 @@ def test_a_run_that_cannot_be_isolated_is_refused(
     assert "Traceback" not in output
 
 
+def test_under_an_editors_debugger_only_the_fixture_works(project: Project) -> None:
+    shutil.copy(SOURCES / "debugger.py", project.path / "pydevd.py")
+    (project.path / "test_it.py").write_text("def test_it(appswitch): pass\n")
+    assert "use --pdb" in project.run("-p", "pydevd", "--appswitch", status=pytest.ExitCode.USAGE_ERROR)
+    assert " 1 passed in " in project.run("-p", "pydevd", status=0)
+
+
 def test_a_script_that_calls_pytest_is_not_run_twice(project: Project) -> None:
     script = "import appswitch, pytest; raise SystemExit(pytest.main(['-p', 'appswitch', '--appswitch']))"
     program = project.execute([sys.executable, "-c", script])
