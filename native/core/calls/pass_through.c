@@ -64,12 +64,21 @@ static bool may_lack_route(const struct call *call)
     return !has_route;
 }
 
+/* Return whether the call may forbid fragments, which trap/calls/dont_fragment.py reports to the relay. */
+static bool sets_fragment_option(const struct call *call)
+{
+    int level = INT_ARGUMENT(call, 1), name = INT_ARGUMENT(call, 2);
+    return call->raw.data.nr == SYS_setsockopt &&
+           ((level == IPPROTO_IP && name == IP_MTU_DISCOVER) ||
+            (level == IPPROTO_IPV6 && (name == IPV6_MTU_DISCOVER || name == IPV6_DONTFRAG)));
+}
+
 /* Let the call continue if it needs no handling. `sock` is our copy of its socket. */
 bool pass_socket(const struct call *call, int sock)
 {
     if (!(kind_of(sock) & passing_kinds(call->raw.data.nr)) || !is_own_socket(call->program, sock))
         return false;
-    if (call->raw.data.nr == SYS_connect && may_lack_route(call))
+    if (sets_fragment_option(call) || (call->raw.data.nr == SYS_connect && may_lack_route(call)))
         return false;
     call_continue(call);
     return true;

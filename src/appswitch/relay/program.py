@@ -19,12 +19,19 @@ from typing import NamedTuple, TypeVar
 
 from appswitch.channel import messages
 from appswitch.launch.namespace_setup import DEVICE
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.firewall.udp_diversion import UdpDiversion
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.network import device, ethernet
 from appswitch.linux.network.vnet import FINISHED, Unfinished
 from appswitch.linux.process import credentials
-from appswitch.linux.sockets.sockopt import SO_COOKIE, SO_NETNS_COOKIE
+from appswitch.linux.sockets.sockopt import (
+    IP_MTU_DISCOVER,
+    IPV6_DONTFRAG,
+    IPV6_MTU_DISCOVER,
+    SO_COOKIE,
+    SO_NETNS_COOKIE,
+)
 from appswitch.linux.sockets.udp_diag import UdpDiag
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, OWN_LINK, is_loopback, is_v4
 from appswitch.model.containers.container import Attachment, grantee
@@ -38,6 +45,7 @@ from appswitch.relay.packets.packets import FourTuple, Packet, Reason, packed, t
 
 _T = TypeVar("_T")
 _UDP_HEADER_SIZE = 8
+_MAX_DONT_FRAGMENT = 4096
 
 
 class Socket(NamedTuple):
@@ -86,6 +94,8 @@ class RelayProgram:
         self.max_segment = batches.MAX_JOINED_SIZE if device.has_vnet_header(self.kind) else 0
         #: The kernel's ids of the UDP sockets that it bound to an explicit port.
         self.explicit_cookies: set[int] = set()
+        #: The options that forbid fragments on its latest UDP sockets, as the socket's id and the option's number.
+        self.dont_fragment = BoundedDict[tuple[int, int], bool](_MAX_DONT_FRAGMENT)
         #: Whether its health check is failing.
         self.failing = False
         #: The last iteration of the event loop in which it sent packets.
@@ -231,6 +241,14 @@ class RelayProgram:
         """Send the program an ICMP error about a datagram that the relay has already forwarded."""
         if (packet := packets.datagram_packet(sent, payload)) is not None:
             self.refuse(packet, reason)
+
+    def forbids_fragments(self, sent: FourTuple) -> bool:
+        """Return whether the socket that sends such datagrams is known to forbid fragments."""
+        if not self.dont_fragment or self.diag is None:
+            return False
+        cookie = self.diag.receiver_cookie(*sent.reversed())
+        options = (IP_MTU_DISCOVER,) if len(sent.source) == 4 else (IPV6_MTU_DISCOVER, IPV6_DONTFRAG)
+        return any((cookie, option) in self.dont_fragment for option in options)
 
     def may_send_from(self, address: bytes) -> bool:
         """Return whether the program may use the packed `address` as a source.

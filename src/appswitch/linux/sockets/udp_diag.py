@@ -23,6 +23,7 @@ _DESTROY_GROUPS = (2, 4)  # SKNLGRP_INET_UDP_DESTROY, SKNLGRP_INET6_UDP_DESTROY
 _REQUEST_HEADER = struct.Struct("=BBBBI")  # inet_diag_req_v2: family, protocol, extensions, padding, states
 _LOOKUP = struct.Struct("=BBxxIHH16s16sI8s")  # the same with a socket's ports, addresses, interface and cookie
 _KIND_AND_SEQUENCE = struct.Struct("=4xH2xI")  # of nlmsghdr
+_HEADER_SIZE = 16  # of nlmsghdr
 _INTERFACE, _LOOPBACK = struct.Struct("=I"), 1
 _ANY_COOKIE = b"\xff" * 8
 # Offsets in struct inet_diag_msg. Its second byte is the socket's state.
@@ -55,6 +56,17 @@ class UdpDiag:
 
     def has_receiver(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
         """Return whether a socket would receive a datagram with these packed addresses. Nothing is sent to it."""
+        return self._look_up(source, source_port, destination, port) is not None
+
+    def receiver_cookie(self, source: bytes, source_port: int, destination: bytes, port: int) -> int:
+        """Return the cookie of the socket that would receive such a datagram, or 0 if none is known."""
+        if not (reply := self._look_up(source, source_port, destination, port)):
+            return 0
+        low, high = struct.unpack_from("=II", reply, _HEADER_SIZE + _COOKIE_OFFSET)
+        return int(low | high << 32)
+
+    def _look_up(self, source: bytes, source_port: int, destination: bytes, port: int) -> bytes | None:
+        """Return the kernel's message about the receiving socket, None if there is none, or b"" if it was lost."""
         family = socket.AF_INET if len(source) == 4 else socket.AF_INET6
         socket_id = socket.htons(source_port), socket.htons(port), source, destination, self._interfaces.get(port, 0)
         request = _LOOKUP.pack(family, socket.IPPROTO_UDP, _ALL_STATES, *socket_id, _ANY_COOKIE)
@@ -64,9 +76,9 @@ class UdpDiag:
             while (data := self._receive(400)) is not None:
                 kind, sequence = _KIND_AND_SEQUENCE.unpack_from(data) if data else (0, 0)
                 if sequence == self._sequence:
-                    return bool(kind != frames.ERROR)
+                    return None if kind == frames.ERROR else data
                 self.on_destroyed()
-        return True  # delivering the datagram will show
+        return b""  # delivering the datagram will show
 
     def bound(self) -> list[UdpSocket]:
         """Return all bound UDP sockets, of both families."""

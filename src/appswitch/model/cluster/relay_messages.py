@@ -56,6 +56,15 @@ class ContainerBound(NamedTuple):
     number: bytes
 
 
+class DontFragment(NamedTuple):
+    """Reports whether a UDP socket's `option`, such as IP_MTU_DISCOVER, forbids fragments from now on."""
+
+    program: int
+    cookie: int
+    option: int
+    is_set: bool
+
+
 class RelayAnswer(NamedTuple):
     """The relay's answer to the query with this `number`."""
 
@@ -63,13 +72,14 @@ class RelayAnswer(NamedTuple):
     yes: bool
 
 
-Message = WhoListens | WhoLacks | Bound | ContainerBound | RelayAnswer
+Message = WhoListens | WhoLacks | Bound | ContainerBound | DontFragment | RelayAnswer
 
 _FORMATS: dict[type[Message], tuple[bytes, struct.Struct]] = {
     WhoListens: (b"L", struct.Struct(f"!16sH{ID_SIZE}s16s")),
     WhoLacks: (b"K", struct.Struct(f"!16sHQ{ID_SIZE}s")),
     Bound: (b"B", struct.Struct("!QQ")),
     ContainerBound: (b"O", struct.Struct(f"!QQ16sH?{ID_SIZE}s")),
+    DontFragment: (b"F", struct.Struct("!QQB?")),
     RelayAnswer: (b"A", struct.Struct(f"!{ID_SIZE}s?")),
 }
 #: The receive size. It exceeds every message, so that a longer datagram is not truncated to a valid one.

@@ -62,6 +62,8 @@ class EgressConversations:
             if error.errno in (errno.EMFILE, errno.ENFILE):
                 log.error("out of file descriptors (%s): datagrams do not leave until some are closed", error.strerror)
             return None
+        if program.forbids_fragments(sent):
+            egress_socket.forbid_fragments(True)
         host = packets.text(to or sent.destination)
         peer = OutsidePeer(egress_socket, (host, sent.port))
         hop = self._flows.add_hop(flow, program.id, key, peer, sent.reversed())
@@ -75,8 +77,25 @@ class EgressConversations:
             return
         egress_socket, address = hop.to
         self._stats.add("datagrams", len(payloads))
-        if code := self._egress_sockets.send(egress_socket, address, payloads, traffic_class, now):
+        code = self._egress_sockets.send(egress_socket, address, payloads, traffic_class, now)
+        if code == errno.EMSGSIZE and not self._refuse_too_long(egress_socket, hop):
+            egress_socket.forbid_fragments(False)
+            code = self._egress_sockets.send(egress_socket, address, payloads, traffic_class, now)
+        if code:
             self._report_error(egress_socket.program, hop, code)
+
+    def _refuse_too_long(self, egress_socket: EgressSocket, hop: Hop) -> bool:
+        """Tell the program the path's MTU, as a router would. Return False if its socket allows fragments.
+
+        The socket is checked again, because its option may have changed, or another socket may have its port by now.
+        """
+        assert hop.rewrite is not None
+        program, sent = egress_socket.program, hop.rewrite.reversed()
+        if not program.forbids_fragments(sent):
+            return False
+        if egress_socket.reported_mtu:
+            program.write(packets.too_big(sent, egress_socket.reported_mtu))
+        return True
 
     def _on_receive(self, egress_socket: EgressSocket, address: Address, data: bytes, segment: int) -> None:
         """Deliver a datagram from outside to the program, or a batch of datagrams of `segment` bytes."""

@@ -26,8 +26,7 @@ from typing import Any
 
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import credentials
-from appswitch.linux.sockets import udp_offload
-from appswitch.linux.sockets.sockopt import IP_RECVERR, IPV6_RECVERR
+from appswitch.linux.sockets import sockopt, udp_offload
 from appswitch.relay.packets import batches
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
@@ -47,8 +46,8 @@ _REPORTED_ERRNOS = (
     errno.EPERM,
     errno.EMSGSIZE,
 )
-#: The start of struct sock_extended_err, from IP_RECVERR and IPV6_RECVERR: errno, origin, ICMP type and code.
-_EXTENDED_ERROR = struct.Struct("=IBBB")
+#: The start of struct sock_extended_err, from IP_RECVERR and IPV6_RECVERR: errno, origin, ICMP type and code, and MTU.
+_EXTENDED_ERROR = struct.Struct("=IBBBxI")
 #: By origin (ICMP, ICMPv6): the "unreachable" type, and its soft codes, which a connected socket ignores too.
 _ICMP_UNREACHABLE = {2: (3, (0, 1, 4, 5, 11, 12)), 3: (1, (0, 2, 3))}
 
@@ -74,6 +73,16 @@ class EgressSocket:
     received: int = 0  # datagrams from its peers
     #: Datagrams of this size or more are sent one by one, because a route has refused a batch of them.
     refused_size: int = udp_offload.MAX_BATCH_BYTES
+    #: The MTU in the last error about a datagram that was too long, or 0.
+    reported_mtu: int = 0
+
+    def forbid_fragments(self, is_forbidden: bool) -> None:
+        """Choose whether a datagram above its path's MTU fails with EMSGSIZE, or leaves in fragments."""
+        mode = sockopt.PMTUDISC_DO if is_forbidden else sockopt.PMTUDISC_WANT
+        if self.sock.family == socket.AF_INET:
+            self.sock.setsockopt(socket.IPPROTO_IP, sockopt.IP_MTU_DISCOVER, mode)
+        else:
+            self.sock.setsockopt(socket.IPPROTO_IPV6, sockopt.IPV6_MTU_DISCOVER, mode)
 
 
 @dataclass(eq=False)
@@ -233,7 +242,9 @@ class EgressSockets:
             except (OSError, ValueError):  # the queue is empty, or the socket was closed meanwhile
                 return
             for _, _, data in ancillary:
-                code, origin, icmp_type, icmp_code = _EXTENDED_ERROR.unpack_from(data)
+                code, origin, icmp_type, icmp_code, mtu = _EXTENDED_ERROR.unpack_from(data)
+                if code == errno.EMSGSIZE:
+                    egress.reported_mtu = mtu
                 unreachable, soft_codes = _ICMP_UNREACHABLE.get(origin, (-1, ()))
                 if icmp_type == unreachable and icmp_code not in soft_codes:
                     self._on_unreachable(egress, address[:2], code)
@@ -266,10 +277,10 @@ def _new_socket(v4: bool, uid: int | None) -> _socket.socket:
     sock = credentials.create_as(uid, partial(_socket.socket, family, _SOCKET_TYPE))
     try:
         if v4:
-            sock.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
+            sock.setsockopt(socket.IPPROTO_IP, sockopt.IP_RECVERR, 1)
         else:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            sock.setsockopt(socket.IPPROTO_IPV6, IPV6_RECVERR, 1)
+            sock.setsockopt(socket.IPPROTO_IPV6, sockopt.IPV6_RECVERR, 1)
     except BaseException:
         sock.close()
         raise

@@ -283,6 +283,13 @@ def unreachable(packet: Packet, reason: Reason) -> bytes | None:
     return _unreachable(packet, *reason.value) if _may_be_refused(packet) else None
 
 
+def too_big(sent: FourTuple, mtu: int) -> bytes:
+    """Build the ICMP error with which a router reports its MTU to a datagram's sender (RFC 1191; RFC 4443, 3.2)."""
+    packet = datagram_packet(sent)
+    assert packet is not None
+    return _icmp_error(packet, (3, 4), (2, 0), mtu)
+
+
 def refusal(packet: Packet) -> bytes | None:
     """Build the packet that tells the sender that `packet` is not forwarded. Return None if none may be sent.
 
@@ -320,11 +327,16 @@ def _is_unicast(address: bytes) -> bool:
 
 def _unreachable(packet: Packet, code4: int, code6: int) -> bytes:
     """Build a "destination unreachable" error that quotes the packet, with the ICMP or the ICMPv6 code."""
+    return _icmp_error(packet, (3, code4), (1, code6))
+
+
+def _icmp_error(packet: Packet, kind4: tuple[int, int], kind6: tuple[int, int], mtu: int = 0) -> bytes:
+    """Build an error that quotes the packet, with the type and code of ICMP or of ICMPv6."""
     if len(packet.source) == 4:
-        protocol, body = ICMP, struct.pack("!BBHI", 3, code4, 0, 0) + packet.raw[: _MAX_ERROR_V4 - 28]
+        protocol, body = ICMP, struct.pack("!BBHI", *kind4, 0, mtu) + packet.raw[: _MAX_ERROR_V4 - 28]
         checksum = internet_sum(body)
     else:
-        protocol, body = ICMPV6, struct.pack("!BBHI", 1, code6, 0, 0) + packet.raw[: _MAX_ERROR_V6 - 48]
+        protocol, body = ICMPV6, struct.pack("!BBHI", *kind6, 0, mtu) + packet.raw[: _MAX_ERROR_V6 - 48]
         checksum = internet_sum(_pseudo_header(packet.destination, packet.source, ICMPV6, len(body)) + body)
     return _ip(packet.destination, packet.source, protocol, body[:2] + checksum.to_bytes(2, "big") + body[4:])
 

@@ -21,7 +21,14 @@ from functools import partial
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.sockets.udp_diag import UdpSocket
 from appswitch.model.cluster import relay_messages
-from appswitch.model.cluster.relay_messages import Bound, ContainerBound, RelayAnswer, WhoLacks, WhoListens
+from appswitch.model.cluster.relay_messages import (
+    Bound,
+    ContainerBound,
+    DontFragment,
+    RelayAnswer,
+    WhoLacks,
+    WhoListens,
+)
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.other_hosts.peer_relays import PeerRelays
 from appswitch.relay.packets.packets import table_form
@@ -100,7 +107,7 @@ class BoundPorts:
             self._scan(program)
 
     def catch_up(self, program: RelayProgram) -> None:
-        """Process the program's latest bind(2) now, without waiting for its scheduled scan."""
+        """Process the program's latest bind(2) and socket options now, without waiting for its scheduled scan."""
         self._on_message(0)
         if program in self._scan_timers:
             self._scan(program)
@@ -126,6 +133,11 @@ class BoundPorts:
                     self._on_query(question, partial(self._answer, worker))
                 case Bound() as bound if (program := self._tracked_for(bound.program)) is not None:
                     self._note_bind(program, bound)
+                case DontFragment() as change if (program := self._tracked_for(change.program)) is not None:
+                    if change.is_set:
+                        program.dont_fragment[change.cookie, change.option] = True
+                    else:
+                        program.dont_fragment.pop((change.cookie, change.option), False)
                 case ContainerBound() as request:
                     if (program := self._tracked_for(request.program)) is not None:
                         self._note_bind(program, request)

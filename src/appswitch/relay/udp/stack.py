@@ -258,6 +258,8 @@ class UdpStack:
         return DatagramFaults(self._table, self._routes.names, self.flows, self._recorder, self._stats)
 
     def _begin_direct(self, program: RelayProgram, packet: Packet, now: float, to: bytes) -> Hop | None:
+        if program.dont_fragment:
+            self._bound_ports.catch_up(program)
         return self.extension.begin_outside(program, packet, now, to) or self._egress.begin(program, packet, now, to)
 
     def _on_flow_dropped(self, flow: UdpFlow) -> None:

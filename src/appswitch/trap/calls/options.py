@@ -21,7 +21,7 @@ from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff
 from appswitch.table.connections.ends import HIDDEN_REUSE, HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
 from appswitch.trap.addresses.link_local import encode_name
-from appswitch.trap.calls import restarts
+from appswitch.trap.calls import dont_fragment, restarts
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.linger import set_linger
 from appswitch.trap.calls.listen import MIN_TIMEOUT
@@ -77,6 +77,8 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
         set_linger(worker, program, call)
         return
     if (emulated := _emulated_socket(worker, program, call, level, name)) is None:
+        if (level, name) in dont_fragment.OPTIONS:
+            dont_fragment.report(worker, program, call)
         program.proceed(call)
         return
     family, listening, options, cookie = emulated

@@ -17,6 +17,7 @@ from appswitch.model.cluster.relay_messages import (
     ID_SIZE,
     Bound,
     ContainerBound,
+    DontFragment,
     Message,
     RelayAnswer,
     WhoLacks,
@@ -49,6 +50,10 @@ class RelayClient:
     def udp_bound(self, program: int, cookie: int) -> None:
         """Ask the relay to rescan the program's UDP sockets."""
         self._send(Bound(program, cookie))
+
+    def dont_fragment(self, program: int, cookie: int, option: int, is_set: bool) -> None:
+        """Tell the relay whether an option of a UDP socket forbids fragments."""
+        self._send(DontFragment(program, cookie, option, is_set))
 
     def open_port(
         self, program: int, cookie: int, name: tuple[bytes, int], dual: bool, on_answer: AnswerCallback
