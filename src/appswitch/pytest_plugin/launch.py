@@ -18,7 +18,7 @@ import pytest
 
 from appswitch.control.errors import SwitchError
 from appswitch.linux.process import procfs
-from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT, SO_PROTOCOL
 from appswitch.pytest_plugin import outside, report
 from appswitch.testing import entry
 from appswitch.testing.options import flags, with_name
@@ -77,7 +77,7 @@ def _server_port(number: int) -> int:
     was_blocking = os.get_blocking(number)
     with socket.socket(fileno=os.dup(number)) as sock:
         os.set_blocking(number, was_blocking)  # a default timeout has just changed that
-        if sock.getsockopt(socket.SOL_SOCKET, socket.SO_PROTOCOL) != socket.IPPROTO_TCP:
+        if sock.getsockopt(socket.SOL_SOCKET, SO_PROTOCOL) != socket.IPPROTO_TCP:
             return 0
         if sock.family not in (socket.AF_INET, socket.AF_INET6):
             return 0
