@@ -105,7 +105,8 @@ class Decisions:
 
     def is_faulted(self, program: TrappedProgram, destination: bytes, port: int) -> bool:
         """Return whether an injected fault may apply to the connect that `decide` has just decided."""
-        return self._known[program.number, destination, port][0] == _FAULTED
+        entry = self._known.get((program.number, destination, port))  # the standby process decides without the cache
+        return entry is not None and entry[0] == _FAULTED
 
     @cached_property
     def fault_matcher(self) -> FaultMatcher:
