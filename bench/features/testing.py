@@ -1,7 +1,7 @@
 """Measures what the pytest plugin adds to a run and to each test: `python -m bench.features.testing`.
 
-Each figure is the median of the rounds. The exit code is 1 if the plugin adds more than 5 ms to a test. The last variant
-exceeds that, and is only reported: each of its tests changes the allow list, and waits until the manager, the
+Each figure is the median of the rounds. The exit code is 1 if the plugin adds more than 5 ms to a test. The last
+variant exceeds that, and is only reported: each of its tests changes the allow list, and waits until the manager, the
 supervisor, the worker and the relay have applied the change.
 """
 
