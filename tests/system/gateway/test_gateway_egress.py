@@ -18,6 +18,7 @@ from appswitch.model.policy.party import Party
 from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 from support.program import DEADLINE, wait_until
+from system.faults import injecting
 from system.gateway.edge import GATEWAY, OUTSIDE4, OUTSIDE6, SERVE
 
 G1, G2 = BOTH = "10.78.0.1", "10.78.0.2"
@@ -79,6 +80,18 @@ def test_a_program_keeps_one_gateway_and_programs_are_spread(edge, client, actor
     assert all(user_of(edge, actor_on, gateway) for gateway in BOTH)
     own, peer = client("story(call(FAR, 7))")
     assert (own[0], peer) == (client("gethostbyname('client')"), [OUTSIDE4, 7])
+
+
+def test_an_injected_fault_applies_before_the_gateway(edge, client):
+    client(injecting.ACTOR_CODE)
+    injecting.add(edge.a, OUTSIDE4, first=1)
+    assert client("[attempt(FAR, 7), attempt(FAR, 7)]") == [injecting.REFUSED, "ok"]
+    injecting.add(edge.a, OUTSIDE4, "hang")
+    client("sock, _ = begin_call(FAR, 7)")
+    injecting.await_hits(edge.a, 2)
+    assert client("is_silent(sock)")
+    assert injecting.clear(edge.a) == [1, 1]
+    assert client("finish(sock)") == "ok"
 
 
 def test_finished_connections_do_not_count_against_the_limit(edge, actor_on):

@@ -11,6 +11,7 @@ from appswitch.model import stand_ins
 from appswitch.model.address import pack
 from support.internet import RESOLVER, destinations
 from support.program import wait_until
+from system.faults import injecting
 from system.grants.world import CDN, EVIL, GIT4, GIT6, LISTED, OPEN, denials
 from system.proxy.network import PORT, PROXY4, URL, flows
 
@@ -40,6 +41,20 @@ def test_only_what_is_listed_goes_through_the_proxy(internet, proxy, client_with
     assert "the proxy carries only TCP" in denials(host, generator)[LISTED, 7]
     passed = [row for row in host.ask("flows")["flows"] if (row["client"], row["verdict"]) == (generator, "allowed")]
     assert {row["transport"] for row in passed} == {"proxy"}
+
+
+def test_an_injected_fault_applies_before_the_proxy(internet, proxy, client_with):
+    host = internet[0]
+    client = client_with(BY_PROXY, allow("*.far"), name="faulted")
+    for effect, result in (("refuse", "ECONNREFUSED"), ("dns-fail", "unknown")):
+        injecting.add(host, "a.far", effect, client="faulted")
+        assert client("[tunnel('a.far'), tunnel('b.far')]") == [result, "proxy"]
+        assert injecting.clear(host) == [1]
+        assert proxy.targets() == ["b.far:7"]
+    injecting.add(host, "a.far", "delay", client="faulted", delay=0.05)
+    assert client("tunnel('a.far')") == "proxy"
+    assert injecting.clear(host) == [1]
+    assert proxy.targets() == ["a.far:7"]
 
 
 def test_the_program_has_the_socket_to_the_proxy_itself(internet, proxy, client_with):
