@@ -29,17 +29,17 @@ class Bench:
         self.loop, self.closed = self.clock.timers, set[int]()
         kept = KeptSockets(self.loop, None)  # nothing is kept, so there is no supervisor
         self.outlets = EgressSockets(
-            self.loop, kept, self._heard, self._unreachable, lambda one: one.port not in self.closed, self._silent
+            self.loop, kept, self._receive, self._unreachable, lambda one: one.port not in self.closed, self._expire
         )
-        self.heard: list[tuple[Any, ...]] = []
+        self.events: list[tuple[Any, ...]] = []
 
-    def _heard(self, outlet: EgressSocket, address: tuple[str, int], data: bytes, segment: int) -> None:
-        self.heard.append((outlet.port, address, data, segment))
+    def _receive(self, egress: EgressSocket, address: tuple[str, int], data: bytes, segment: int) -> None:
+        self.events.append((egress.port, address, data, segment))
 
-    def _unreachable(self, outlet: EgressSocket, address: tuple[str, int], code: int) -> None:
-        self.heard.append((outlet.port, address, None, code))
+    def _unreachable(self, egress: EgressSocket, address: tuple[str, int], code: int) -> None:
+        self.events.append((egress.port, address, None, code))
 
-    def _silent(self, outlet: EgressSocket) -> None:
+    def _expire(self, outlet: EgressSocket) -> None:
         self.outlets.close(outlet)
 
     def open(self, port: int, uid: int = MYSELF.uid) -> EgressSocket:
@@ -93,11 +93,11 @@ def test_an_error_is_reported_for_the_address_that_caused_it(bench: Bench, serve
         assert bench.outlets.send(outlet, nobody, [b"lost"], 0, 0.0) == 0
         assert bench.outlets.send(outlet, server.getsockname(), [b"arrives"], 0, 0.0) == 0
         assert server.recv(10) == b"arrives"
-    assert set(bench.heard) == {(1, nobody, None, 111)}
+    assert set(bench.events) == {(1, nobody, None, 111)}
     assert bench.outlets.send(outlet, nobody, [b"lost"], 0, 0.0) == 0
-    before = len(bench.heard)
+    before = len(bench.events)
     bench.loop.turn(DEADLINE)
-    assert bench.heard[before:] == [(1, nobody, None, 111)]
+    assert bench.events[before:] == [(1, nobody, None, 111)]
 
 
 def test_idle_outlets_stay_while_the_program_keeps_its_socket(bench: Bench) -> None:
