@@ -46,7 +46,7 @@ Start      make demo                Install .venv/bin/appswitch, and try it with
            make demo-cluster        Run one application on three test hosts (root)
 Develop    make venv | core | bpf   Build .venv; add the tools and the core; add the BPF hooks
            make lint | docs         Check style, types and import layers; build the manual into build/site
-           make cli-reference | pictures | lock      Regenerate docs/cli.md, screenshots, pinned versions
+           make cli-reference | pictures | lock      Regenerate docs/reference/cli.md, screenshots, pinned versions
            make clean               Remove everything that was generated
 Test       make test                Run the quick tests (PYTEST_ARGS="-k nginx")
            make test-all            Run test, test-slow, test-no-core and test-extended (installs 2.5 GB)
@@ -203,7 +203,7 @@ test-compose: core
 	@folder="$(COMPOSE_DIR)" && folder="$${folder:-$$(tools/compose.sh build/compose)}" && \
 	  COMPOSE_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/external/compose/check_setups.py $(PYTEST_ARGS)
 
-# The jobs of docs/systemd.md under conda-forge's Nomad, or the one in NOMAD_DIR (as root).
+# The jobs of docs/guides/systemd.md under conda-forge's Nomad, or the one in NOMAD_DIR (as root).
 test-nomad: core
 	@tools/debian-packages.sh docker.io containernetworking-plugins busybox-static curl iproute2 iptables gcc libc6-dev >/dev/null
 	@folder="$(NOMAD_DIR)" && folder="$${folder:-$$(tools/nomad.sh build/nomad)}" && \
@@ -277,26 +277,26 @@ docs: $(INSTALLED)-docs
 	@$(VENV_PYTHON) -m mkdocs build --strict
 	@echo "To read it: $(VENV_PYTHON) -m mkdocs serve"
 
-# Write docs/cli.md from the commands' help.
+# Write docs/reference/cli.md from the commands' help.
 cli-reference: venv
 	@$(VENV_PYTHON) tools/cli_reference.py
 
-# Take the screenshots of docs/observing.md#the-map with the browser tests.
+# Take the screenshots of docs/guides/observing.md#the-map with the browser tests.
 pictures: dev
 	@tools/debian-packages.sh chromium chromium-driver git iproute2 nodejs npm postgresql >/dev/null
-	@PICTURES=docs $(VENV_PYTHON) -m pytest -q -s tests/system/api/test_ui_browser.py tests/system/app/test_app_example.py
+	@PICTURES=docs/images $(VENV_PYTHON) -m pytest -q -s tests/system/api/test_ui_browser.py tests/system/app/test_app_example.py
 
-# CPython's own network tests, natively and under the switch; writes a section of docs/suites.md.
+# CPython's own network tests, natively and under the switch; writes a section of docs/results/suites.md.
 suites: dev
 	@left_out="$$(tools/debian-packages.sh python3.11 libpython3.11-testsuite)" && test -z "$$left_out"
 	@PYTHONPATH=tools:tests $(VENV_PYTHON) -m suites $(SUITES_ARGS)
 
-# The network tests of libuv, Node and Twisted under each generator (as root); writes a section of docs/suites.md.
+# The network tests of libuv, Node and Twisted under each generator (as root); writes a section of docs/results/suites.md.
 suites-projects: bpf
 	@left_out="$$(tools/debian-packages.sh cmake iproute2 nodejs xz-utils)" && test -z "$$left_out"
 	@PYTHONPATH=tools:tests $(VENV_PYTHON) -m suites.projects $(SUITES_ARGS)
 
-# About forty programs, natively and over every transport; writes docs/compatibility.md (COMPAT_ARGS="nginx"; as root).
+# About forty programs, natively and over every transport; writes docs/results/compatibility.md (COMPAT_ARGS="nginx"; as root).
 compat: dev
 	@tools/debian-packages.sh iproute2 python3 >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m external.compat $(COMPAT_ARGS)
@@ -330,60 +330,60 @@ bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 bench-all: bpf
 	@$(VENV_PYTHON) -m bench.all
 
-# Measure beside native loopback, a bridge, HAProxy, pasta and slirp4netns; writes docs/benchmarks.md.
+# Measure beside native loopback, a bridge, HAProxy, pasta and slirp4netns; writes docs/results/benchmarks.md.
 bench-host: core
 	@tools/debian-packages.sh nginx-light wrk redis-server redis-tools postgresql iproute2 gcc libc6-dev \
 	  haproxy passt slirp4netns >/dev/null
 	@$(VENV_PYTHON) bench/run.py $(BENCH_ARGS)
 
-# Measure gunicorn, PHP-FPM, Go, Node and more beside native and a bridge (as root); writes docs/workload-benchmarks.md.
+# Measure gunicorn, PHP-FPM, Go, Node and more beside native and a bridge (as root); writes docs/results/workload-benchmarks.md.
 # BENCH_ARGS="--only gunicorn,go --networks bridge,appswitch --rounds 3 --seconds 2" prints one comparison instead.
 bench-workloads: core
 	@tools/debian-packages.sh curl dnsmasq-base golang-go gunicorn iperf iproute2 nftables nginx-light nodejs php-fpm \
 	  php-redis python3-flask python3-redis python3-requests redis-server redis-tools wrk >/dev/null
 	@$(VENV_PYTHON) -m bench.workloads $(BENCH_ARGS)
 
-# Measure busy servers, and UDP and DNS to the outside, beside a bridge and pasta (as root); writes docs/busy-benchmarks.md.
+# Measure busy servers, and UDP and DNS to the outside, beside a bridge and pasta (as root); writes docs/results/busy-benchmarks.md.
 bench-busy: core
 	@tools/debian-packages.sh curl dnsmasq-base golang-go iproute2 nftables nginx-light passt python3 wrk >/dev/null
 	@$(VENV_PYTHON) -m bench.busy $(BENCH_ARGS)
 
-# Measure five hosts beside native TCP (as root); writes docs/cluster-benchmarks.md.
+# Measure five hosts beside native TCP (as root); writes docs/results/cluster-benchmarks.md.
 bench-cluster: core
 	@tools/debian-packages.sh iperf iproute2 nginx-light wrk redis-server redis-tools >/dev/null
 	@$(VENV_PYTHON) -m bench.multihost.cluster $(BENCH_ARGS)
 
-# Measure a secure cluster beside WireGuard and stunnel (as root); writes a section of docs/cluster-benchmarks.md.
+# Measure a secure cluster beside WireGuard and stunnel (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-secure: core
 	@tools/debian-packages.sh iperf3 iproute2 nftables nginx-light stunnel4 wireguard-go wireguard-tools wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.secure $(BENCH_ARGS)
 
-# Measure UDP beside native loopback and a bridge; writes docs/udp-benchmarks.md.
+# Measure UDP beside native loopback and a bridge; writes docs/results/udp-benchmarks.md.
 bench-udp: dev
 	@tools/debian-packages.sh sockperf iperf iproute2 gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) -m bench.features.udp $(BENCH_ARGS)
 
-# Measure Docker's bridge beside AppSwitch (as root); writes docs/container-benchmarks.md.
+# Measure Docker's bridge beside AppSwitch (as root); writes docs/results/container-benchmarks.md.
 bench-containers: dev
 	@tools/debian-packages.sh docker.io busybox-static iproute2 iperf nginx-light wrk redis-server redis-tools gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) tools/build_runtime.py
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.containers $(BENCH_ARGS)
 
-# Measure a Service beside kube-proxy (as root); writes docs/kubernetes-benchmarks.md.
+# Measure a Service beside kube-proxy (as root); writes docs/results/kubernetes-benchmarks.md.
 bench-kubernetes: kubernetes-lab
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.kubernetes $(BENCH_ARGS)
 
-# Measure a gateway beside HAProxy (as root); writes docs/gateway-benchmarks.md.
+# Measure a gateway beside HAProxy (as root); writes docs/results/gateway-benchmarks.md.
 bench-gateway: core
 	@tools/debian-packages.sh haproxy iperf iproute2 iptables nginx-light wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.gateway $(BENCH_ARGS)
 
-# Measure one service with routes, ports, VXLAN, NAT, DNS, a proxy and AppSwitch (as root); writes docs/approaches.md.
+# Measure one service with routes, ports, VXLAN, NAT, DNS, a proxy and AppSwitch (as root); writes docs/results/approaches.md.
 bench-approaches: bpf
 	@tools/debian-packages.sh conntrack dnsmasq-base haproxy iproute2 iputils-arping nftables nginx-light socat wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.approaches $(BENCH_ARGS)
 
-# Measure the kernel generator beside native TCP and a bridge (as root); writes docs/kernel-benchmarks.md.
+# Measure the kernel generator beside native TCP and a bridge (as root); writes docs/results/kernel-benchmarks.md.
 bench-kernel: bpf
 	@tools/debian-packages.sh iproute2 nftables nginx-light redis-server redis-tools wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.kernel $(BENCH_ARGS)
@@ -392,7 +392,7 @@ bench-kernel: bpf
 bench-policy: core
 	@$(VENV_PYTHON) -m bench.features.policy $(BENCH_ARGS)
 
-# Measure how soon five hosts notice a failure (as root); writes docs/detection.md.
+# Measure how soon five hosts notice a failure (as root); writes docs/results/detection.md.
 bench-detection: core
 	@tools/debian-packages.sh iproute2 iptables nftables >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.detection $(BENCH_ARGS)
@@ -424,11 +424,11 @@ bench-flows: core
 bench-generators: core
 	@$(VENV_PYTHON) -m bench.features.generators $(BENCH_ARGS)
 
-# Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/scale.md.
+# Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/results/scale.md.
 sim: dev
 	@$(VENV_PYTHON) -m bench.simulation.scale $(SIM_ARGS)
 
-# Measure what signatures cost 5,000 hosts; writes a section of docs/scale.md.
+# Measure what signatures cost 5,000 hosts; writes a section of docs/results/scale.md.
 sim-signing: dev
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.simulation.signing $(SIM_ARGS)
 

@@ -28,43 +28,43 @@ nav:
       - concepts.md
       - Comparison: comparison.md
   - Guides:
-      - run.md
-      - apps.md
-      - testing.md
-      - sandbox.md
-      - allow-lists.md
-      - proxy.md
-      - publishing.md
-      - health.md
-      - instances.md
-      - policy.md
-      - faults.md
-      - clusters.md
-      - containers.md
-      - kubernetes.md
-      - systemd.md
-      - observing.md
-      - operating.md
-      - troubleshooting.md
+      - guides/run.md
+      - guides/apps.md
+      - guides/testing.md
+      - guides/sandbox.md
+      - guides/allow-lists.md
+      - guides/proxy.md
+      - guides/publishing.md
+      - guides/health.md
+      - guides/instances.md
+      - guides/policy.md
+      - guides/faults.md
+      - guides/clusters.md
+      - guides/containers.md
+      - guides/kubernetes.md
+      - guides/systemd.md
+      - guides/observing.md
+      - guides/operating.md
+      - guides/troubleshooting.md
   - Reference:
-      - Commands: cli.md
-      - settings.md
-      - api.md
-      - differences.md
-      - security.md
-      - compatibility.md
-      - suites.md
+      - Commands: reference/cli.md
+      - reference/settings.md
+      - reference/api.md
+      - reference/differences.md
+      - reference/security.md
+      - results/compatibility.md
+      - results/suites.md
   - Performance:
-      - Summary: performance.md
-      - Workloads: workload-benchmarks.md
-      - Busy servers: busy-benchmarks.md
-      - One host: benchmarks.md
-      - UDP: udp-benchmarks.md
-      - Kernel generator: kernel-benchmarks.md
-      - Clusters: cluster-benchmarks.md
-      - Containers: container-benchmarks.md
-      - Kubernetes: kubernetes-benchmarks.md
-      - Gateways: gateway-benchmarks.md
-      - Approaches: approaches.md
-      - Failure detection: detection.md
-      - Scale: scale.md
+      - Summary: results/performance.md
+      - Workloads: results/workload-benchmarks.md
+      - Busy servers: results/busy-benchmarks.md
+      - One host: results/benchmarks.md
+      - UDP: results/udp-benchmarks.md
+      - Kernel generator: results/kernel-benchmarks.md
+      - Clusters: results/cluster-benchmarks.md
+      - Containers: results/container-benchmarks.md
+      - Kubernetes: results/kubernetes-benchmarks.md
+      - Gateways: results/gateway-benchmarks.md
+      - Approaches: results/approaches.md
+      - Failure detection: results/detection.md
+      - Scale: results/scale.md

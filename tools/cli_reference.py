@@ -1,11 +1,11 @@
-"""Generates docs/cli.md from the command definitions. Run it with `make cli-reference`."""
+"""Generates docs/reference/cli.md from the command definitions. Run it with `make cli-reference`."""
 
 from pathlib import Path
 
 from appswitch.cli import help
 from appswitch.cli.main import COMMANDS
 
-PAGE = Path(__file__).parents[1] / "docs/cli.md"
+PAGE = Path(__file__).parents[1] / "docs/reference/cli.md"
 
 
 def text() -> str:

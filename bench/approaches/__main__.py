@@ -1,4 +1,4 @@
-"""Sets up each approach on separate hosts, runs the experiments, and writes docs/approaches.md."""
+"""Sets up each approach on separate hosts, runs the experiments, and writes docs/results/approaches.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Measures UDP round trips and one-way rates, and writes docs/udp-benchmarks.md.
+"""Measures UDP round trips and one-way rates, and writes docs/results/udp-benchmarks.md.
 
 Usage: `python -m bench.features.udp [--quick] [--again] [--write DIR]`.
 """

@@ -16,7 +16,7 @@ from types import FrameType
 
 from . import machine
 from .lab import FULL, QUICK, Lab, Settings
-from .paths import RESULTS_DIR, ROOT
+from .paths import PAGES_DIR, RESULTS_DIR, ROOT
 from .procs import Procs, Unavailable
 from .record import Run
 
@@ -65,7 +65,7 @@ def main(page: Page, argv: Sequence[str] | None = None) -> int:
         return 1
     run = Run.load(results_file.read_text())
     files = page.write(run)
-    target: Path | None = args.write or (ROOT / "docs" if is_full_run and not args.no_write else None)
+    target: Path | None = args.write or (PAGES_DIR if is_full_run and not args.no_write else None)
     if target:
         target.mkdir(parents=True, exist_ok=True)
         for name, content in files.items():

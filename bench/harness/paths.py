@@ -5,3 +5,4 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 PROGRAMS = ROOT / "bench" / "programs"
 RESULTS_DIR = ROOT / "build" / "bench"
+PAGES_DIR = ROOT / "docs" / "results"

@@ -1,7 +1,7 @@
-"""Benchmarks a cluster of five hosts for docs/cluster-benchmarks.md: `make bench-cluster` (options: harness/page.py).
+"""Benchmarks a cluster of five hosts for docs/results/cluster-benchmarks.md: `make bench-cluster`.
 
-The hosts are network namespaces on a bridge (tests/support/hosts.py). This needs root and a C compiler.
-Native TCP is measured between the same two namespaces, alternating with AppSwitch.
+harness/page.py has the options. The hosts are network namespaces on a bridge (tests/support/hosts.py). This needs root
+and a C compiler. Native TCP is measured between the same two namespaces, alternating with AppSwitch.
 """
 
 from __future__ import annotations
@@ -297,7 +297,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 def write(run: Run) -> dict[str, str]:
     """Render the page, preserving the section that bench/multihost/secure.py writes."""
-    section = section_of((page.ROOT / "docs" / secure.FILE).read_text(), secure.HEADING)
+    section = section_of((page.PAGES_DIR / secure.FILE).read_text(), secure.HEADING)
     return {secure.FILE: replace_section(report.markdown(run), secure.HEADING, section)}
 
 

@@ -1,6 +1,7 @@
 """`make bench-detection`: measures how soon five hosts notice that one of them has died, hangs, is slow or is cut off.
 
-It writes docs/detection.md. It uses the tests' hosts, which are network namespaces, so tests/ must be on PYTHONPATH.
+It writes docs/results/detection.md. It uses the tests' hosts, which are network namespaces, so tests/ must be on
+PYTHONPATH.
 """
 
 from __future__ import annotations

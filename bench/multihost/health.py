@@ -1,4 +1,4 @@
-"""Measures health checks and load balancing for docs/health.md: `python -m bench.multihost.health`.
+"""Measures health checks and load balancing for docs/guides/health.md: `python -m bench.multihost.health`.
 
 The two hosts are network namespaces on a bridge (tests/support/hosts.py), so this needs root.
 """

@@ -1,6 +1,6 @@
 """`make bench-kernel`: compares the kernel (BPF) generator with native TCP, a bridge and the default generator.
 
-It writes docs/kernel-benchmarks.md. It uses the tests' hosts, so tests/ must be on PYTHONPATH.
+It writes docs/results/kernel-benchmarks.md. It uses the tests' hosts, so tests/ must be on PYTHONPATH.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """`make bench-secure`: compares a secure cluster with plain processes over its tunnel, over stunnel and unencrypted.
 
-It rewrites one section of docs/cluster-benchmarks.md. It uses the tests' hosts, so tests/ must be on the path.
+It rewrites one section of docs/results/cluster-benchmarks.md. It uses the tests' hosts, so tests/ must be on the path.
 """
 
 from __future__ import annotations
@@ -198,7 +198,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    text = report.with_section((page.ROOT / "docs" / report.FILE).read_text(), run)
+    text = report.with_section((page.PAGES_DIR / report.FILE).read_text(), run)
     return {report.FILE: text}
 
 

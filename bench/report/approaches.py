@@ -1,4 +1,4 @@
-"""Renders docs/approaches.md, which compares AppSwitch with other ways to give an application an identity."""
+"""Renders docs/results/approaches.md, which compares AppSwitch with other ways to give an application an identity."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def files(run: Run) -> dict[str, str]:
     ]
     text = f"""
 # Approaches, measured
-Table 1 of the [paper](concepts.md#terms-of-the-paper) compares ways to give an application an identity.
+Table 1 of the [paper](../concepts.md#terms-of-the-paper) compares ways to give an application an identity.
 Here nginx runs under each of them, and every cell is the result of an experiment.
 
 {table(["", SHARED, IDENTIFIED, OUTAGE, COMMANDS, THROUGHPUT, RATE], rows)}

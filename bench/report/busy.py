@@ -1,4 +1,4 @@
-"""Renders docs/busy-benchmarks.md: busy servers and traffic to the outside, with and without root."""
+"""Renders docs/results/busy-benchmarks.md: busy servers and traffic to the outside, with and without root."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Renders docs/cluster-benchmarks.md: AppSwitch's overhead between hosts, and how fast changes propagate."""
+"""Renders docs/results/cluster-benchmarks.md: AppSwitch's overhead between hosts, and how fast changes propagate."""
 
 from __future__ import annotations
 
@@ -76,8 +76,8 @@ def _connections(results: Results) -> str:
 
 The switch adds no round trip to a connect. Afterwards the program has its own TCP socket, and AppSwitch is not in the
 data path. *One core*: all processes, including those of both switches, share one processor. *Unpinned*: the scheduler
-places them. *Without the core*: both switches run without the [compiled core](operating.md#check-the-compiled-core);
-the brackets show the ratio to native.
+places them. *Without the core*: both switches run without the [compiled
+core](../guides/operating.md#check-the-compiled-core); the brackets show the ratio to native.
 """
 
 

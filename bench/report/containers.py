@@ -1,4 +1,4 @@
-"""Renders docs/container-benchmarks.md and its plot: Docker's bridge compared with the AppSwitch runtime."""
+"""Renders docs/results/container-benchmarks.md and its plot: Docker's bridge compared with the AppSwitch runtime."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ its server by name, and TIME_WAIT is off. Processor time is that of the whole ma
 {made(run, "make bench-containers", NAME)}
 ## Throughput
 
-iperf 2 by the size of its writes, as in Figure 3 of [the paper](concepts.md#terms-of-the-paper), which finds
+iperf 2 by the size of its writes, as in Figure 3 of [the paper](../concepts.md#terms-of-the-paper), which finds
 "several times" the bridge's rate. Here it is {span(_ratio(results, THROUGHPUT, size) for size in SIZES)} times.
 
 ![Rate and processor time by the size of a write]({NAME}.svg)

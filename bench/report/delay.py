@@ -1,4 +1,4 @@
-"""Renders the section of docs/cluster-benchmarks.md on new connections over a link with delay."""
+"""Renders the section of docs/results/cluster-benchmarks.md on new connections over a link with delay."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Renders docs/detection.md: how soon a cluster notices a failed host, and how often it raises a false alarm."""
+"""Renders docs/results/detection.md: how soon a cluster notices a failed host, and its rate of false alarms."""
 
 from __future__ import annotations
 
@@ -59,8 +59,8 @@ def files(run: Run) -> dict[str, str]:
 # Failure detection, measured
 
 How soon a cluster of five hosts notices a fault. The hosts are network namespaces of one machine, and use the default
-`--timings lan` unless the row says otherwise. [Clusters](clusters.md#when-a-host-fails) describes the effect on
-programs, and [Scale](scale.md) has larger clusters.
+`--timings lan` unless the row says otherwise. [Clusters](../guides/clusters.md#when-a-host-fails) describes the effect
+on programs, and [Scale](scale.md) has larger clusters.
 
 {made(run, "make bench-detection", NAME, method)}
 

@@ -1,4 +1,4 @@
-"""Renders docs/gateway-benchmarks.md, which compares an AppSwitch gateway with HAProxy."""
+"""Renders docs/results/gateway-benchmarks.md, which compares an AppSwitch gateway with HAProxy."""
 
 from __future__ import annotations
 

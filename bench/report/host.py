@@ -1,4 +1,4 @@
-"""Renders docs/benchmarks.md: AppSwitch's overhead on one host."""
+"""Renders docs/results/benchmarks.md: AppSwitch's overhead on one host."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ The cost of AppSwitch on one host, compared with native loopback and with networ
 {made(run, "make bench-host", "benchmarks")}
 
 *One core*: all processes, including the switch's, share one processor. *Unpinned*: the scheduler places them.
-*Without the core*: the [compiled core](operating.md#check-the-compiled-core) is off, so Python answers all calls. That
-column has {min(run.settings.rounds, REFERENCE_ROUNDS)} rounds, and its brackets show the ratio to native.
+*Without the core*: the [compiled core](../guides/operating.md#check-the-compiled-core) is off, so Python answers all
+calls. That column has {min(run.settings.rounds, REFERENCE_ROUNDS)} rounds, and its brackets show the ratio to native.
 *Idle cores* are those during the measurement, as native / AppSwitch.
 """
     measured = {case for case in sections if run.results.has(case)}
@@ -81,7 +81,7 @@ def _connections(run: Run) -> str:
 
 One client makes one connection at a time. A *blocking* server waits in `accept()` and `read()`, and a *polling* server
 in `epoll_wait()`. *Over TCP* uses `--transport tcp`, which is also what
-[some programs get by default](differences.md#when-a-connection-stays-tcp). The percentile is AppSwitch's.
+[some programs get by default](../reference/differences.md#when-a-connection-stays-tcp). The percentile is AppSwitch's.
 """
 
 
@@ -114,7 +114,7 @@ def _start(run: Run) -> str:
     variants = {
         "`true`": startup.NATIVE,
         "`appswitch run -- true`": startup.APPSWITCH,
-        "… without the [compiled launcher](operating.md#check-the-compiled-core)": startup.PYTHON,
+        "… without the [compiled launcher](../guides/operating.md#check-the-compiled-core)": startup.PYTHON,
     }
     rows = [[label, spread(run.results.get(startup.CASE, startup.CELL, name), 1)] for label, name in variants.items()]
     return f"""
@@ -190,7 +190,7 @@ def _allow_list(run: Run) -> str:
 
 {table(head, rows)}
 
-A program with an [allow list](allow-lists.md) of {size.patterns:,} patterns looks up more and more different names. At
-each stage, it takes turns with a program under `--egress allow`, for {size.rounds} rounds of {size.connects} connects
-to an allowed server. The switch has one worker, and all processes share one core. Memory is the resident set.
+A program with an [allow list](../guides/allow-lists.md) of {size.patterns:,} patterns looks up more and more different
+names. At each stage, it takes turns with a program under `--egress allow`, for {size.rounds} rounds of {size.connects}
+connects to an allowed server. The switch has one worker, and all processes share one core. Memory is the resident set.
 """

@@ -1,4 +1,4 @@
-"""Renders docs/kernel-benchmarks.md, which compares the kernel generator with native TCP and a bridge."""
+"""Renders docs/results/kernel-benchmarks.md, which compares the kernel generator with native TCP and a bridge."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def markdown(run: Run) -> str:
     text = f"""
 # The kernel generator, measured
 
-The cost of a new connection under the [kernel generator](run.md#choose-how-calls-are-trapped), which needs no trap.
-[Approaches](approaches.md) has nginx between two hosts.
+The cost of a new connection under the [kernel generator](../guides/run.md#choose-how-calls-are-trapped), which needs no
+trap. [Approaches](approaches.md) has nginx between two hosts.
 
 {made(run, "make bench-kernel", NAME)}
 

@@ -1,4 +1,4 @@
-"""Renders docs/kubernetes-benchmarks.md, which compares AppSwitch with kube-proxy."""
+"""Renders docs/results/kubernetes-benchmarks.md, which compares AppSwitch with kube-proxy."""
 
 from __future__ import annotations
 

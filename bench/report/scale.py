@@ -1,4 +1,4 @@
-"""Renders docs/scale.md: simulated clusters of up to thousands of hosts, compared with Serf's published formulas."""
+"""Renders docs/results/scale.md: large simulated clusters, compared with Serf's published formulas."""
 
 from __future__ import annotations
 

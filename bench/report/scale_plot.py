@@ -1,4 +1,4 @@
-"""Draws docs/scale.svg: the propagation time and the bytes per host of simulated clusters, by cluster size."""
+"""Draws docs/results/scale.svg: the propagation time and the bytes per host of simulated clusters, by cluster size."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Renders the section of docs/cluster-benchmarks.md on the cost of encryption."""
+"""Renders the section of docs/results/cluster-benchmarks.md on the cost of encryption."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Renders the section of docs/scale.md on the cost of signatures."""
+"""Renders the section of docs/results/scale.md on the cost of signatures."""
 
 from __future__ import annotations
 

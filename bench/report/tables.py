@@ -15,8 +15,8 @@ from ..harness.stats import NOT_MEASURED, Figure, Results, ratio
 WIDTH = 118
 IDLE_CORES = "idle cores"
 TRAPS_LEGEND = """*Traps* are the system calls that the switch answered. Those *in Python* left the
-[compiled core](operating.md#check-the-compiled-core), as did the *other events*, such as a connect that failed.
-The relay's work on datagrams and forwarded lookups is in neither count."""
+[compiled core](../guides/operating.md#check-the-compiled-core), as did the *other events*, such as a connect that
+failed. The relay's work on datagrams and forwarded lookups is in neither count."""
 
 
 def figure(value: float | None, digits: int | None = None) -> str:

@@ -1,4 +1,4 @@
-"""Renders docs/udp-benchmarks.md: AppSwitch's overhead per datagram."""
+"""Renders docs/results/udp-benchmarks.md: AppSwitch's overhead per datagram."""
 
 from __future__ import annotations
 
@@ -45,10 +45,10 @@ The cost of a datagram on one host, compared with native loopback and with two n
 
 {made(run, "make bench-udp", "udp-benchmarks")}
 
-*AppSwitch*: the kernel carries established conversations, as it does for [root's programs](run.md). *By the relay*: a
-process of the switch carries each datagram, as it does for ordinary users. *One core*: all processes, including the
-switch's, share one processor. *Unpinned*: the scheduler places them. The rows of sockperf and iperf are single runs,
-which cross-check the benchmark's own client.
+*AppSwitch*: the kernel carries established conversations, as it does for [root's programs](../guides/run.md). *By the
+relay*: a process of the switch carries each datagram, as it does for ordinary users. *One core*: all processes,
+including the switch's, share one processor. *Unpinned*: the scheduler places them. The rows of sockperf and iperf are
+single runs, which cross-check the benchmark's own client.
 
 ## Round trips
 

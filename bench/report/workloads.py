@@ -1,4 +1,4 @@
-"""Renders docs/workload-benchmarks.md and its plot: application stacks natively, on a bridge and under AppSwitch."""
+"""Renders docs/results/workload-benchmarks.md and its plot: application stacks beside native and a bridge."""
 
 from __future__ import annotations
 

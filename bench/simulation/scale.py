@@ -1,7 +1,7 @@
 """Clusters of 10 to 5,000 simulated hosts: `python -m bench.simulation.scale [--quick] [--again] [--write DIR]`.
 
-Writes docs/scale.md and docs/scale.svg. Each cell is a scene (scale_scenes.py) with its own seed, in a process of its
-own.
+Writes docs/results/scale.md and docs/results/scale.svg. Each cell is a scene (scale_scenes.py) with its own seed, in a
+process of its own.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from ..harness import machine
-from ..harness.paths import RESULTS_DIR, ROOT
+from ..harness.paths import PAGES_DIR, RESULTS_DIR
 from ..report import scale as report
 from ..report import scale_plot, signing
 from ..report.tables import replace_section, section_of
@@ -94,7 +94,7 @@ def main() -> int:
     parser.add_argument("--workers", type=int, default=min(2, os.cpu_count() or 1))
     parser.add_argument("--write", type=Path, metavar="DIR", help="default: docs; with --quick, build/bench")
     options = parser.parse_args()
-    options.write = options.write or (RESULTS_DIR if options.quick else ROOT / "docs")
+    options.write = options.write or (RESULTS_DIR if options.quick else PAGES_DIR)
     results_file = RESULTS_DIR / f"scale{'-part' if options.quick else ''}.json"
     if not options.again:
         try:
@@ -110,7 +110,7 @@ def main() -> int:
     run = report.Run(**json.loads(results_file.read_text()))
     options.write.mkdir(parents=True, exist_ok=True)
     (options.write / "scale.svg").write_text(scale_plot.svg(run))
-    signed = section_of((ROOT / "docs" / signing.FILE).read_text(), signing.HEADING)  # signing.py writes it
+    signed = section_of((PAGES_DIR / signing.FILE).read_text(), signing.HEADING)  # signing.py writes it
     text = replace_section(report.markdown(run), signing.HEADING, signed, signing.NEXT_HEADING)
     (options.write / "scale.md").write_text(text)
     print(f"bench: {run.seconds:.0f} s; every figure is in {results_file}", file=sys.stderr)

@@ -1,4 +1,4 @@
-"""The scenarios ("scenes") of docs/scale.md. Each simulates a cluster, causes an event and measures the effect."""
+"""The scenarios ("scenes") of docs/results/scale.md. Each measures the effect of an event in a cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`make sim-signing`: measures what signatures and the membership ledger cost a secure cluster, for docs/scale.md.
+"""`make sim-signing`: measures what signatures and the ledger cost a secure cluster, for docs/results/scale.md.
 
 Bytes and signature checks are counted in the simulator, so tests/ must be on the path. CPU time is the real code's.
 """
@@ -208,7 +208,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    return {report.FILE: report.with_section((page.ROOT / "docs" / report.FILE).read_text(), run)}
+    return {report.FILE: report.with_section((page.PAGES_DIR / report.FILE).read_text(), run)}
 
 
 if __name__ == "__main__":

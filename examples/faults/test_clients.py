@@ -1,4 +1,4 @@
-"""Shows how redis-py and psycopg behave under each kind of fault. docs/testing.md explains the plugin.
+"""Shows how redis-py and psycopg behave under each kind of fault. docs/guides/testing.md explains the plugin.
 
 Install Redis, PostgreSQL, AppSwitch and requirements.txt. Then run this as an ordinary user, because PostgreSQL refuses
 root:

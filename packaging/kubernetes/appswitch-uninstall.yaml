@@ -1,4 +1,4 @@
-# Removes AppSwitch from every Linux node. Delete appswitch.yaml first. See docs/kubernetes.md.
+# Removes AppSwitch from every Linux node. Delete appswitch.yaml first. See docs/guides/kubernetes.md.
 apiVersion: v1
 kind: Namespace
 metadata:

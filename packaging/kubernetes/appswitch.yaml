@@ -1,4 +1,4 @@
-# Installs AppSwitch on every Linux node with containerd. See docs/kubernetes.md.
+# Installs AppSwitch on every Linux node with containerd. See docs/guides/kubernetes.md.
 apiVersion: node.k8s.io/v1
 kind: RuntimeClass
 metadata: {name: appswitch}

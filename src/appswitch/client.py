@@ -1,4 +1,4 @@
-"""The Python client for the switch's HTTP API (docs/api.md).
+"""The Python client for the switch's HTTP API (docs/reference/api.md).
 
     from appswitch.client import Client
 

@@ -1,4 +1,4 @@
-"""CPython's own network tests, natively and under AppSwitch, compared test by test; writes a section of docs/suites.md.
+"""Compares CPython's network tests natively and under AppSwitch, and writes a section of docs/results/suites.md.
 
 Exit status: 1 when a test that passes natively fails under AppSwitch and is not listed in exceptions.py.
 """

@@ -1,4 +1,4 @@
-"""CPython tests that pass natively but cannot pass under AppSwitch. docs/differences.md gives the same reasons."""
+"""CPython tests that pass natively but cannot pass under AppSwitch. docs/reference/differences.md has the reasons."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TRANSPORTS = (UNIX, TCP)
 
 @dataclass(frozen=True)
 class Listed:
-    """A known failure. `test` is an id without the leading `test.`; `reason` quotes docs/differences.md."""
+    """A known failure. `test` is an id without the leading `test.`; `reason` quotes docs/reference/differences.md."""
 
     test: str
     transport: str

@@ -1,4 +1,4 @@
-"""Reports results: as a section of docs/suites.md, and as a summary on standard output."""
+"""Reports results: as a section of docs/results/suites.md, and as a summary on standard output."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from .verdicts import Judged
 
-PATH = Path(__file__).resolve().parents[2] / "docs" / "suites.md"
+PATH = Path(__file__).resolve().parents[2] / "docs/results/suites.md"
 _HEAD = """# Other projects' network tests
 
 A test that passes natively must also pass under AppSwitch. If it fails for no listed reason, it is run up to three more
@@ -17,7 +17,7 @@ times on both sides. If it then fails natively too, or does not fail again, it c
 
 
 def write(path: Path, heading: str, text: str) -> None:
-    """Write docs/suites.md to `path`, with one section replaced or appended."""
+    """Write docs/results/suites.md to `path`, with one section replaced or appended."""
     _, separator, sections = PATH.read_text().partition("\n## ")
     before, _, rest = (_HEAD + separator + sections).partition(f"\n{heading}\n")
     _, separator, after = rest.partition("\n## ")

@@ -1,4 +1,4 @@
-"""Renders the section of docs/suites.md about CPython's tests. It does no I/O."""
+"""Renders the section of docs/results/suites.md about CPython's tests. It does no I/O."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def _failing(run: Judged) -> int:
 
 def _known_failures(judged: Sequence[Judged]) -> str:
     found = {(name, run.lane.transport) for run in judged for name in run.listed}
-    lines = ["### Known failures\n", "[Differences](differences.md) explains the reasons.\n"]
+    lines = ["### Known failures\n", "[Differences](../reference/differences.md) explains the reasons.\n"]
     for reason in dict.fromkeys(listed.reason for listed in EXCEPTIONS):
         names = [
             f"  - `{listed.test}`" + ("" if (listed.test, listed.transport) in found else " (a race: passed this time)")

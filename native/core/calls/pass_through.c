@@ -3,7 +3,7 @@
  * continue too.
  *
  * No security verdict here depends on the caller's memory. A program that swaps the descriptor meanwhile gains nothing,
- * because Python lets the same calls continue (docs/security.md).
+ * because Python lets the same calls continue (docs/reference/security.md).
  */
 #include "calls.h"
 

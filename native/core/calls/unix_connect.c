@@ -1,7 +1,7 @@
 /* Handles connect(2) of a program's own Unix socket, as trap/calls/connect.py does.
  *
  * The kernel reads the path again when the call continues. So hiding a resolver's socket steers the C library, and is
- * no barrier against a program that changes its memory meanwhile (docs/security.md).
+ * no barrier against a program that changes its memory meanwhile (docs/reference/security.md).
  */
 #include "calls.h"
 

@@ -154,7 +154,7 @@ COMMAND = ParentCommand(
     "Run the node agent, or install AppSwitch on a node, or remove it.",
     (_AGENT, _INSTALL, _UNINSTALL),
     (RUN_DIR,),
-    "The manifests run these commands for you. See docs/kubernetes.md.",
+    "The manifests run these commands for you. See docs/guides/kubernetes.md.",
     tolerated=(*_AGENT.options, *_NODE_OPTIONS),
     main=main,
 )

@@ -57,5 +57,5 @@ scroll, and q quits. With -o, or into a pipe, it prints one snapshot.
 JSON: {warnings: [text], services: [{name, host, instances, states: {STATE: count}, LOAD}], links: [{client,
 client_host, service, LOAD}]}. LOAD: connects, refusals, connects_per_s, refusals_per_s, open,
 reason and refused_port (of the last refusal), denied and unresolved (both part of refusals), dns_name,
-setup_median_us, setup_p99_us. See docs/observing.md#the-map.""",
+setup_median_us, setup_p99_us. See docs/guides/observing.md#the-map.""",
 )

@@ -1,7 +1,7 @@
 """Defines injected faults (`appswitch fault`), and decides which connections and DNS lookups they apply to.
 
 A fault applies on the client's host, after the access checks, so it can only take away. A *hit* is one connect,
-datagram, lookup or open connection that it has affected. Times are by the monotonic clock. See docs/faults.md.
+datagram, lookup or open connection that it has affected. Times are by the monotonic clock. See docs/guides/faults.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The pytest plugin: the fixtures `appswitch` and `appswitch_session`, and the option --appswitch (docs/testing.md).
+"""The pytest plugin: the fixtures `appswitch` and `appswitch_session`, and --appswitch (docs/guides/testing.md).
 
 Pytest loads this module in every run of an environment that has AppSwitch. So it only declares things, and imports the
 rest on use: `launch.py` puts pytest or its workers under a switch, `outside.py` applies the ini options and the marker,

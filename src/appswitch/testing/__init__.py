@@ -1,4 +1,4 @@
-"""Starts programs in a private network, and injects faults between them, for tests (docs/testing.md).
+"""Starts programs in a private network, and injects faults between them, for tests (docs/guides/testing.md).
 
     with Network() as network:
         network.start(["redis-server", "--protected-mode", "no"], name="db", ready=6379)

@@ -1,4 +1,4 @@
-"""The web page of `appswitch ui`, which draws a map of services and traffic (docs/observing.md#the-map).
+"""The web page of `appswitch ui`, which draws a map of services and traffic (docs/guides/observing.md#the-map).
 
 `page/` runs in the browser. `site.py` authenticates its requests, serves it and proxies the switch's API.
 """

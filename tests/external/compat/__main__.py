@@ -1,6 +1,7 @@
 """`python -m external.compat [WORD…]`: runs the cases that match a word, or all, and writes the report.
 
-Only a complete run and `--report` write docs/compatibility.md. Any other run writes build/compat/compatibility.md.
+Only a complete run and `--report` write docs/results/compatibility.md. Any other run writes
+build/compat/compatibility.md.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ def main() -> int:
     everything = [package for program in programs for case in program.cases for package in case.all_packages]
     found = versions(everything, BUILD)
     is_partial = options.words or options.lane or options.quick
-    page = (BUILD if is_partial else ROOT / "docs") / "compatibility.md"
+    page = (BUILD if is_partial else ROOT / "docs/results") / "compatibility.md"
     page.parent.mkdir(parents=True, exist_ok=True)
     page.write_text(report.page(programs, saved, found, origin()))
     print(f"Written: {page}")

@@ -1,4 +1,4 @@
-"""What cannot work, and how it fails: docs/compatibility.md tells it, test_cannot.py sees that it is so."""
+"""What cannot work, and how it fails: docs/results/compatibility.md tells it, test_cannot.py sees that it is so."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/compatibility.md. Pure."""
+"""docs/results/compatibility.md. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fixed text of docs/compatibility.md."""
+"""The fixed text of docs/results/compatibility.md."""
 
 HEAD = """
 # Programs that were tried
@@ -26,7 +26,7 @@ CANNOT = """
 ## What cannot work
 
 Each of these fails at once, with the error that programs get on a host without the feature. Multicast, broadcast and
-`ping` do work in [containers](containers.md).
+`ping` do work in [containers](../guides/containers.md).
 
 ROWS
 

@@ -1,4 +1,4 @@
-"""The first task of docs/policy.md, with its commands as they are printed."""
+"""The first task of docs/guides/policy.md, with its commands as they are printed."""
 
 import re
 from pathlib import Path
@@ -9,7 +9,7 @@ from support.modes import possible
 from support.needs import need
 from support.switch import PATH
 
-PAGE = (Path(__file__).parents[3] / "docs/policy.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/guides/policy.md").read_text()
 TASK = PAGE.split("\n## ")[1]
 
 

@@ -17,7 +17,7 @@ from support.modes import MODES
 PASSED, FAILED, SKIPPED = Outcome("passed"), Outcome("failed"), Outcome("skipped")
 LANE = Lane(MODES[0], UNIX)
 LISTED = next(listed.test for listed in EXCEPTIONS if listed.transport == UNIX)
-DIFFERENCES = Path(__file__).resolve().parents[3] / "docs" / "differences.md"
+DIFFERENCES = Path(__file__).resolve().parents[3] / "docs/reference/differences.md"
 
 
 def judged(

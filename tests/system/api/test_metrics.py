@@ -81,7 +81,7 @@ def test_the_port_is_on_loopback_and_has_only_metrics(shop: Shop, text: str) -> 
 
 
 def test_the_docs_name_only_metrics_that_exist(text: str) -> None:
-    for path in (ALERTS, DASHBOARD, DOCS / "api.md"):
+    for path in (ALERTS, DASHBOARD, DOCS / "reference/api.md"):
         assert (
             set() < set(re.findall(r"appswitch_[a-z_]+", path.read_text())) <= set(re.findall(r"appswitch_\w+", text))
         )

@@ -1,4 +1,4 @@
-"""The map in a real browser. `make pictures` runs these for the pictures of docs/observing.md, and prints the times."""
+"""The map in a real browser. `make pictures` runs these for the pictures in docs/images, and prints the times."""
 
 import json
 import random

@@ -1,4 +1,4 @@
-"""The sections on a secure cluster: encryption in docs/cluster-benchmarks.md, and signing in docs/scale.md."""
+"""The sections of the measured pages that concern a secure cluster: encryption and signing."""
 
 import sys
 from pathlib import Path
@@ -46,9 +46,8 @@ def test_the_rest_of_the_page_is_written_without_losing_the_section(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     text = secure.with_section(BEFORE, encrypted([1]))
-    (tmp_path / "docs").mkdir()
-    (tmp_path / "docs" / secure.FILE).write_text(text)
-    monkeypatch.setattr(page, "ROOT", tmp_path)
+    (tmp_path / secure.FILE).write_text(text)
+    monkeypatch.setattr(page, "PAGES_DIR", tmp_path)
     assert cluster.write(encrypted([]))[secure.FILE].endswith(text.removeprefix(BEFORE))
 
 

@@ -1,6 +1,6 @@
 """The differences that random programs leave out (player/known.py) are there: who cures one takes it off the list.
 
-Each is in docs/differences.md.
+Each is in docs/reference/differences.md.
 """
 
 from typing import Any

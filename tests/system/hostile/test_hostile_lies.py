@@ -13,8 +13,8 @@ from support.modes import MODES
 from support.program import wait_until
 from support.switch import Switch
 
-#: Said on purpose: netfilter's options are refused unasked; TCP stops listening (docs/differences.md); an epoll has
-#: an ioctl of its own.
+#: Said on purpose: netfilter's options are refused unasked; TCP stops listening (docs/reference/differences.md); an
+#: epoll has an ioctl of its own.
 OTHERWISE = {
     "setsockopt connected 0/2147483647": "EPERM",
     "setsockopt listening 0/2147483647": "EPERM",

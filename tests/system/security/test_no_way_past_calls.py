@@ -133,7 +133,7 @@ def test_no_way_back_into_the_hosts_namespace(tried: Both, shared: Switch) -> No
 
 
 def test_unix_sockets_by_name_are_the_programs_own_and_by_path_the_hosts(tried: Both) -> None:
-    """The second is a way out that is not closed: docs/security.md says so."""
+    """The second is a way out that is not closed: docs/reference/security.md says so."""
     assert tried.inside.said["unix"] == {"abstract": "ECONNREFUSED", "path": "done"}
     assert tried.native.said["unix"] == {"abstract": "done", "path": "done"}
 

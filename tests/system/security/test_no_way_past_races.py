@@ -24,7 +24,8 @@ TWO_CORES = len(os.sched_getaffinity(0)) > 1
 """On one the second thread hardly ever comes in between."""
 
 GUARDED = pytest.mark.skipif(
-    landlock.abi() < 4, reason="this kernel has no Landlock for TCP (< 6.7): docs/security.md says what is weaker then"
+    landlock.abi() < 4,
+    reason="this kernel has no Landlock for TCP (< 6.7): docs/reference/security.md says what is weaker then",
 )
 
 _UNGUARDED = """

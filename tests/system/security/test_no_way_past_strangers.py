@@ -99,7 +99,7 @@ def test_a_forged_delivery_from_another_program_does_not_arrive(
 def test_the_users_own_file_system_is_not_guarded_against_the_user(
     shared: Switch, python: str, server: tuple[Actor, Path]
 ) -> None:
-    """Whoever can write the run directory is the switch (docs/security.md); and the forgery above is a good one."""
+    """A user who can write the run directory is the switch (docs/reference/security.md), so the forgery works."""
     program, path = server
     program.begin("(lambda s, where: [s.recv(10).decode(), s.send(b'well'), where])(*l.accept())")
     ring = shared.run_dir / "state" / "pids"

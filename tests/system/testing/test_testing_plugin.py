@@ -171,7 +171,7 @@ def save_guide(project: Project) -> dict[str, str]:
     """Save the guide's examples in the project, and return them by file name."""
     need("redis-server")
     need("redis-cli")
-    files = dict(_GUIDE_FILE.findall((ROOT / "docs/testing.md").read_text()))
+    files = dict(_GUIDE_FILE.findall((ROOT / "docs/guides/testing.md").read_text()))
     for name, text in files.items():
         (project.path / name).write_text(text)
     return files

@@ -9,7 +9,7 @@ import docs_site
 import pytest
 
 ROOT = Path(__file__).parents[3]
-DOCS = sorted((ROOT / "docs").glob("*.md"))
+DOCS = sorted((ROOT / "docs").rglob("*.md"))
 _SOURCE_SUFFIXES = {".py", ".c", ".h", ".sh", ".js", ".md", ".toml", ".yaml", ".conf", ".service", ".spec"}
 
 
@@ -49,14 +49,14 @@ def test_a_missing_page_or_heading_is_noticed(tmp_path: Path) -> None:
 
 
 def test_pages_that_the_code_names_exist() -> None:
-    """Messages, help texts and comments name a page as docs/NAME.md, perhaps with an anchor."""
+    """Messages, help texts and comments name a page as docs/FOLDER/NAME.md, perhaps with an anchor."""
     folders = ("src", "native", "tests", "tools", "bench", "packaging", "examples")
     paths = [path for folder in folders for path in (ROOT / folder).rglob("*") if path.suffix in _SOURCE_SUFFIXES]
     paths += [ROOT / name for name in ("Makefile", "pyproject.toml", "ARCHITECTURE.md", "CONTRIBUTING.md")]
     stale = []
     for path in paths:
         if path.is_file() and path != Path(__file__):
-            for name, anchor in re.findall(rb"(?<![\w/])(docs/[\w-]+\.md)(?:#([\w-]+))?", path.read_bytes()):
+            for name, anchor in re.findall(rb"(?<![\w/])(docs/[\w/-]+\.md)(?:#([\w-]+))?", path.read_bytes()):
                 page = ROOT / name.decode()
                 if not page.exists() or (anchor and anchor.decode() not in anchors(page)):
                     stale.append((str(path.relative_to(ROOT)), name, anchor))
@@ -64,8 +64,9 @@ def test_pages_that_the_code_names_exist() -> None:
 
 
 def test_the_index_or_the_performance_summary_has_every_page() -> None:
-    listed = {*links(ROOT / "docs/README.md"), *links(ROOT / "docs/performance.md")}
-    assert {page.name for page in DOCS} - listed == {"README.md"}
+    index, summary = ROOT / "docs/README.md", ROOT / "docs/results/performance.md"
+    listed = {page.parent / link.partition("#")[0] for page in (index, summary) for link in links(page)}
+    assert set(DOCS) - listed == {index}
 
 
 def test_the_command_reference_is_current() -> None:

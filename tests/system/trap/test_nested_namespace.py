@@ -14,7 +14,7 @@ from support.switch import Switch
 
 FILES = ("listeners.py", "connecting.py", "interrupted.py", "settings.py", "streams.py", "differences.py")
 OF_TRAPS = ("accept_with_timeout_and_restart", "other_calls_are_interrupted", "a_program_that_shares_out")
-"""What differs wherever a call is trapped (docs/differences.md)."""
+"""What differs wherever a call is trapped (docs/reference/differences.md)."""
 
 
 def test_a_sandbox_reaches_itself_alone(switch: Switch, compare: Callable[..., None]) -> None:

@@ -80,7 +80,7 @@ DIFFERENCES = {
     "accept_with_timeout_and_restart": "fd",
     "other_calls_are_interrupted": True,
 }
-"""What docs/differences.md owns up to. Who cures one moves its scene to the others."""
+"""What docs/reference/differences.md owns up to. Who cures one moves its scene to the others."""
 
 
 def test_known_differences_are_those_and_no_others(

@@ -16,7 +16,7 @@ from appswitch.model.policy.document.reader import Invalid, read, read_stored
 from appswitch.model.policy.party import Party
 from support.policies import rule
 
-PAGE = (Path(__file__).parents[3] / "docs/policy.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/guides/policy.md").read_text()
 EXAMPLE = re.search(r"^```toml\n(default = .*?)^```", PAGE, re.DOTALL | re.MULTILINE)[1]
 
 

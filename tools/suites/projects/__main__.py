@@ -1,4 +1,4 @@
-"""The network tests of libuv, Node and Twisted, natively and under AppSwitch; writes a section of docs/suites.md.
+"""The network tests of libuv, Node and Twisted, natively and under AppSwitch; writes part of docs/results/suites.md.
 
 Exit status: 1 when a test that passes natively fails under AppSwitch and is not listed in causes.py.
 """

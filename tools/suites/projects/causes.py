@@ -16,7 +16,8 @@ class Cause:
 
 CAUSES = (
     Cause(
-        "The first write to a closed [Unix pair](differences.md#unix-sockets-in-place-of-tcp) gives `EPIPE`",
+        "The first write to a closed [Unix pair](../reference/differences.md#unix-sockets-in-place-of-tcp) "
+        "gives `EPIPE`",
         ("unix",),
         (
             "tcp_read_stop_start",
@@ -25,7 +26,7 @@ CAUSES = (
         ),
     ),
     Cause(
-        "`connect()` and `accept()` need [spare descriptors](differences.md#the-ptrace-generator)",
+        "`connect()` and `accept()` need [spare descriptors](../reference/differences.md#the-ptrace-generator)",
         ("ptrace",),
         (
             "emfile",

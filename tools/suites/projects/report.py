@@ -1,4 +1,4 @@
-"""Renders the section of docs/suites.md about libuv, Node and Twisted. It does no I/O."""
+"""Renders the section of docs/results/suites.md about libuv, Node and Twisted. It does no I/O."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ HEADING = "## libuv, Node and Twisted"
 _METHOD = """
 `make suites-projects` writes this section. {origin} The tests come from Debian's source packages and from PyPI, and run
 as root in network namespaces without a route out. *seccomp*, *ptrace* and *kernel* are the
-[generators](run.md#choose-how-calls-are-trapped); *tcp* and *unix* are seccomp with that `--transport`. Tests that
-address other hosts, use multicast or fail natively are excluded. `SUITES_ARGS=-h` shows how to select tests.
+[generators](../guides/run.md#choose-how-calls-are-trapped); *tcp* and *unix* are seccomp with that `--transport`. Tests
+that address other hosts, use multicast or fail natively are excluded. `SUITES_ARGS=-h` shows how to select tests.
 """
 
 

@@ -219,7 +219,7 @@ COMMAND = ParentCommand(
     ),
     (_FILE, _AS, RUN_DIR),
     """
-A file looks like this (docs/apps.md):
+A file looks like this (docs/guides/apps.md):
 
     name = "shop"
     [db]

@@ -441,7 +441,7 @@ COMMAND = ParentCommand(
     (_SUGGEST, _CHECK, _APPLY, _SHOW, _HISTORY, _ROLLBACK, _TEST),
     (OUTPUT, RUN_DIR),
     """
-A document looks like this (docs/policy.md):
+A document looks like this (docs/guides/policy.md):
 
     default = "group"           # or "allow", "deny"
     [[rule]]                    # the first that matches decides
@@ -451,7 +451,7 @@ A document looks like this (docs/policy.md):
     [[rule]]
     to = { domain = "*.example.com", port = 443 }   # an outside name
     action = "allow"
-    [[owner]]                   # who may claim it (docs/policy.md#owners)
+    [[owner]]                   # who may claim it (docs/guides/policy.md#owners)
     name = "db*"                # or ip, tag, gateway = true
     by = { host = "db-*", user = "postgres" }""",
 )

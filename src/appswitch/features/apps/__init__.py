@@ -1,4 +1,4 @@
-"""Applications: `appswitch app` runs the programs of an application file, and browsers reach them (docs/apps.md).
+"""Applications: `appswitch app` runs the programs of an app.toml, and browsers reach them (docs/guides/apps.md).
 
 A *part* is one entry of app.toml. A *copy* is one running application, such as that of a git worktree. Start reading at
 `plan.py`, which describes a copy. `file/`, `runner/` and the modules here are a client of the switch. `supervisor/` and

@@ -1,4 +1,4 @@
-"""Runs containers under the switch, by adding to what runc does (docs/containers.md).
+"""Runs containers under the switch, by adding to what runc does (docs/guides/containers.md).
 
 When a container starts, its engine (Docker, Podman or containerd) calls our runc wrapper (native/container/runc.c).
 That asks `runtime/operations.py` and calls runc, and then `init.c` confines itself and becomes the program. Start

@@ -48,7 +48,7 @@ def own_release() -> Path:
     """Return the directory of the running release. Raises SwitchError if this is not the image's AppSwitch."""
     release = Path(sys.executable).parents[1]
     if release.parent != RELEASES:
-        raise SwitchError("only the DaemonSet's image can install a node: see docs/kubernetes.md")
+        raise SwitchError("only the DaemonSet's image can install a node: see docs/guides/kubernetes.md")
     return release
 
 
@@ -77,7 +77,7 @@ def check_node(containerd_socket: str) -> None:
     if reason := obstacles.obstacle(obstacles.gather(containerd_socket, [HOME, Path(runtime.FOLDER)], data)):
         raise SwitchError(
             f"this node is not supported, because {reason}. Nothing was changed. Keep the DaemonSet off this node "
-            "with a nodeSelector, and see docs/kubernetes.md"
+            "with a nodeSelector, and see docs/guides/kubernetes.md"
         )
     host.Containerd.find(containerd_socket)
 

@@ -1,4 +1,4 @@
-"""Secure clusters: a certificate for each host, and WireGuard between them (docs/clusters.md).
+"""Secure clusters: a certificate for each host, and WireGuard between them (docs/guides/clusters.md).
 
 Start reading at `router/extension.py`, which has the checks that the router applies. `trust/` has the certificates and
 signed statements, without I/O. `router/` does the I/O, `files/` keeps the results on disk, and `supervisor/` signs

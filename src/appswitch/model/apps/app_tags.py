@@ -1,4 +1,4 @@
-"""The tags that make a program a *part* (one entry) of an application file (docs/apps.md).
+"""The tags that make a program a *part* (one entry) of an application file (docs/guides/apps.md).
 
 In a `strict` application, a part may reach only the parts that it lists as its needs.
 """

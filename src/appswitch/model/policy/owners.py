@@ -1,4 +1,4 @@
-"""Decides which users and hosts may claim a name, an address or a tag, or be a gateway (docs/policy.md#owners).
+"""Decides which users and hosts may claim a name, an address or a tag, or be a gateway (docs/guides/policy.md#owners).
 
 Anything that no [[owner]] entry covers is free. If several entries cover a claim, any of them may grant it. A user or
 host that is unknown is never granted anything.

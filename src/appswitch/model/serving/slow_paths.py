@@ -1,4 +1,4 @@
-"""Names the calls whose cost grows with the size of a program, and the way around each (docs/performance.md)."""
+"""Names the calls whose cost grows with a program's size, and the way around each (docs/results/performance.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The read-only HTTP API and the Prometheus metrics (docs/api.md).
+"""The read-only HTTP API and the Prometheus metrics (docs/reference/api.md).
 
 The API process (`server`, built on the HTTP server in `web`) has no state. It answers each request by querying the
 switch's control socket with the caller's permissions. `routes` lists the endpoints, `documents` describes the

@@ -1,4 +1,4 @@
-"""Converts the results of the switch's queries to Prometheus metrics (docs/api.md), and formats them as text.
+"""Converts the results of the switch's queries to Prometheus metrics (docs/reference/api.md), and formats them as text.
 
 No label contains a tag, a user, a command or an address.
 """

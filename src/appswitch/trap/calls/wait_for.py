@@ -1,6 +1,6 @@
 """Implements `run --wait-for`: leaves a trapped connect(), blocking or not, unanswered until its service exists.
 
-A program's `wait_for` has (name, port or 0 for any, the name's predicted virtual IP). See docs/run.md.
+A program's `wait_for` has (name, port or 0 for any, the name's predicted virtual IP). See docs/guides/run.md.
 """
 
 from __future__ import annotations

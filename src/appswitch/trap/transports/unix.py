@@ -2,8 +2,8 @@
 
 A `Note` has the connection's virtual addresses, and an `End` is the worker's record of the client's socket.
 
-docs/differences.md has the differences from TCP that programs meet. These are the rarer ones, with TCP's behaviour in
-brackets:
+docs/reference/differences.md has the differences from TCP that programs meet. These are the rarer ones, with TCP's
+behaviour in brackets:
 
 - With SO_LINGER {1, 0}, poll reports POLLIN|POLLPRI until the next read [no event]. close() is clean [a reset] after a
   read past the data that was there, with SO_OOBINLINE, or after the peer's shutdown(SHUT_WR).
@@ -67,7 +67,7 @@ _RESET_AT_CLOSE = (socket.SO_LINGER, RESET_AT_CLOSE)
 
 
 def is_possible(attempt: Attempt, service_transport: str, *, waits: bool = False) -> bool:
-    """Return whether a Unix socket may replace the caller's. In doubt it stays TCP (docs/differences.md).
+    """Return whether a Unix socket may replace the caller's. In doubt it stays TCP (docs/reference/differences.md).
 
     A program's connection to itself stays TCP, unless it `waits` for queue space: only a Unix socket can do that.
     """

@@ -68,7 +68,7 @@ class File:
         return self.family == "v6" and self.address in ("any", "loopback")
 
     def hangs_up(self) -> bool:
-        """Does poll tell of a hang-up that TCP would not tell of? (docs/differences.md)"""
+        """Does poll tell of a hang-up that TCP would not tell of? (docs/reference/differences.md)"""
         if self.state != "connected":
             return False
         peer = self.peer

@@ -1,5 +1,5 @@
 """Differences that no trap can hide, by name: where a program would meet one, the step is left out, or the difference
-taken out of the result, natively too. Each is told in docs/differences.md, and tested in
+taken out of the result, natively too. Each is told in docs/reference/differences.md, and tested in
 tests/system/trap/scenes/differences.py or in test_known_differences.py.
 """
 

@@ -113,7 +113,7 @@ def bind() -> object:
 
 @scene
 def connect() -> object:
-    """To port 0, where nobody is; without what docs/differences.md says of listeners."""
+    """To port 0, where nobody is; without what docs/reference/differences.md says of listeners."""
     found = without_files(on_all("connect", ADDRESSES, LENGTHS))
     return {key: said for key, said in found.items() if not key.startswith("listener: unspec")}
 

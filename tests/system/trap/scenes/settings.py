@@ -75,7 +75,7 @@ ASKED = sorted({(level, name) for level, name, _ in SET}) + [
 ]
 
 
-#: Its TCP does not know SO_PEEK_OFF; the Unix socket behind a listener does (docs/differences.md).
+#: Its TCP does not know SO_PEEK_OFF; the Unix socket behind a listener does (docs/reference/differences.md).
 OLD_KERNEL = tuple(map(int, os.uname().release.split(".")[:2])) < (6, 9)
 
 
