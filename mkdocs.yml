@@ -45,6 +45,7 @@ nav:
       - guides/systemd.md
       - guides/observing.md
       - guides/operating.md
+      - guides/upgrading.md
       - guides/troubleshooting.md
   - Reference:
       - Commands: reference/cli.md
