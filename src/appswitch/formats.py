@@ -15,11 +15,11 @@ Files that outlive a switch:
     reservations.json        0.4.0   RESERVATIONS_FILE   features/secure/files/reservation_file.py
     unserved programs        0.2.0                       switch/unserved_programs.py
     an application's state   0.3.0                       features/apps/state.py
-    a copy's origin          after 0.4.0                 features/apps/state.py
-    links to state homes     after 0.4.0                 control/state_homes.py
-    compose.json             after 0.4.0   COMPOSE_FILE  features/containers/supervisor/local_services.py
-    an application's sandbox after 0.4.0   SANDBOX_FILE  features/apps/sandbox/store.py
-    labels from an image     after 0.4.0   LABELS_FILE   features/containers/engines/saved_labels.py
+    a copy's origin          0.5.0                       features/apps/state.py
+    links to state homes     0.5.0                       control/state_homes.py
+    compose.json             0.5.0   COMPOSE_FILE        features/containers/supervisor/local_services.py
+    an application's sandbox 0.5.0   SANDBOX_FILE        features/apps/sandbox/store.py
+    labels from an image     0.5.0   LABELS_FILE         features/containers/engines/saved_labels.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
 
@@ -27,7 +27,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     the standby's snapshot   0.3.0   switch/standby/snapshot.py
     service table            0.1.0   table/store.py, table/codec.py
     grants                   0.4.0   table/outside/grants.py
-    injected faults          after 0.4.0   table/faults.py
+    injected faults          0.5.0   table/faults.py
     counters                 0.1.0   table/telemetry/counters.py
     flows and events         0.2.0   table/telemetry/history.py
     ends of connections      0.1.0   table/connections/ends.py
@@ -48,9 +48,9 @@ Between the processes of one host:
     channel messages         0.1.0                       channel/codec.py, channel/messages.py
     worker and relay         0.2.0                       model/cluster/relay_messages.py
     worker and tracer        0.3.0                       channel/tracer_protocol.py
-    worker and signal tracer after 0.4.0                 channel/signal_tracer_protocol.py
+    worker and signal tracer 0.5.0                       channel/signal_tracer_protocol.py
     notices for a runner     0.4.0                       channel/notices.py
-    a sandbox and its runner after 0.4.0                 features/apps/runner/sandbox_requests.py
+    a sandbox and its runner 0.5.0                       features/apps/runner/sandbox_requests.py
     container runtime        0.2.0   CONTAINER_RUNTIME   features/containers/runtime/operations.py
 
 Between hosts:
@@ -74,11 +74,11 @@ POLICY_FILE = 1
 TRUST_FILES = (1, 2)
 #: Written since 0.4.0.
 RESERVATIONS_FILE = 1
-#: Written after 0.4.0. Earlier releases do not read the file, and start the application without its sandbox.
+#: Written since 0.5.0. Earlier releases do not read the file, and start the application without its sandbox.
 SANDBOX_FILE = 1
-#: Written after 0.4.0. Earlier releases do not read the file.
+#: Written since 0.5.0. Earlier releases do not read the file.
 COMPOSE_FILE = 1
-#: Written after 0.4.0. For a container that an earlier release has started, the switch writes it when it takes over.
+#: Written since 0.5.0. For a container that an earlier release has started, the switch writes it when it takes over.
 LABELS_FILE = 1
 
 #: The format of the keeper's documents, and of everything in the run directory that outlives a process: the table,
@@ -91,7 +91,7 @@ LABELS_FILE = 1
 #: 5: programs have opened ports and links.
 #: 6 (0.3.0): programs have generators other than seccomp.
 #: 7 (0.4.0): the kernel generator has a map of listeners, and workers store their backstops.
-#: 8: programs have `restart_calls`, and their filters trap ptrace(2). They may have proxies.
+#: 8 (0.5.0): programs have `restart_calls`, and their filters trap ptrace(2). They may have proxies.
 STATE = 8
 #: The earlier formats that this version can take over.
 EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7)
