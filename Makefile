@@ -272,10 +272,10 @@ $(INSTALLED)-docs: $(INSTALLED) | venv
 	@$(VENV_PYTHON) tools/build_launcher.py
 	@touch $@
 
-# Build the manual as a site with search. A broken link or anchor, or a page that mkdocs.yml does not list, is an error.
+# Build the manual as a site with search. A broken link or anchor, or a page that zensical.toml does not list, is an error.
 docs: $(INSTALLED)-docs
-	@$(VENV_PYTHON) -m mkdocs build --strict
-	@echo "To read it: $(VENV_PYTHON) -m mkdocs serve"
+	@PYTHONPATH=tools/site $(VENV_PYTHON) -m zensical build --clean
+	@echo "To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site"
 
 # Write docs/reference/cli.md from the commands' help.
 cli-reference: venv

@@ -5,7 +5,6 @@ import subprocess
 from pathlib import Path
 
 import cli_reference
-import docs_site
 import pytest
 
 ROOT = Path(__file__).parents[3]
@@ -24,7 +23,7 @@ def links(page: Path) -> list[str]:
 def anchors(page: Path) -> set[str]:
     """As GitHub makes them of the headings."""
     headings = re.findall(r"(?m)^#+ (.*)", prose(page))
-    return {docs_site.slug(heading) for heading in headings}
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def broken(page: Path) -> list[str]:
