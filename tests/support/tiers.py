@@ -38,12 +38,26 @@ def rank(test: str, tier: str) -> int | None:
     return next((place for place, pattern in enumerate(TIERS[tier]) if fnmatchcase(name, f"{pattern}*")), None)
 
 
+def has_only_slow_tests(file: str) -> bool:
+    """Return whether tests/tiers.toml leaves every test of a file out of `make test`."""
+    name = file.removeprefix("tests/")
+    has_exception = any(fnmatchcase(name, f"{pattern.partition('::')[0]}*") for pattern in TIERS["quick"])
+    return rank(file, "slow") is not None and not has_exception
+
+
 def why_appswitch_cannot_run() -> str:
     return subprocess.check_output([sys.executable, "-c", _PROBE], text=True).partition("\n")[0]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--no-skips", action="store_true", help="fail every test that would be skipped")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Skip the files that `make test` would only deselect, because each of its processes would import them."""
+    if config.option.markexpr != "not slow" or not collection_path.is_file():
+        return None
+    return has_only_slow_tests(os.path.relpath(collection_path, config.rootpath)) or None
 
 
 @pytest.hookimpl(wrapper=True)
