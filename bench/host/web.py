@@ -15,7 +15,7 @@ from ..harness.procs import Unavailable
 from ..harness.stats import Load
 
 CASE = "http"
-NEW, KEPT = CELLS = "nginx as a proxy, new connections", "nginx as a proxy, kept connections"
+NEW, KEPT = CELLS = "nginx as a proxy, new connections", "nginx as a proxy, only clients keep connections"
 NATIVE, BRIDGE, APPSWITCH = "native loopback", "veth + bridge", Lab.APPSWITCH
 SERVICE, PROXY = "bench-nginx", "bench-proxy"
 PORT = 8080

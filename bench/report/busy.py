@@ -36,7 +36,8 @@ def files(run: Run) -> dict[str, str]:
     text = f"""
 # Busy servers and the outside, measured
 
-These are servers with thousands of idle connections, and UDP and DNS to the outside. *Root* is root's switch. *User* is
+This page measures servers
+with thousands of idle connections, and UDP and DNS to the outside. *Root* is root's switch. *User* is
 an ordinary user's switch with that user's programs. *Pasta* is the network of rootless Podman.
 [Performance](performance.md) explains the results.
 

@@ -29,7 +29,8 @@ def markdown(run: Run) -> str:
     head = f"""
 # Clusters, measured
 
-The cost of a connection between two hosts, compared with native TCP, and the time that changes take to reach all hosts.
+This page compares a connection between two hosts with native TCP. It also measures
+the time that changes take to reach all hosts.
 The five hosts are network namespaces on one bridge. They share the machine's processors, and the bridge adds no delay.
 [Failure detection](detection.md) has its own page.
 

@@ -26,12 +26,14 @@ def files(run: Run) -> dict[str, str]:
     text = f"""
 # Containers, measured
 
-Two containers on a Docker bridge network, and two on the same network with `--runtime appswitch`. Each client calls
+This page compares two containers on a Docker bridge network
+with two on the same network with `--runtime appswitch`. Each client calls
 its server by name, and TIME_WAIT is off. Processor time is that of the whole machine. {TRAPS_LEGEND}
 {made(run, "make bench-containers", NAME)}
 ## Throughput
 
-iperf 2 by the size of its writes, as in Figure 3 of [the paper](../concepts.md#terms-of-the-paper), which finds
+The plot shows the rate of iperf 2 for each size of its writes.
+It repeats Figure 3 of [the paper](../concepts.md#terms-of-the-paper), which finds
 "several times" the bridge's rate. Here it is {span(_ratio(results, THROUGHPUT, size) for size in SIZES)} times.
 
 ![Rate and processor time by the size of a write]({NAME}.svg)

@@ -58,7 +58,8 @@ def files(run: Run) -> dict[str, str]:
     text = f"""
 # Failure detection, measured
 
-How soon a cluster of five hosts notices a fault. The hosts are network namespaces of one machine, and use the default
+This page measures how soon
+a cluster of five hosts notices a fault. The hosts are network namespaces of one machine, and use the default
 `--timings lan` unless the row says otherwise. [Clusters](../guides/clusters.md#when-a-host-fails) describes the effect
 on programs, and [Scale](scale.md) has larger clusters.
 

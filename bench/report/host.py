@@ -31,7 +31,7 @@ def markdown(run: Run) -> str:
     head = f"""
 # One host, measured
 
-The cost of AppSwitch on one host, compared with native loopback and with network namespaces on a Linux bridge.
+This page compares the cost of AppSwitch on one host with native loopback and with network namespaces on a Linux bridge.
 [Workloads](workload-benchmarks.md) has throughput, plain nginx and lookups.
 
 {made(run, "make bench-host", "benchmarks")}

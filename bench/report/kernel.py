@@ -28,7 +28,8 @@ def markdown(run: Run) -> str:
     text = f"""
 # The kernel generator, measured
 
-The cost of a new connection under the [kernel generator](../guides/run.md#choose-how-calls-are-trapped), which needs no
+This page measures the cost of a new connection
+under the [kernel generator](../guides/run.md#choose-how-calls-are-trapped), which needs no
 trap. [Approaches](approaches.md) has nginx between two hosts.
 
 {made(run, "make bench-kernel", NAME)}

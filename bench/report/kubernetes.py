@@ -29,7 +29,8 @@ def files(run: Run) -> dict[str, str]:
     counts = [[cell, *trap_counts(results, REQUESTS, cell)] for cell in CELLS]
     text = f"""
 # Kubernetes, measured
-wrk with 16 connections asks nginx through a ClusterIP Service. Pods under runc go through kube-proxy's iptables rules
+The load generator wrk keeps 16 requests in flight
+to nginx, through a ClusterIP Service. Pods under runc go through kube-proxy's iptables rules
 and a bridge. Pods with the RuntimeClass `appswitch` run in the same cluster. The nodes are namespaces of one machine.
 {made(run, "make bench-kubernetes", NAME)}
 {table(["1000 requests a second", *VARIANTS, "AppSwitch ÷ kube-proxy"], rows)}

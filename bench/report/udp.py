@@ -40,7 +40,8 @@ def markdown(run: Run) -> str:
     text = f"""
 # UDP, measured
 
-The cost of a datagram on one host, compared with native loopback and with two network namespaces on a Linux bridge.
+This page compares the cost of a datagram on one host with native loopback, and with two network namespaces on a
+Linux bridge.
 [Workloads](workload-benchmarks.md) has the cost of a new socket.
 
 {made(run, "make bench-udp", "udp-benchmarks")}

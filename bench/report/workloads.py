@@ -47,7 +47,8 @@ def files(run: Run) -> dict[str, str]:
     text = f"""
 # Applications, measured
 
-Ordinary servers and clients with their default settings: on native loopback, on a Linux bridge, and under AppSwitch.
+This page measures ordinary servers and clients with their default settings:
+on native loopback, on a Linux bridge, and under AppSwitch.
 The *floor* is native loopback with AppSwitch's traps, and a handler that only hands over a descriptor for each
 connect and accept, and lets the call continue. It shows what a switch would cost if it did nothing else.
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from support.tiers import TIERS
+from support.tiers import TIERS, has_only_slow_tests
 
 TESTS = Path(__file__).parents[1]
 
@@ -18,6 +18,12 @@ def test_every_pattern_matches_a_test(tier: str) -> None:
         path, _, name = pattern.partition("::")
         files = (file for file in TESTS.glob(f"{path}*") if file.suffix == ".py")
         assert any(name.strip("*").partition("*")[0] in file.read_text() for file in files), pattern
+
+
+def test_a_slow_file_with_a_quick_test_is_still_collected() -> None:
+    assert has_only_slow_tests("tests/system/hosts/test_hosts_keys.py")
+    assert not has_only_slow_tests("tests/system/hosts/test_hosts_connect.py")
+    assert not has_only_slow_tests("tests/system/cli/test_cli_run.py")
 
 
 def test_where_appswitch_cannot_run_only_pure_tests_do_and_ci_fails(tmp_path: Path) -> None:
@@ -31,8 +37,8 @@ def test_where_appswitch_cannot_run_only_pure_tests_do_and_ci_fails(tmp_path: Pa
         command = [sys.executable, "-m", "pytest", "-p", "support.tiers", "-m", "not slow", *options]
         return subprocess.run(command, cwd=tmp_path, env=os.environ | env, capture_output=True, text=True).stdout
 
-    assert "2 passed, 1 deselected in" in run("")
+    assert "2 passed in" in run("")
     said = run("seccomp-notify")
     assert "1 passed, 1 skipped" in said
     assert "Skipped 1 in trap: AppSwitch cannot run on this machine" in said
-    assert "1 passed, 1 deselected, 1 error" in run("seccomp-notify", "--no-skips")
+    assert "1 passed, 1 error" in run("seccomp-notify", "--no-skips")

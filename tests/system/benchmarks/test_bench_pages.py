@@ -107,14 +107,14 @@ def test_the_host_page_has_medians_ranges_and_ratios() -> None:
         ("stores", CELL, OWN, [8, 9, 10]),
         ("transactions", "blocking server, one core", NATIVE, [100]),
         ("transactions", "blocking server, one core", OWN, [250]),
-        ("http", "nginx as a proxy, kept connections", NATIVE, [1000]),
-        ("http", "nginx as a proxy, kept connections", OWN, [1500]),
+        ("http", "nginx as a proxy, only clients keep connections", NATIVE, [1000]),
+        ("http", "nginx as a proxy, only clients keep connections", OWN, [1500]),
     )
     text = host.write(run)["benchmarks.md"]
     cells = ["20 (10 to 40)", "4 (4 to 4)", "9 (8 to 10)", "0.45", "2.25"]
     assert row(text, CELL)[:5] == cells
     assert row(text, "blocking server, one core")[:3] == ["100", "250", "2.50"]
-    assert row(text, "nginx as a proxy, kept connections")[3] == "1.50"
+    assert row(text, "nginx as a proxy, only clients keep connections")[3] == "1.50"
     for words in ("AppSwitch 9.8.7", "2000-01-02", "`make bench-host`"):
         assert words in text
     assert "idle switch" not in text, "a case that was not run has no section"
