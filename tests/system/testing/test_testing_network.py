@@ -18,7 +18,6 @@ from support.needs import need
 from support.program import DEADLINE, wait_until
 from support.switch import Switch, pids_with_environment
 
-
 SOURCES = Path(__file__).with_name("src")
 SERVER = [sys.executable, "-S", str(SOURCES / "echo_server.py")]
 DENY_ALL = 'default = "deny"'
