@@ -59,6 +59,7 @@ Between hosts:
     gossip                   0.1.0   GOSSIP_ENCRYPTION   gossip/wire.py, gossip/seal.py
     Serf's messages          0.1.0   SERF_PROTOCOLS      gossip/serf.py
     replicated rows          0.1.0                       cluster/wire.py
+    checksum in an ack       0.5.0                       gossip/checksums.py
     connection header        0.1.0                       header/connection.py
     datagram header          0.1.0   DATAGRAM            header/datagram.py
     egress handshake         0.2.0                       header/egress.py

@@ -169,6 +169,12 @@ class _Ledger:
         assert len(wanted) <= sync_messages.MAX_FETCH
         return b"part"
 
+    def checksum(self) -> int:
+        return 0
+
+    def recent_update(self, difference: int) -> bytes | None:
+        return None
+
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         pass
 

@@ -18,6 +18,7 @@ from typing import Any, Protocol
 
 from appswitch.cluster import wire
 from appswitch.cluster.wire import CHANGE, HEAD, MalformedUpdate, Part, Rows, pack, pack_version
+from appswitch.gossip import checksums
 
 #: The maximum bytes of a change that is broadcast in a gossip datagram.
 MAX_CHANGE_SIZE = 1024
@@ -29,6 +30,8 @@ MAX_HOSTS, MAX_WAITING, MAX_WAITING_TOTAL = 16384, 1024, 8192
 MAX_ROWS, MAX_BYTES = 1 << 18, 256 << 20
 #: The bytes of rows in one response to a fetch. A host that has more is sent alone.
 MAX_FETCH_SIZE = 8 << 20
+#: How many recent broadcasts are kept, for peers whose checksum shows that they have missed one.
+MAX_RECENT = 256
 #: The key under which a signature travels with the rows. It is not one of them.
 SIGNATURE = b"!"
 #: How far an epoch's start count may exceed `Replica.starts` for this host to still supersede it.
@@ -70,7 +73,8 @@ class _HostState:
     """What is known of one host. `size` is the bytes of its rows, and `waiting` has this epoch's early changes by seq.
 
     `announced` is the latest version that any peer has reported. `needs_check` is set when a message of an earlier
-    epoch arrives, because the host may have restarted without knowing its previous epoch.
+    epoch arrives, because the host may have restarted without knowing its previous epoch. `counted` is the version
+    that the replica's checksum includes.
     """
 
     epoch: int = 0  # 0 until its rows have been received
@@ -82,6 +86,7 @@ class _HostState:
     announced: tuple[int, int] = (0, 0)
     needs_check: bool = False
     signature: bytes = b""
+    counted: tuple[int, int] = (0, 0)
 
     @property
     def version(self) -> tuple[int, int]:
@@ -107,6 +112,10 @@ class Replica:
         #: A counter of this host's starts, if it keeps one. It bounds the epochs that this host will supersede, because
         #: any peer can claim one, and an epoch that is too high to supersede would freeze the host's rows.
         self.starts = 1 << 29
+        #: The checksum of `versions`; see gossip/checksums.py.
+        self.checksum = 0
+        self._recent: dict[int, bytes] = {}  # broadcasts by the difference that they made to it, oldest first
+        self._update_checksum(me, self._states[me])
 
     @property
     def epoch(self) -> int:
@@ -139,6 +148,10 @@ class Replica:
         """Return the live hosts whose rows must be fetched, because of a gap here or a forgotten epoch there."""
         return list(self._behind)
 
+    def recent_update(self, difference: int) -> bytes | None:
+        """Return the recent broadcast that changed the checksum by this difference, if there is one."""
+        return self._recent.get(difference)
+
     # This host's changes
 
     def change(self, changes: Changes) -> Effects:
@@ -156,6 +169,9 @@ class Replica:
                 effects.broadcasts.append(pack([CHANGE, self._me, *state.version, _with_signature(part, state)]))
             else:
                 effects.broadcasts.append(self.head())
+            before = self.checksum
+            self._update_checksum(self._me, state)
+            self._remember(effects.broadcasts[-1], before)
         state.announced = state.version
         return effects
 
@@ -190,12 +206,13 @@ class Replica:
             return effects
         if (epoch, seq) <= state.version:
             state.needs_check = state.needs_check or epoch < state.epoch
-            self._update_behind(host, state)
+            self._on_state_change(host, state)
             return effects
         is_next = kind == CHANGE and seq == state.seq + 1 and state.epoch in (0, epoch)
         signature = self._signature_of(host, (epoch, seq), state.rows, dict(part)) if is_next else b""
         if signature is None:
             return effects
+        before = self.checksum
         is_new = (epoch, seq) > state.announced
         state.announced = max(state.announced, (epoch, seq))
         if kind == CHANGE and not state.epoch and seq == 1:
@@ -208,9 +225,10 @@ class Replica:
             state.waiting[seq] = part
             self._waiting += 1
             is_new = True
-        self._update_behind(host, state)
+        self._on_state_change(host, state)
         if is_new:
             effects.broadcasts.append(payload)
+            self._remember(payload, before)
         return effects
 
     def states(self) -> bytes:
@@ -239,7 +257,7 @@ class Replica:
             elif version > self.version(host):
                 state = self._state(host)
                 state.announced = max(state.announced, version)
-                self._update_behind(host, state)
+                self._on_state_change(host, state)
         return effects
 
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
@@ -283,7 +301,7 @@ class Replica:
                     rows.pop(SIGNATURE, None)
                     state.signature = signature
                     self._replace(host, state, (epoch, seq), rows, effects)
-            self._update_behind(host, state)
+            self._on_state_change(host, state)
         return effects
 
     def alive(self, host: str) -> Effects:
@@ -291,7 +309,7 @@ class Replica:
         state, effects = self._state(host), Effects()
         if not state.alive:
             state.alive = True
-            self._update_behind(host, state)
+            self._on_state_change(host, state)
             effects.add_rows(host, state.rows)
         return effects
 
@@ -300,7 +318,7 @@ class Replica:
         state, effects = self._state(host), Effects()
         if state.alive and host != self._me:
             state.alive = False
-            self._update_behind(host, state)
+            self._on_state_change(host, state)
             effects.add_rows(host, dict.fromkeys(state.rows))
         return effects
 
@@ -313,7 +331,8 @@ class Replica:
             self._waiting -= len(state.waiting)
             self._rows -= len(state.rows)
             self._bytes -= state.size
-            self._behind.pop(host, None)
+            state.alive = False
+            self._on_state_change(host, state)
 
     def _state(self, host: str) -> _HostState:
         if (state := self._states.get(host)) is None:
@@ -348,9 +367,24 @@ class Replica:
             state.epoch, state.seq = first_epoch(epoch, state.epoch), 1
             state.announced = state.version
             self._sign(state)
+            self._update_checksum(self._me, state)
             effects.broadcasts.append(self.head())
 
-    def _update_behind(self, host: str, state: _HostState) -> None:
+    def _update_checksum(self, host: str, state: _HostState) -> None:
+        version = state.latest if state.alive else (0, 0)
+        if version != state.counted:
+            self.checksum ^= _checksum_of(host, state.counted) ^ _checksum_of(host, version)
+            state.counted = version
+
+    def _remember(self, broadcast: bytes, checksum_before: int) -> None:
+        if difference := self.checksum ^ checksum_before:
+            self._recent[difference] = broadcast
+            if len(self._recent) > MAX_RECENT:
+                del self._recent[next(iter(self._recent))]
+
+    def _on_state_change(self, host: str, state: _HostState) -> None:
+        """Update the checksum and the hosts that are behind, after another host's versions or liveness changed."""
+        self._update_checksum(host, state)
         if state.alive and (state.needs_check or state.announced > state.version):
             self._behind[host] = None
         else:
@@ -386,6 +420,10 @@ class Replica:
         for seq in [seq for seq in state.waiting if seq <= state.seq]:
             self._waiting -= 1
             del state.waiting[seq]
+
+
+def _checksum_of(host: str, version: tuple[int, int]) -> int:
+    return checksums.of_part(host, pack_version(*version)) if version > (0, 0) else 0
 
 
 def _entry(host: str, state: _HostState) -> list[Any]:

@@ -5,5 +5,6 @@
 configured by `settings`. The gossip also carries opaque "user messages" and state for its application, the "delegate".
 
 `wire` encodes messages. `envelope` frames them for UDP and `stream_framing` for TCP, using `seal` (encryption) and
-`lzw`. `sync` compares digests so that members exchange only what differs. `serf` implements Serf's user messages.
+`lzw`. `sync` compares digests so that members exchange only what differs, and `checksums` finds out when they
+should. `serf` implements Serf's user messages.
 """

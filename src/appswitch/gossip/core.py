@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from appswitch.gossip import wire
+from appswitch.gossip import checksums, wire
 from appswitch.gossip.effect import Effect, UserMessage
 from appswitch.gossip.envelope import Envelope
 from appswitch.gossip.lifeguard import LocalHealth
@@ -64,6 +64,8 @@ class Core:
         self._health = LocalHealth(settings.timings.awareness_max)
         self._roster = Roster(settings, advertise, self._outbox, self._health, rng, count, now)
         self._prober = Prober(settings, self._roster, self._outbox, self._health, rng, count, self._stream_ping, now)
+        self._versioned_state = versioned_state
+        self._differences = checksums.Differences()
         sync = None
         if versioned_state is not None:
             sync = Sync(self._roster, self._outbox, versioned_state, rng, settings.limits)
@@ -142,9 +144,10 @@ class Core:
         match message:
             case Ping(seq, node):
                 if self._is_addressed_to_us(node):
-                    self._outbox.post(wire.encode(Ack(seq)), source)
-            case Ack(seq):
-                self._prober.on_ack(seq, now)
+                    self._outbox.post(wire.encode(Ack(seq, self._packed_checksum())), source)
+            case Ack(seq, payload):
+                if (target := self._prober.on_ack(seq, now)) is not None:
+                    self._on_peer_checksum(target, payload, now)
             case UserData(payload):
                 self._outbox.effects.append(UserMessage(payload))
             case Alive():
@@ -165,6 +168,20 @@ class Core:
             return True
         self._count("gossip_misdirected", 1)
         return False
+
+    def _packed_checksum(self) -> bytes:
+        return b"" if self._versioned_state is None else checksums.pack(self._versioned_state.checksum())
+
+    def _on_peer_checksum(self, peer: MemberRecord, payload: bytes, now: float) -> None:
+        """Repair a difference between our state and that of a member that has answered a probe; see checksums.py."""
+        if (state := self._versioned_state) is None or not peer.reachable:
+            return
+        difference = checksums.difference(state.checksum(), payload)
+        update = state.recent_update(difference)
+        if update is not None and len(update) <= self.payload_limit:
+            self._outbox.post_together([wire.encode(UserData(update))], peer.endpoint, peer.versions)
+        if self._differences.should_compare(difference):
+            self._start_exchange(peer, now)
 
     # TCP exchanges
 
@@ -307,15 +324,20 @@ class Core:
         if now >= self._next_push_pull:
             self._next_push_pull = now + self._timings.push_pull_interval * push_pull_scale(self._roster.live)
             for record in self._roster.pick(1, lambda record: record.state == MemberState.ALIVE):
-                if (stream := self.streams.exchange(record.name, now)) is not None:
-                    self._outbox.effects.append(stream)
+                self._start_exchange(record, now)
         if now >= self._next_reconnect:
             self._next_reconnect = now + self._timings.reconnect_interval
+            if self._roster.live == len(self._roster.records):
+                return
             # Include members that left, because another member may have announced that in their name.
             gone = [record for record in self._roster.order if not record.reachable]
             if gone and self._rng.random() <= len(gone) / self._roster.live:
                 endpoint = self._rng.choice(gone).endpoint
                 self._outbox.effects.append(self.streams.push_pull(endpoint, join=False, now=now))
+
+    def _start_exchange(self, record: MemberRecord, now: float) -> None:
+        if (stream := self.streams.exchange(record.name, now)) is not None:
+            self._outbox.effects.append(stream)
 
 
 def _check_meta(meta: bytes) -> None:

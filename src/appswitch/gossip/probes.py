@@ -111,14 +111,16 @@ class Prober:
         if self._probe is None and now >= self._next_probe_at:
             self._start_probe(now)
 
-    def on_ack(self, seq: int, now: float) -> None:
-        """Handle an ack: forward it if the probe was for another member, or else end our own probe."""
+    def on_ack(self, seq: int, now: float) -> MemberRecord | None:
+        """Handle an ack: forward it if the probe was for another member, or end our own probe and return its target."""
         relay = self._relays.pop(seq, None) or self._late_relays.pop(seq, None)
         if relay is not None:
             self._outbox.post(wire.encode(Ack(relay.seq)), relay.requester)
-        elif self._probe is not None and self._probe.seq == seq:
+        elif (probe := self._probe) is not None and probe.seq == seq:
             self._health.change(-1)
-            self._end_probe(self._probe, now)
+            self._end_probe(probe, now)
+            return probe.target
+        return None
 
     def on_stream_ack(self, seq: int, now: float) -> None:
         """Handle an ack that arrived by TCP."""

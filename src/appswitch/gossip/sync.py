@@ -38,6 +38,12 @@ class VersionedState(Protocol):
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         """Handle a peer's versions that differ from the local ones. They may be older, newer or unknown here."""
 
+    def checksum(self) -> int:
+        """Return the XOR of `checksums.of_part` over `versions`. It is read for each probe, so it must be cheap."""
+
+    def recent_update(self, difference: int) -> bytes | None:
+        """Return the recent broadcast that changed the checksum by this difference, if there is one."""
+
 
 @dataclass(frozen=True, slots=True)
 class SyncRequest:

@@ -61,7 +61,10 @@ class IndirectPing:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """The answer to a ping, sent by its target or forwarded after an indirect ping."""
+    """The answer to a ping, sent by its target or forwarded after an indirect ping.
+
+    In a direct answer by UDP, `payload` is the target's checksum (checksums.py). Releases up to 0.4.0 ignore it.
+    """
 
     seq: int
     payload: bytes = b""

@@ -162,6 +162,12 @@ class Replication:
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
         return self._mirror.replica.part(wanted)
 
+    def checksum(self) -> int:
+        return self._mirror.replica.checksum
+
+    def recent_update(self, difference: int) -> bytes | None:
+        return self._mirror.replica.recent_update(difference)
+
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         try:
             self.broadcast(self._mirror.on_peer_versions(versions))

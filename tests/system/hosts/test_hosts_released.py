@@ -83,6 +83,7 @@ def test_one_cluster(hosts: Callable[..., Hosts], udp_on: Start, versions: Versi
     assert server("read_all(held)") == "still here"
     lab.await_same_tables()
     all_reach_all(places)
+    assert not one.counters().get("gossip_malformed"), "the released version accepts acks with a checksum"
 
 
 def test_a_host_comes_back_with_the_other_version(

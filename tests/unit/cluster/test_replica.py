@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import operator
 import tracemalloc
 
 import pytest
@@ -11,6 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_stat
 
 from appswitch.cluster import replica, wire
 from appswitch.cluster.replica import Effects, MalformedUpdate, Replica, first_epoch
+from appswitch.gossip import checksums
 from appswitch.gossip.settings import GossipLimits
 
 HOSTS = ("a", "b", "c")
@@ -124,6 +127,12 @@ class Network(RuleBasedStateMachine):
         for name, host in self.hosts.items():
             for other in set(HOSTS) - {name}:
                 assert host.table.get(other, {}) == host.replica.rows(other)
+
+    @invariant()
+    def checksums_follow_the_versions(self) -> None:
+        for host in self.hosts.values():
+            parts = (checksums.of_part(*item) for item in host.replica.versions().items())
+            assert host.replica.checksum == functools.reduce(operator.xor, parts)
 
     def teardown(self) -> None:
         for host in self.hosts.values():

@@ -163,8 +163,10 @@ def _tell_rows(hosts: list[Host], rows: Callable[[int], Changes]) -> None:
     common = {name: copy(state) for name, state in common.items()}
     for state in common.values():
         state.rows = dict(state.rows)
+    checksum = functools.reduce(operator.xor, (tables(host).replica.checksum for host in hosts))
     for host in hosts:
         delegate = tables(host)
+        delegate.replica.checksum = checksum
         delegate.table = None
         _share(delegate.replica, common)
 

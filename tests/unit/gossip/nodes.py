@@ -48,6 +48,12 @@ class Notes:
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
         return b"".join(name.encode() for name in wanted if self.held.get(name, b"") > wanted[name])
 
+    def checksum(self) -> int:
+        return 0
+
+    def recent_update(self, difference: int) -> bytes | None:
+        return None
+
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         self.heard.append(dict(versions))
 

@@ -66,6 +66,12 @@ class Delegate:
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
         return b""
 
+    def checksum(self) -> int:
+        return 0
+
+    def recent_update(self, difference: int) -> bytes | None:
+        return None
+
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         """Somebody has these."""
 

@@ -56,6 +56,12 @@ class Tables(Delegate):
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
         return self.replica.part(wanted)
 
+    def checksum(self) -> int:
+        return self.replica.checksum
+
+    def recent_update(self, difference: int) -> bytes | None:
+        return self.replica.recent_update(difference)
+
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         self._take(self.replica.on_peer_versions(versions), relay=False)
         self._follow()

@@ -27,6 +27,10 @@ def no_buddy(host: Host) -> None:
     host.core._prober._should_notify = lambda target: False  # type: ignore[method-assign]
 
 
+def no_checksums(host: Host) -> None:
+    host.core._packed_checksum = lambda: b""  # type: ignore[method-assign]
+
+
 def no_rounds(host: Host) -> None:
     """Whom to probe is drawn anew each time."""
     roster, rng = host.core._roster, random.Random(host.number)
@@ -147,6 +151,10 @@ def rows_that_got_lost_are_repaired(timings: Timings, without: Callable[[Host], 
     return equal(hosts)
 
 
+def released_hosts_repair_lost_rows_too(timings: Timings, without: Callable[[Host], None]) -> bool:
+    return rows_that_got_lost_are_repaired(timings, no_checksums)
+
+
 def news_reach_all_in_a_second(timings: Timings, without: Callable[[Host], None]) -> bool:
     """A third of the datagrams are lost; whole states come too late to help."""
     for seed in range(3):
@@ -194,7 +202,8 @@ CONTROLS = [
     (slow_members_call_nobody_dead, {"awareness_max": 1, "suspicion_max_mult": 1}, no_buddy),
     (a_slow_member_accuses_few, {"awareness_max": 1}, no_change),
     (who_is_suspected_hears_of_it_from_whoever_asks, {}, no_buddy),
-    (rows_that_got_lost_are_repaired, {"push_pull_interval": 1e9}, no_change),
+    (rows_that_got_lost_are_repaired, {"push_pull_interval": 1e9}, no_checksums),
+    (released_hosts_repair_lost_rows_too, {"push_pull_interval": 1e9}, no_change),
     (news_reach_all_in_a_second, {"retransmit_mult": 0}, no_change),
     (everybody_is_asked_in_every_two_rounds, {}, no_rounds),
 ]

@@ -142,6 +142,12 @@ class Rows:
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
         return packed(*((name, self.held[name]) for name, known in wanted.items() if self.held.get(name, b"") > known))
 
+    def checksum(self) -> int:
+        return 0
+
+    def recent_update(self, difference: int) -> bytes | None:
+        return None
+
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         self.heard |= versions
 
