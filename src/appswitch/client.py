@@ -33,7 +33,7 @@ _MAX_ATTEMPTS = 3
 
 
 class ApiError(SwitchError):
-    """A request failed. `status` is the HTTP status, or None if no switch answered."""
+    """A request failed. The attribute `status` is the HTTP status, or None if no switch answered."""
 
     def __init__(self, sentence: str, status: int | None = None) -> None:
         super().__init__(sentence)
@@ -70,7 +70,11 @@ class _ServiceFilter(TypedDict, total=False):
 
 
 class Client:
-    """A client that finds the switch as the command line does. It is thread-safe. Every method can raise ApiError."""
+    """A client for the switch's read-only HTTP API.
+
+    Without `run_dir`, the client finds the switch as the commands do. `timeout` is the number of seconds that it waits
+    for an answer. The client is thread-safe, and every method raises `ApiError` if its request fails.
+    """
 
     def __init__(self, run_dir: str | os.PathLike[str] | None = None, *, timeout: float = 30.0) -> None:
         self._run_dir = None if run_dir is None else os.fspath(run_dir)
@@ -85,7 +89,10 @@ class Client:
         return self._get_document(list[documents.Program], "programs")
 
     def services(self, **filters: Unpack[_ServiceFilter]) -> list[documents.Service]:
-        """Return the service instances on all hosts that match the filters."""
+        """Return the service instances on all hosts.
+
+        The filters are those of `appswitch services`.
+        """
         return self._get_document(list[documents.Service], "services", **filters)
 
     def members(self) -> list[documents.Member]:
@@ -105,15 +112,16 @@ class Client:
         return self._get_document(list[documents.PortOwner], f"ports/{port:d}")
 
     def inspect(self, target: str | int) -> documents.Inspection:
-        """Return the details of a name, virtual IP, program ID, pid or instance."""
+        """Return the details of a target, which is a name, a virtual IP, a program ID, a pid or an instance."""
         return self._get_document(documents.Inspection, f"inspect/{quote(str(target), safe='')}")
 
     def resolve(
         self, target: str, *, client: str | None = None, tag: str | Sequence[str] = (), tags: Sequence[str] = ()
     ) -> documents.Resolution:
-        """Return how a connect to NAME[:PORT] would be resolved, for the program `client` or for one with these tags.
+        """Return what would happen to a connection to `target`, which is `NAME` or `NAME:PORT`, without connecting.
 
-        `tag` is the API's name for `tags`; both work.
+        The answer is for the running program `client`, or for a program with the given `tags`. `tag` is the HTTP API's
+        name for `tags`, and works too.
         """
         tags = [one for given in (tag, tags) for one in ([given] if isinstance(given, str) else given)]
         return self._get_document(documents.Resolution, f"resolve/{quote(target, safe='')}", client=client, tag=tags)
@@ -135,19 +143,35 @@ class Client:
         return self._get_document(documents.Traffic, "traffic", seconds=seconds, all_hosts=all_hosts)
 
     def flows(self, **filters: Unpack[_FlowFilter]) -> list[documents.Flow]:
-        """Return the most recent TCP connects and UDP conversations, oldest first."""
+        """Return the most recent TCP connects and UDP conversations, oldest first.
+
+        `seconds` limits their age and `limit` their number. `all_hosts` adds those of the cluster's other hosts.
+        `client`, `service` and `verdict` select flows as `--from`, `--to` and `--verdict` of `appswitch flows` do.
+        """
         return self._get_document(list[documents.Flow], "flows", **filters)
 
     def follow_flows(self, **filters: Unpack[_FlowFilter]) -> Generator[documents.Flow, None, None]:
-        """Yield new flows as they occur. With `seconds` or `limit`, past flows come first."""
+        """Yield new flows as they occur, with the filters of `flows`.
+
+        With `seconds` or `limit`, past flows come first. The generator raises `ApiError` when the switch stops or is
+        upgraded.
+        """
         return self._stream(documents.Flow, "flows", **filters)
 
     def events(self, **filters: Unpack[_EventFilter]) -> list[documents.Event]:
-        """Return the most recent events, oldest first. An event says that something appeared, changed or went away."""
+        """Return the most recent events, oldest first. An event says that something appeared, changed or went away.
+
+        `seconds` limits their age and `limit` their number. `all_hosts` adds those of the cluster's other hosts. `name`
+        and `kind` select events as the options of `appswitch events` do.
+        """
         return self._get_document(list[documents.Event], "events", **filters)
 
     def follow_events(self, **filters: Unpack[_EventFilter]) -> Generator[documents.Event, None, None]:
-        """Yield new events as they occur. With `seconds` or `limit`, past events come first."""
+        """Yield new events as they occur, with the filters of `events`.
+
+        With `seconds` or `limit`, past events come first. The generator raises `ApiError` when the switch stops or is
+        upgraded.
+        """
         return self._stream(documents.Event, "events", **filters)
 
     def metrics(self) -> str:

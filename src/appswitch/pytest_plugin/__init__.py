@@ -50,7 +50,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture(scope="session")
 def appswitch_session(pytestconfig: pytest.Config) -> Iterator[Network]:
-    """A private network (`appswitch.testing.Network`) whose programs run until the last test has ended."""
+    """A private `Network` for the whole test session. Its programs run until the last test has ended.
+
+    Use it in your own session-scoped fixtures, for example to start a database once for all tests.
+    """
     from appswitch.pytest_plugin import outside, report
     from appswitch.testing import Network
 
@@ -60,7 +63,10 @@ def appswitch_session(pytestconfig: pytest.Config) -> Iterator[Network]:
 
 @pytest.fixture
 def appswitch(request: pytest.FixtureRequest, appswitch_session: Network) -> Iterator[Network]:
-    """The same network as `appswitch_session`. This test's programs, faults and policy end with the test."""
+    """A private `Network` for one test. The programs, faults and policy that the test adds end with the test.
+
+    The network shares its switch with `appswitch_session`, so the programs of both reach each other.
+    """
     from appswitch.pytest_plugin import outside, report
 
     defaults = outside.program_defaults(request.config, request.node)

@@ -11,12 +11,16 @@ from appswitch.testing.process import NotReadyError
 
 
 class RunningApp:
-    """An application that `Network.up` has started. `command` runs `appswitch app` for it, and returns the output."""
+    """An application that `Network.up` has started.
+
+    The attribute `name` is the name by which programs reach the application. Used as a context manager, the object
+    stops the application at the end of the `with` block.
+    """
 
     def __init__(self, command: Callable[..., str]) -> None:
+        """`command` runs `appswitch app` for this application, and returns the output."""
         self._command = command
         self._final_output: str | None = None
-        #: The name by which programs reach it.
         self.name = ""
 
     def __enter__(self) -> Self:
@@ -26,7 +30,10 @@ class RunningApp:
         self.stop()
 
     def start(self, parts: Sequence[str], timeout: float) -> None:
-        """Start these parts, or all, and wait until they are ready. Raises NotReadyError."""
+        """Start the given parts, or all parts if the list is empty, and wait until they are ready.
+
+        The method raises `NotReadyError` if they are not ready after `timeout` seconds.
+        """
         try:
             self._command("up", "--detach", f"--timeout={timeout}", "--", *parts)
         except SwitchError as error:

@@ -10,7 +10,11 @@ from appswitch.testing.manager_client import ManagerClient
 
 
 class ActiveFault:
-    """A fault that is enforced from its creation until `clear` or the end of a `with` block."""
+    """A fault that `Network.fault` has injected.
+
+    Used as a context manager, the object clears the fault at the end of the `with` block. The attribute `id` is the
+    fault's ID in `appswitch fault list`.
+    """
 
     def __init__(self, manager: ManagerClient, request: AddFault) -> None:
         row = manager.request(request)
@@ -28,13 +32,16 @@ class ActiveFault:
 
     @property
     def hits(self) -> int:
-        """The number of connects, lookups and open connections that it has affected. It stays readable at the end."""
+        """The number of connects, lookups and open connections that the fault has affected.
+
+        You can still read the number after the fault has ended.
+        """
         if self._final_hits is not None:
             return self._final_hits
         return sum(row["hits"] for row in self._manager.request(ListFaults(ended=True)) if row["id"] == self.id)
 
     def clear(self) -> None:
-        """End the fault. Connects that hang then go through."""
+        """End the fault. The connects that it was holding back then go through."""
         if self._final_hits is None:
             [row] = self._manager.request(ClearFaults(ids=[self.id]))
             self._final_hits = row["hits"]

@@ -36,19 +36,23 @@ _FLOW_TIME_RESOLUTION = 0.001
 
 
 class Network:
-    """A private switch, for the duration of a `with` block. `defaults` are options for all of its programs.
+    """A private switch that runs for the duration of a `with` block.
 
-    At the end, or when this process is killed, all programs are stopped and all files removed. Under
-    `pytest --appswitch` it uses the switch of the tests. Methods raise SwitchError if the switch refuses.
+    `defaults` are options for all programs that the network starts. When the block ends, or when the calling process is
+    killed, all programs are stopped and the switch's files are removed. Under `pytest --appswitch`, the network uses
+    the switch under which the tests run. Methods raise `SwitchError` if the switch refuses a request.
+
+    A network has these attributes:
+
+    - `started` lists the programs and applications that `start` and `up` have returned, oldest first.
+    - `is_inside` says whether the calling process itself runs under the switch, and so reaches programs by name.
     """
 
     def __init__(self, **defaults: Unpack[RunOptions]) -> None:
         flags(defaults)  # reject unknown options now
         self._defaults = defaults
         self._enclosing_directory = ENCLOSING_DIRECTORY
-        #: Whether this process runs under the switch, and so reaches programs by name.
         self.is_inside = self._enclosing_directory is not None
-        #: What `start` and `up` have returned, in that order.
         self.started: list[RunningProgram | RunningApp] = []
         self._open_manager: ManagerClient | None = None
         self._cleanup = ExitStack()
@@ -74,7 +78,11 @@ class Network:
             self._addresses.clear()
 
     def scope(self, **defaults: Unpack[RunOptions]) -> Network:
-        """Return a network on the same switch. The end of its `with` block undoes only what was done through it."""
+        """Return a network on the same switch, for an inner `with` block.
+
+        The end of the inner block undoes only what was done through the returned network. `defaults` are added to those
+        of the outer network.
+        """
         inner = Network(**(self._defaults | defaults))
         inner._enclosing_directory, inner.is_inside = self._manager.directory, self.is_inside
         return inner
@@ -87,7 +95,7 @@ class Network:
 
     @property
     def run_dir(self) -> str:
-        """The switch's run directory, for `appswitch.client.Client` and for the --run-dir of commands."""
+        """The switch's run directory, for `appswitch.client.Client` and for the `--run-dir` option of commands."""
         return self._manager.run_dir.path
 
     # Programs
@@ -107,10 +115,20 @@ class Network:
         stop_signal: int = signal.SIGTERM,
         **options: Unpack[RunOptions],
     ) -> RunningProgram:
-        """Start a program with the options of `appswitch run`, and wait until it is ready. Raises NotReadyError.
+        """Start a program with the options of `appswitch run`, and wait until it is ready.
 
-        `ready` is a port, "listen" for any port, or "start". A `health` check must pass too. The default is "listen",
-        or "start" with a check.
+        `ready` says when the program is ready:
+
+        - A port number waits until the program listens on that port.
+        - `"listen"` waits until the program listens on any port. This is the default without a `health` option.
+        - `"start"` waits only until the program has started. This is the default with a `health` option.
+
+        If the program has a `health` option, that check must pass too. The method raises `NotReadyError` if the program
+        exits before it is ready, or is not ready after `timeout` seconds.
+
+        `env`, `cwd`, `text` and the three streams work as in `subprocess.Popen`, but by default the input is empty and
+        the output is collected in `RunningProgram.output`. `stop_signal` is the signal that `RunningProgram.stop` sends
+        first.
         """
         if ready not in (None, "listen", "start") and not (type(ready) is int and 0 < ready < 65536):
             raise ValueError(f'ready takes a port, "listen" or "start", not {ready!r}')
@@ -177,7 +195,7 @@ class Network:
         stderr: Stream = None,
         **options: Unpack[RunOptions],
     ) -> subprocess.CompletedProcess[Any]:
-        """Run a program to its end, as `subprocess.run` does, with the options of `appswitch run`."""
+        """Run a program and wait for it to exit, as `subprocess.run` does, with the options of `appswitch run`."""
         if (capture_output and (stdout, stderr) != (None, None)) or (input is not None and stdin is not None):
             raise ValueError("give either capture_output or stdout and stderr, and either input or stdin")
         if capture_output:
@@ -201,9 +219,11 @@ class Network:
         env: Mapping[str, str] | None = None,
         timeout: float = _READY_TIMEOUT,
     ) -> RunningApp:
-        """Start the application in this file or folder, or some parts, as `appswitch app up` does.
+        """Start an application as `appswitch app up` does, and wait until it is ready.
 
-        `name` replaces its own, which in a git worktree has a prefix. Raises NotReadyError.
+        `file` is an app.toml, a Procfile, or a folder that has one. `parts` names the parts to start, and the default
+        is all of them. `name` replaces the application's name, which would otherwise get a prefix in a git worktree.
+        The method raises `NotReadyError` if the application is not ready after `timeout` seconds.
         """
         selection = [f"--file={os.path.abspath(file)}", *([f"--as={name}"] if name else [])]
         environment = {**(os.environ if env is None else env), "XDG_STATE_HOME": f"{self._manager.private}/state"}
@@ -219,9 +239,10 @@ class Network:
         return app
 
     def address(self, name: str, port: int) -> tuple[str, int]:
-        """Return a host and a port at which this process reaches a TCP service.
+        """Return a host and a port at which the calling process can reach a TCP service.
 
-        Outside of AppSwitch, that is a free port of 127.0.0.1. Under `pytest --appswitch`, it is the service itself.
+        A caller outside AppSwitch gets a port of 127.0.0.1 that is forwarded to the service. Under `pytest
+        --appswitch`, the caller reaches the service directly, so it gets `name` and `port` back.
         """
         if self.is_inside:
             return name, port
@@ -252,7 +273,15 @@ class Network:
         rate: float = 1.0,
         seconds: float | None = None,
     ) -> ActiveFault:
-        """Inject a fault, as `appswitch fault add` does. `seconds` is its --for. It is enforced when this returns."""
+        """Inject a fault as `appswitch fault add` does, and return once the fault is enforced.
+
+        `to` is the destination, such as `"db:5432"`, and `from_` limits the fault to one client. Choose one effect out
+        of `refuse`, `hang`, `connect_delay` (in seconds) and `dns_fail`. `cut` closes the open connections, and works
+        alone or together with one of those effects.
+
+        `first` limits the fault to that many attempts, and `rate` to that share of the attempts. The fault ends by
+        itself after `seconds`, or by default after ten minutes.
+        """
         given: dict[Literal["refuse", "hang", "delay", "dns-fail"], bool] = {
             "refuse": refuse,
             "hang": hang,
@@ -275,7 +304,11 @@ class Network:
         return self._cleanup.enter_context(ActiveFault(self._manager, request))
 
     def apply_policy(self, policy: str | os.PathLike[str], *, cut: bool = False) -> None:
-        """Enforce a policy, given as TOML text or as a `Path`. `cut` also closes the connections that it denies."""
+        """Enforce a policy until the network's `with` block ends.
+
+        A string is the policy's TOML text, and a `Path` is its file. With `cut`, the open connections that the policy
+        denies are closed too.
+        """
         document = policy.encode() if isinstance(policy, str) else Path(policy).read_bytes()
         before = self._manager.request(ManagePolicy(action="show"))
         self._command(["policy", "apply", *(["--cut"] if cut else []), "-"], input=document)
@@ -287,7 +320,10 @@ class Network:
     def flows(
         self, *, from_: str | None = None, to: str | None = None, verdict: Texts | None = None
     ) -> list[documents.Flow]:
-        """Return the connects, UDP conversations and failed lookups since the `with` block began, oldest first."""
+        """Return the connects, UDP conversations and failed lookups since the `with` block began, oldest first.
+
+        `from_`, `to` and `verdict` select flows as the options of `appswitch flows` do.
+        """
         verdicts = [verdict] if isinstance(verdict, str) else verdict
         request = ListFlows(client=from_, service=to, verdicts=verdicts, limit=MAX_LIMIT)
         since = self._manager.call("wall_time", monotonic=self._opened_at) - _FLOW_TIME_RESOLUTION

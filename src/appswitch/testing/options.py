@@ -20,7 +20,11 @@ DEFAULT_NAME = "tests"
 
 
 class RunOptions(TypedDict, total=False):
-    """The options of `appswitch run`. A repeatable one takes a list, and a duration takes seconds or text."""
+    """The options of `appswitch run`, as keyword arguments.
+
+    Each keyword stands for the option of the same name, so `wait_for` is `--wait-for`. An option that can be repeated
+    takes a list. A duration takes a number of seconds, or text such as `"2m"`.
+    """
 
     name: str
     ip: str

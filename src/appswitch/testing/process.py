@@ -28,7 +28,7 @@ _TAIL_LINES, _TAIL_CHARACTERS = 30, 8000
 
 
 class NotReadyError(SwitchError):
-    """A program or an application has not become ready. The message ends with its last output."""
+    """A program or an application has not become ready. The message ends with the last lines of its output."""
 
 
 class ProcessSpec(NamedTuple):
@@ -50,9 +50,11 @@ class ProcessSpec(NamedTuple):
 
 
 class RunningProgram:
-    """A running program. It has the attributes and methods of `subprocess.Popen`, and also `output` and `stop`.
+    """A program that `Network.start` has started.
 
-    A `with` block stops it at its end, whereas Popen's would wait for it.
+    The attributes `args`, `pid`, `returncode`, `stdin`, `stdout` and `stderr` are those of `subprocess.Popen`, and
+    `name` is the program's name under the switch. Used as a context manager, the object stops the program at the end of
+    the `with` block, whereas `Popen` would wait for it.
     """
 
     def __init__(self, manager: ManagerClient, spec: ProcessSpec) -> None:
@@ -88,17 +90,17 @@ class RunningProgram:
 
     @property
     def output(self) -> str:
-        """What the program has written so far to the standard output and error that were not redirected."""
+        """The text that the program has written so far to standard output and error, unless you redirected them."""
         if self._final_output is not None:
             return self._final_output
         return Path(self._log_path).read_text(errors="replace")
 
     def poll(self) -> int | None:
-        """Return the exit code, or None if the program runs."""
+        """Return the exit code, or None if the program is still running."""
         return self._wait(0)
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait for the program's exit code. Raises subprocess.TimeoutExpired."""
+        """Wait for the program to exit, and return its exit code. Raise `subprocess.TimeoutExpired` on a timeout."""
         if (code := self._wait(timeout)) is None:
             raise subprocess.TimeoutExpired(self.args, timeout or 0)
         return code
@@ -109,7 +111,10 @@ class RunningProgram:
         return self.returncode
 
     def communicate(self, input: str | bytes | None = None, timeout: float | None = None) -> tuple[Any, Any]:
-        """Send the input, wait for the exit, and return what the pipes brought. Raises subprocess.TimeoutExpired."""
+        """Send `input`, wait for the program to exit, and return its standard output and standard error.
+
+        A stream that is not a pipe is returned as None. The method raises `subprocess.TimeoutExpired` on a timeout.
+        """
         if self._transfers is None:
             if input is not None and not isinstance(input, str if self._spec.text else bytes):
                 raise TypeError("the input must be a str with text=True, and else bytes")
@@ -157,7 +162,10 @@ class RunningProgram:
         self.send_signal(signal.SIGKILL)
 
     def stop(self, timeout: float = STOP_TIMEOUT) -> None:
-        """End all processes of the program, also its daemons: with its stop signal, and SIGKILL after `timeout`."""
+        """End all processes of the program, including those that have become daemons.
+
+        They get the program's stop signal first, and SIGKILL after `timeout` seconds.
+        """
         if self._final_output is not None:
             return
         self._manager.call("stop", child=self._id, number=self._spec.stop_signal, timeout=timeout)
