@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-all \
   test-new-docker test-new-podman \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
-  differential soak reloads cli-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
+  differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
   bench-all bench-testing test-example bench-detection bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
 
@@ -46,7 +46,7 @@ Start      make demo                Install .venv/bin/appswitch, and try it with
            make demo-cluster        Run one application on three test hosts (root)
 Develop    make venv | core | bpf   Build .venv; add the tools and the core; add the BPF hooks
            make lint | docs         Check style, types and import layers; build the manual into build/site
-           make cli-reference | pictures | lock      Regenerate docs/reference/cli.md, screenshots, pinned versions
+           make cli-reference | python-reference | pictures | lock   Regenerate references, screenshots, pinned versions
            make clean               Remove everything that was generated
 Test       make test                Run the quick tests (PYTEST_ARGS="-k nginx")
            make test-all            Run test, test-slow, test-no-core and test-extended (installs 2.5 GB)
@@ -272,14 +272,19 @@ $(INSTALLED)-docs: $(INSTALLED) | venv
 	@$(VENV_PYTHON) tools/build_launcher.py
 	@touch $@
 
-# Build the manual as a site with search. A broken link or anchor, or a page that zensical.toml does not list, is an error.
+# Build the manual as a site with search. A broken link or anchor, or a file from another host, is an error.
 docs: $(INSTALLED)-docs
-	@PYTHONPATH=tools/site $(VENV_PYTHON) -m zensical build --clean
+	@PYTHONPATH=tools $(VENV_PYTHON) -m zensical build --clean
+	@PYTHONPATH=tools $(VENV_PYTHON) -m website.check build/site
 	@echo "To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site"
 
 # Write docs/reference/cli.md from the commands' help.
 cli-reference: venv
 	@$(VENV_PYTHON) tools/cli_reference.py
+
+# Write docs/reference/python.md from the docstrings of the public Python API.
+python-reference: venv
+	@$(VENV_PYTHON) tools/python_reference.py
 
 # Take the screenshots of docs/guides/observing.md#the-map with the browser tests.
 pictures: dev
@@ -434,5 +439,5 @@ sim-signing: dev
 
 # Remove .venv and everything that was generated.
 clean:
-	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache src/*.egg-info src/appswitch/trap/*.so src/appswitch/features/containers/bin
+	rm -rf $(VENV) build dist .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache src/*.egg-info src/appswitch/trap/*.so src/appswitch/features/containers/bin
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -91,7 +91,7 @@ class Client:
     def services(self, **filters: Unpack[_ServiceFilter]) -> list[documents.Service]:
         """Return the service instances on all hosts.
 
-        The filters are those of `appswitch services`.
+        Each keyword keeps only the instances that have this value, such as `name="web"` or `tag="tier=db"`.
         """
         return self._get_document(list[documents.Service], "services", **filters)
 
@@ -161,8 +161,8 @@ class Client:
     def events(self, **filters: Unpack[_EventFilter]) -> list[documents.Event]:
         """Return the most recent events, oldest first. An event says that something appeared, changed or went away.
 
-        `seconds` limits their age and `limit` their number. `all_hosts` adds those of the cluster's other hosts. `name`
-        and `kind` select events as the options of `appswitch events` do.
+        `seconds` limits their age and `limit` their number. `all_hosts=False` leaves out those of the cluster's other
+        hosts. `name` and `kind` select events as the options of `appswitch events` do.
         """
         return self._get_document(list[documents.Event], "events", **filters)
 

@@ -1,11 +1,14 @@
-"""Every link resolves, every page is in the index, and the command reference and `make help` are current."""
+"""Links resolve, the index and the navigation have every page, and generated pages and `make help` are current."""
 
 import re
 import subprocess
+import tomllib
+from collections.abc import Iterator
 from pathlib import Path
 
 import cli_reference
 import pytest
+import python_reference
 
 ROOT = Path(__file__).parents[3]
 DOCS = sorted((ROOT / "docs").rglob("*.md"))
@@ -66,6 +69,23 @@ def test_the_index_or_the_performance_summary_has_every_page() -> None:
     index, summary = ROOT / "docs/README.md", ROOT / "docs/results/performance.md"
     listed = {page.parent / link.partition("#")[0] for page in (index, summary) for link in links(page)}
     assert set(DOCS) - listed == {index}
+
+
+def pages_in(navigation: str | list | dict) -> Iterator[str]:
+    if isinstance(navigation, str):
+        yield navigation
+    else:
+        for entry in navigation.values() if isinstance(navigation, dict) else navigation:
+            yield from pages_in(entry)
+
+
+def test_the_navigation_has_every_page_once() -> None:
+    navigation = tomllib.loads((ROOT / "zensical.toml").read_text())["project"]["nav"]
+    assert sorted(ROOT / "docs" / page for page in pages_in(navigation)) == DOCS
+
+
+def test_the_python_reference_is_current() -> None:
+    assert python_reference.PAGE.read_text() == python_reference.text(), "run `make python-reference`"
 
 
 def test_the_command_reference_is_current() -> None:

@@ -16,7 +16,9 @@ def site(tmp_path: Path) -> Path:
         f'{_HEAD}<h2 id="steps"></h2><a href="..#top"></a><a href="https://other.example/"></a>'
         '<link rel="stylesheet" href="../a.css"><code>url(https://other.example/)</code>'
     )
-    (tmp_path / "a.css").write_text("""a { mask: url('data:image/svg+xml,<svg xmlns="http://www.w3.org/2000/svg"/>') }""")
+    (tmp_path / "a.css").write_text(
+        """a { mask: url('data:image/svg+xml,<svg xmlns="http://www.w3.org/2000/svg"/>') }"""
+    )
     return tmp_path
 
 
