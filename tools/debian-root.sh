@@ -9,7 +9,10 @@ folder=$1 release=$2
 [[ $(cat "$folder.made" 2>/dev/null) != "${*:2}" || ! -d $folder ]] || exit 0
 [[ $EUID -eq 0 ]] || { echo "Only root can make a Debian system in $folder." >&2; exit 1; }
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
-mirror=${mirror:-http://deb.debian.org/debian}
+if [[ -z $mirror ]]; then
+  echo "Cannot make $folder, because apt knows no mirror of Debian. Add one to apt's sources, and run apt-get update." >&2
+  exit 1
+fi
 if [[ $# -eq 2 ]]; then
   command=(debootstrap --variant=minbase)
 else

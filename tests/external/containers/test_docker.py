@@ -12,7 +12,7 @@ from external.containers.images import BOX
 from external.containers.machine import Machine
 
 GROUP = "--label appswitch.tag.group"
-PAGE = (Path(__file__).parents[3] / "docs/guides/containers.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/guides/compose.md").read_text()
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -72,7 +72,7 @@ def test_a_compose_file_gets_a_pointer_to_containers(shop, name):
     assert loader.find_file(shop.folder) is None
     assert f"only {name}, and" in loader.missing_file_message(shop.folder)
     for file in (name, "stack.yml"):
-        with pytest.raises(SwitchError, match=r"is a Compose file, .*docs/containers\.md"):
+        with pytest.raises(SwitchError, match=r"is a Compose file, .*docs/guides/compose\.md"):
             loader.load(Path(file), None, {})
 
 

@@ -38,7 +38,7 @@ _COMPOSE_NAMES = [
 ]
 _COMPOSE_ADVICE = (
     "`appswitch app` does not run containers: run it with `docker compose up` on AppSwitch's runtime "
-    "(docs/guides/containers.md), or write an app.toml (see `appswitch app --help`)"
+    "(docs/guides/compose.md), or write an app.toml (see `appswitch app --help`)"
 )
 
 

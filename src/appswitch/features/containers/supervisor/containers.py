@@ -76,7 +76,7 @@ def _guarded_group(run_dir: RunDir) -> str:
 def _warn_unguarded(cause: str) -> None:
     log.warning(
         "containers are confined by Landlock, so an exec cannot inspect their processes: the cgroup hook cannot be "
-        "used (%s). See docs/reference/security.md",
+        "used (%s). See docs/reference/containers.md#the-cgroup-hook",
         cause,
     )
 
