@@ -203,7 +203,7 @@ test-compose: core
 	@folder="$(COMPOSE_DIR)" && folder="$${folder:-$$(tools/compose.sh build/compose)}" && \
 	  COMPOSE_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/external/compose/check_setups.py $(PYTEST_ARGS)
 
-# The jobs of docs/guides/systemd.md under conda-forge's Nomad, or the one in NOMAD_DIR (as root).
+# The jobs of docs/guides/nomad.md under conda-forge's Nomad, or the one in NOMAD_DIR (as root).
 test-nomad: core
 	@tools/debian-packages.sh docker.io containernetworking-plugins busybox-static curl iproute2 iptables gcc libc6-dev >/dev/null
 	@folder="$(NOMAD_DIR)" && folder="$${folder:-$$(tools/nomad.sh build/nomad)}" && \

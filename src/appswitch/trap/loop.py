@@ -404,7 +404,7 @@ def reserve_files(settings: WorkerSettings) -> None:
 
 def run(control: socket.socket, settings: WorkerSettings, extensions: Sequence[NewExtension]) -> NoReturn:
     """Serve traps until the supervisor closes `control`, or SIGTERM."""
-    # SIGTERM is read between calls, because it must not interrupt the handover of a socket (docs/guides/operating.md).
+    # SIGTERM is read between calls, because it must not interrupt the handover of a socket (docs/reference/switch.md).
     terminated = signalfd.block_all(signal.SIGTERM)
     priority.raise_priority()  # programs wait for the worker, which competes with busy processes
     loop = WorkerLoop(SupervisorLink(control), settings, extensions)

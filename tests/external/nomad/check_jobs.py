@@ -1,4 +1,4 @@
-"""The jobs of docs/guides/systemd.md under a real Nomad: `make test-nomad`."""
+"""The jobs of docs/guides/nomad.md under a real Nomad: `make test-nomad`."""
 
 import os
 import re
@@ -14,7 +14,7 @@ from external.containers.images import BOX
 from external.containers.machine import APPSWITCH, Machine
 from external.nomad.confined import ConfinedMachine
 
-PAGE = (Path(__file__).parents[3] / "docs/guides/systemd.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/guides/nomad.md").read_text()
 #: The page's examples, by their first label.
 BLOCKS = {name: text for text, name in re.findall(r'```hcl\n(\w+ "(\w+)".*?)```', PAGE, re.DOTALL)}
 HOST = "10.50.0.1"

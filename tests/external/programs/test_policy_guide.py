@@ -26,11 +26,11 @@ def test_the_guides_policy_protects_two_services(new_switch, appswitch_command):
     for language, text in re.findall(r"(?ms)^```(\w+)\n(.*?)^```$", TASK):
         if language == "toml":
             script += f"cat >policy.toml <<'END'\n{text}END\n"
-        else:
+        elif language == "sh":
             script += re.sub(r"# is denied", "|| echo curl-failed", text)
     owner = switch.mode.program_owner
     path = f"{appswitch_command(owner).parent}:{PATH}"
     shell = switch.start(["bash", "-c", script + "wait; appswitch down"], "shell", owner, env={"PATH": path})
     assert shell.wait() == 0, str(shell)
-    assert shell.output().count("<title>Directory listing") == 2
+    assert shell.output().count("Hello\n") == 2
     assert re.search(r"curl-failed\n.*\n.* guest +\d+ +db ", shell.output()), str(shell)

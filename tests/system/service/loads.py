@@ -121,7 +121,7 @@ class Loads:
         assert set(self._passers.outcomes) <= {"passed", "not started"}, told
         delays = longest | {"bind": longest["bind"] - restart_time}
         assert within is None or max(delays.values()) <= within + longest["speak"], told
-        # The one fault that is known (docs/guides/operating.md#crashes).
+        # The one fault that is known (docs/reference/switch.md).
         assert {what for what in seen if what.startswith("accept gave")} <= {"accept gave 0"}, told
         self._look_for_leftovers()
         return told

@@ -164,7 +164,7 @@ def test_workers_end_while_many_connect(switch: Switch, own_actor: Start, ending
     else:
         # A connection may be lost on its way, and is seen to be; connect() is never refused for another's death.
         assert set(seen) <= {"heard", "ended", "ECONNRESET", "EPIPE"}
-        # The one fault that is known (docs/guides/operating.md#crashes).
+        # The one fault that is known (docs/reference/switch.md).
         assert set(wrong) <= {0}
 
 
