@@ -186,8 +186,8 @@ learn nothing else about the cluster, and nothing that they say is trusted.
 old one keeps running, and the exit code is 1. It is 0 only once every process of the new version serves. If no switch
 is up, one is started.
 
-A running switch can join a cluster and add --metrics. Any other setting that differs from its own is an error (exit
-code 1), even with --upgrade. Run `appswitch down` and then `up` to apply it.
+A running switch can join a cluster, add --metrics, and change --tunnel-mtu and --tunnel-ports. Any other setting that
+differs from its own is an error (exit code 1), even with --upgrade. Run `appswitch down` and then `up` to apply it.
 Settings can also come from the environment or a file: see `appswitch config --help`.""",
     option_groups={"Starting": "--foreground --upgrade --keep-settings --reset --config", **OPTION_GROUPS},
 )
