@@ -46,7 +46,8 @@ Linux bridge.
 
 {made(run, "make bench-udp", "udp-benchmarks")}
 
-*AppSwitch*: the kernel carries established conversations, as it does for [root's programs](../guides/run.md). *By the
+*AppSwitch*: the kernel carries established conversations, as it does for
+[root's programs](../reference/addresses.md#udp). *By the
 relay*: a process of the switch carries each datagram, as it does for ordinary users. *One core*: all processes,
 including the switch's, share one processor. *Unpinned*: the scheduler places them. The rows of sockperf and iperf are
 single runs, which cross-check the benchmark's own client.

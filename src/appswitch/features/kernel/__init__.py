@@ -1,4 +1,4 @@
-"""Implements `--generator kernel` (docs/guides/run.md): BPF hooks answer a program's connect() from maps.
+"""Implements `--generator kernel` (docs/reference/generators.md): BPF hooks answer a program's connect() from maps.
 
 `objects.py` finds the compiled programs of native/bpf/, `hooks.py` loads them, and `layout.py` has the maps' formats.
 The process in `compiler/` keeps the maps current: `clients.py` and `routes.py` write each program's routes,

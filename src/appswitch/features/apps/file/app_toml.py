@@ -1,4 +1,4 @@
-"""Parses and validates app.toml (docs/guides/apps.md). Every error names its line. This module does no I/O."""
+"""Parses and validates app.toml (docs/reference/app-file.md). Every error names its line. This module does no I/O."""
 
 from __future__ import annotations
 
