@@ -1,4 +1,4 @@
-"""Parses and validates the TOML text of a policy into rules, tests and owners. docs/reference/policy.md has the format."""
+"""Parses and validates the TOML text of a policy (docs/reference/policy.md) into rules, tests and owners."""
 
 from __future__ import annotations
 
