@@ -123,6 +123,8 @@ class Router:
         self._is_gossiping = False
         #: Whether programs' traffic uses the tunnel.
         self._is_encrypting = False
+        #: Whether a write of the member list is scheduled. One write covers all members that a join reports.
+        self._is_write_scheduled = False
 
     # Starting and stopping
 
@@ -418,7 +420,9 @@ class Router:
         if event is not MemberEvent.UPDATED:
             self._members.listing.changed(member.name)
         self._keys.changes.recheck()
-        asyncio.get_running_loop().call_soon(self._write_members)
+        if not self._is_write_scheduled:
+            self._is_write_scheduled = True
+            asyncio.get_running_loop().call_soon(self._write_members)
 
     async def _poll_members(self) -> None:
         while not self._stopping.is_set():
@@ -433,6 +437,7 @@ class Router:
             self._mirror.forget_all_but({member.name for member in self._members.node.members()})
 
     def _write_members(self) -> None:
+        self._is_write_scheduled = False
         self._members.write(self._serf.node.members() if self._serf is not None else ())
 
 
