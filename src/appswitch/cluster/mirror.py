@@ -166,11 +166,11 @@ class Mirror:
         return self._apply_effects(self.replica.on_peer_versions(versions))
 
     def alive(self, host: str) -> None:
-        self._apply_effects(self.replica.alive(host))
+        self._apply_effects(self.replica.alive(host), only=host)
 
     def gone(self, host: str) -> None:
         """Remove the rows of a host that has left or was declared dead."""
-        self._apply_effects(self.replica.gone(host))
+        self._apply_effects(self.replica.gone(host), only=host)
         if host in self._inherited:
             self._replace_inherited(host)
 
@@ -201,11 +201,15 @@ class Mirror:
         for host in list(self._inherited):
             self._replace_inherited(host)
 
-    def _apply_effects(self, effects: Effects) -> list[bytes]:
-        """Queue the replica's row changes for `write`, save a new epoch, and return the broadcasts."""
+    def _apply_effects(self, effects: Effects, only: str | None = None) -> list[bytes]:
+        """Queue the replica's row changes for `write`, save a new epoch, and return the broadcasts.
+
+        `only` is the one host that the event concerns, if that is known. A join has such an event for every member.
+        """
         for host, changes in effects.rows.items():
             self._pending[host].update(changes)
-        for host in [host for host in self._inherited if self.replica.known(host)]:
+        inherited = self._inherited if only is None else self._inherited & {only}
+        for host in [host for host in inherited if self.replica.known(host)]:
             self._replace_inherited(host)
         if self.replica.epoch != self._epoch:
             self._epoch = self.replica.epoch
