@@ -60,7 +60,7 @@ Measure    make bench               Run host and, as root, workloads (gunicorn, 
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app testing
              as root: workloads cluster secure gateway containers kubernetes kernel health approaches detection sandbox
-           make sim | sim-signing | bench-all        Simulate 5,000 hosts; rewrite all measured pages (root)
+           make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
 Release    make packages            Build a deb, an rpm, a wheel and an sdist into dist/
            make test-packages       Install them on bare Debian 12 and 13 (root)
            make image               Build the DaemonSet's image and manifest (IMAGE=NAME:TAG)
@@ -429,7 +429,7 @@ bench-flows: core
 bench-generators: core
 	@$(VENV_PYTHON) -m bench.features.generators $(BENCH_ARGS)
 
-# Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/results/scale.md.
+# Simulate up to 16,000 hosts (about 7 minutes on 2 cores); writes docs/results/scale.md.
 sim: dev
 	@$(VENV_PYTHON) -m bench.simulation.scale $(SIM_ARGS)
 

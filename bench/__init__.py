@@ -10,7 +10,7 @@ The benchmarks:
     features/    the cost of single features: UDP, containers, Kubernetes, policy and others
     multihost/   several hosts, each a network namespace: clusters, encryption, gateways and failures
     approaches/  one service with routes, ports, VXLAN, NAT, DNS, a proxy and AppSwitch
-    simulation/  simulated clusters of up to 5,000 hosts
+    simulation/  simulated clusters of up to 16,000 hosts
     all.py       `make bench-all`: everything that writes a page, in turn
 
 Their infrastructure:

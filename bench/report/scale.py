@@ -3,16 +3,28 @@
 from __future__ import annotations
 
 import math
-import statistics
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from appswitch.cluster.replica import MAX_ROWS
+from appswitch.gossip.settings import GossipLimits
+from appswitch.router.policy_gate import SYNC_TIMEOUT
+
 from .tables import duration, figure, machine, reflow, table
 
 Figures = dict[str, Any]
-SHARES = (0.5, 0.9, 0.99, 0.9999)
-"""Propagation times are reported for these fractions of the hosts."""
+SHARES = (0.5, 0.9, 0.99, 1.0)
+"""Propagation times are recorded for these fractions of the hosts."""
+SERF_SHARE = 0.9999
+"""Serf's formula never reaches all hosts, and its simulator stops at this fraction."""
+MISSED_FOR = 2.0
+"""The seconds for which a host that is made to miss a change loses all broadcasts. By then, nobody repeats it."""
+MEMORY_CAP = 3 << 30
+"""The bytes of data that the process of one scenario may use."""
+_BEYOND = 50_000
+#: The rows of a real host without programs and its bytes in the state for a join, and what a named server adds to them.
+_HOST_ROWS, _HOST_BYTES, _SERVER_ROWS, _SERVER_BYTES = 4, 610, 3, 210
 _ROUND, _FANOUT = 0.2, 3
 _PERIOD, _SUSPICION_MULT = 1.0, 4
 
@@ -50,9 +62,21 @@ def suspicion(size: int) -> float:
     return _SUSPICION_MULT * max(1.0, math.log10(size)) * _PERIOD
 
 
-def columns(times: Sequence[Sequence[float | None]]) -> list[list[float]]:
-    """Return a list of times for each entry of SHARES, with `inf` where that fraction was never reached."""
-    return [[math.inf if time is None else time for time in column] for column in zip(*times, strict=True)]
+def percentile(values: Sequence[float], part: float) -> float:
+    """Return the smallest of the values that at least the fraction `part` of them do not exceed."""
+    return sorted(values)[math.ceil(part * len(values)) - 1]
+
+
+def until_all(figures: Figures) -> list[float]:
+    """Return the seconds that each change took to reach every host."""
+    return [times[-1] for times in figures["times"]]
+
+
+def finite(value: float, digits: int) -> str:
+    """Format a result. Raises ValueError if it is infinite or not a number."""
+    if not math.isfinite(value):
+        raise ValueError(f"the simulation has a result of {value}")
+    return figure(value, digits)
 
 
 def percent(loss: float) -> str:
@@ -63,80 +87,169 @@ def markdown(run: Run) -> str:
     """Return the whole page."""
     sizes = sorted({arguments["size"] for arguments, _ in run.all("rows")})
     losses = sorted({arguments["loss"] for arguments, _ in run.all("rows")})
-    lost = f"{percent(losses[-1])} of datagrams lost"
     head = [f"{size:,} hosts" for size in sizes]
 
     def row(label: str, scene: str, value: Callable[[Figures], float], digits: int, **of: object) -> list[str]:
-        return [label, *(figure(value(figures), digits) for _, figures in run.all(scene, **of))]
+        return [label, *(finite(value(figures), digits) for _, figures in run.all(scene, **of))]
 
-    def known(share: int) -> Callable[[Figures], float]:
-        return lambda figures: statistics.fmean(columns(figures["times"])[share])
+    def distribution(
+        prefix: str, scene: str, samples: Callable[[Figures], list[float]], digits: int, **of: object
+    ) -> list[list[str]]:
+        return [
+            row(f"{prefix}median", scene, lambda f: percentile(samples(f), 0.5), digits, **of),
+            row(f"{prefix}99th percentile", scene, lambda f: percentile(samples(f), 0.99), digits, **of),
+            row(f"{prefix}maximum", scene, lambda f: max(samples(f)), digits, **of),
+        ]
+
+    def took(figures: Figures) -> list[float]:
+        return list(figures["took"])
 
     def octets(figures: Figures) -> float:
         return float(figures["datagram_octets"] + figures["stream_octets"])
 
-    slowest = f"99.99 %, {percent(losses[0])} lost, slowest change"
-    propagation = [
-        row("half of the hosts", "rows", known(0), 2, loss=losses[0]),
-        *(row(f"99.99 %, {percent(loss)} of datagrams lost", "rows", known(-1), 2, loss=loss) for loss in losses),
-        row(slowest, "rows", lambda f: max(columns(f["times"])[-1]), 2, loss=losses[0]),
-        *(
-            [f"Serf: 99.99 %, {percent(loss)} lost", *(figure(serf(size, loss, SHARES[-1]), 2) for size in sizes)]
-            for loss in losses
-        ),
+    propagation = []
+    for loss in losses:
+        prefix = f"{percent(loss)} loss: "
+        propagation += distribution(prefix, "rows", until_all, 2, loss=loss)
+        propagation.append([f"{prefix}Serf's formula", *(finite(serf(size, loss, SERF_SHARE), 2) for size in sizes)])
+    propagation.append(row("number of changes at each loss", "rows", lambda f: len(f["times"]), 0, loss=losses[0]))
+    repair = [*distribution("", "missed", took, 1), row("number of misses", "missed", lambda f: len(took(f)), 0)]
+    suspected = [
+        *distribution(f"{percent(losses[0])} loss: ", "detection", took, 1, loss=losses[0]),
+        *distribution(f"{percent(losses[-1])} loss: ", "detection", took, 1, loss=losses[-1]),
+        row("number of failures at each loss", "detection", lambda f: len(took(f)), 0, loss=losses[0]),
     ]
-    deaths = [
-        row("until one host suspects it", "detection", lambda f: statistics.fmean(f["took"]), 1, loss=losses[0]),
-        row(f"… {lost}", "detection", lambda f: statistics.fmean(f["took"]), 1, loss=losses[-1]),
-        row("until all mark it as failed, max", "everybody", lambda f: max(f["whole"]), 1),
-        ["Serf: suspected for at least", *(figure(suspicion(size), 1) for size in sizes)],
+    failed = [
+        row("maximum, without loss", "everybody", lambda f: max(f["whole"]), 1),
+        ["Serf's shortest timeout", *(finite(suspicion(size), 1) for size in sizes)],
+        row("number of failures", "everybody", lambda f: len(f["whole"]), 0),
     ]
     costs = [
-        row("at rest, bytes/s", "idle", octets, 0, whole=False),
-        row("… if it sent whole states, as Serf does", "idle", octets, 0, whole=True),
-        row("10 changes a second, kB/s", "load", lambda f: octets(f) / 1000, 1),
-        row("… processor time, % of a core", "load", lambda f: 100 * f["cpu"], 1),
-        row("to let a host join, kB", "joining", lambda f: f["seed"] / 1000, 1),
+        row("idle: bytes sent per second", "idle", octets, 0, whole=False),
+        row("idle, with full exchanges: bytes per second", "idle", octets, 0, whole=True),
+        row("busy: kB sent per second", "load", lambda f: octets(f) / 1000, 1),
+        row("busy: % of a core for gossip", "load", lambda f: 100 * f["cpu"], 1),
+        row("kB sent to a host that joins", "joining", lambda f: f["seed"] / 1000, 1),
     ]
     lossy = sum(figures["false"] for _, figures in run.all("lossy", loss=losses[-1]))
     slow = sum(figures["false"] for _, figures in run.all("slow"))
+    comparisons = sum(figures["comparisons"] for arguments, figures in run.all("load") if arguments["size"] >= 1000)
     return (
         reflow(f"""
 # Scale: up to {sizes[-1]:,} hosts, simulated
 
-The time that changes take to reach all hosts of a large cluster, and the cost to each host. The gossip protocol and the
-service table are the product's code. The network and the clock are simulated, and a datagram takes 0.2 to 2 ms. The
-rows for *Serf* are computed from its published formulas.
+This page shows how long a change takes to reach all hosts of a large cluster, and what the cluster costs each host. The
+simulation runs AppSwitch's own code for gossip and for replicating the service table. The network and the clock are
+simulated, and a datagram takes 0.2 to 2 ms. For comparison, some rows give the results of the published formulas of
+Serf, HashiCorp's tool for cluster membership.
 
 `make sim` writes this page{duration(run.seconds)}, and saves all results in `build/bench/scale.json`.
-All randomness is seeded, so
-another run gives the same figures, except for processor time. Simulated on {run.date}: {machine(run.machine)}.
+All randomness is seeded, so another run gives the same figures, except for processor time and memory.
+Simulated on {run.date}: {machine(run.machine)}.
 
-![Time until all know, and bytes per host, by the number of hosts](scale.svg)
+![The time until all hosts have a change, and the bytes per host, by the number of hosts](scale.svg)
 
 ## Propagation of a new service
 
-{table(["mean seconds until it reaches", *head], propagation)}
+A random host adds a service, and the simulation measures the time until the last host has it. *Loss* is the share of
+all datagrams that the network drops at random. The benchmark fails if a change does not reach every host.
+
+{table(["seconds until every host has it", *head], propagation)}
+
+Large clusters are slow to simulate, so they have few samples. With fewer than 100 samples, the 99th percentile is the
+same as the maximum. Serf's formula gives the time until 99.99 % of the hosts have a change.
+
+## Repair of a missed change
+
+Each host passes a change on to a fixed number of random hosts, so now and then one host is left out. Hosts notice this
+because each answer to a probe (the ping by which hosts check each other every second) carries a checksum of the service
+table. The missed change is then sent again, or the two hosts compare their tables.
+
+Such misses are rare, so the simulation forces them. Some hosts lose all gossip about a change for its first
+{MISSED_FOR:.0f} seconds, in a network with {percent(losses[-1])} loss. The times count from the change itself.
+
+{table(["seconds until such a host has it", *head], repair)}
 
 ## Failure detection
 
-{table(["seconds after a host fails", *head], deaths)}
+When a host stops answering, the first host whose probe fails reports it as *suspected*.
 
-The suspicion timeout grows with the cluster. Until it expires, connections fail over to the next instance.
-Healthy hosts marked as failed: {lossy} of 100 while {percent(losses[-1])} of datagrams were lost; {slow} of 50 while
-every tenth host received everything up to 30 s late, or was paused for up to 16 s.
+{table(["seconds until a host is suspected", *head], suspected)}
+
+A suspected host has some time to show that it is alive, and that timeout grows with the cluster. When it expires, all
+hosts mark the host as failed. Until then, a connection that gets no answer from the host fails over to the next
+instance of the service.
+
+{table(["seconds until all mark it as failed", *head], failed)}
+
+The simulation also counts healthy hosts that are wrongly marked as failed. In a cluster of 100 hosts with
+{percent(losses[-1])} loss, there were {lossy}. In a cluster of 50 in which every tenth host received everything up to
+30 s late, or was paused for up to 16 s, there were {slow} among the other hosts.
 
 ## Cost to each host
 
-{table(["", *head], costs)}
+In the *idle* cluster, nothing changes. The second row shows what idle hosts would send if they periodically exchanged
+their full state, as Serf does, instead of comparing hashes of it. The *busy* cluster has 10 changes a second among
+10,000 services, or among one service per host if that is more.
 
-Bytes are those that a host sends. The cluster with changes has 10,000 services in total.
+{table(["cost to one host", *head], costs)}
+
+Changes that are still spreading make checksums differ for a moment, which should not make hosts compare their tables.
+In the busy clusters of 1,000 hosts and more, the checksums started {comparisons} comparisons.
+
+{limits(run)}
 
 ## What is not simulated
 
-- The kernel, its buffers, bandwidth, writes to the table, and the time that Python takes.
-- From 1,000 hosts on, the comparisons of tables that would repair lost updates sooner.
-- Thousands of hosts that join at once.
+- The simulation leaves out the kernel and its buffers, limits on bandwidth, and writes to the table on disk.
+- Simulated hosts take no time to process a message.
+- Real hosts also compare their tables every few minutes, whatever the checksums say. From 1,000 hosts on, only the idle
+  cluster does so.
+- Hosts join one at a time, never thousands at once.
 """)
         + "\n"
     )
+
+
+def limits(run: Run) -> str:
+    """Return the section on what bounds the size of a cluster, in the simulator and in the product."""
+    largest = max(arguments["size"] for _, arguments, _ in run.cells)
+    cells = [figures for _, arguments, figures in run.cells if arguments["size"] == largest]
+    peak, minutes = max(f["memory"] for f in cells) / (1 << 30), sum(f["seconds"] for f in cells) / 60
+    growth, gossip = _BEYOND / largest, GossipLimits()
+    [(measured, costs)] = run.all("table_costs")
+    servers = min(
+        (MAX_ROWS / gossip.members - _HOST_ROWS) / _SERVER_ROWS,
+        (gossip.stream / gossip.members - _HOST_BYTES) / _SERVER_BYTES,
+    )
+    return f"""
+## What limits the size of a cluster
+
+The simulator is limited by time and memory. Each scenario runs in one process, whose memory is capped at
+{MEMORY_CAP >> 30} GiB. With {largest:,} hosts, the largest process used {peak:.1f} GiB, and the scenarios took
+{minutes:.0f} minutes of processor time. Both grow at least in proportion to the hosts, so {_BEYOND:,} hosts would need
+{peak * growth:.1f} GiB and {minutes * growth:.0f} minutes or more.
+
+AppSwitch itself cannot form a cluster of {_BEYOND:,} hosts, because every host keeps a full copy of the member list and
+of the service table. No cluster of thousands of real machines has been tested. These are the limits:
+
+- **Members.** A host accepts at most {gossip.members:,} members, including those that failed in the last 24 hours.
+- **The state for a join.** A host that joins gets all members and rows in a single message, which may have at most
+  {gossip.stream >> 20} MiB. A real host without programs takes about {_HOST_BYTES} bytes of it (a simulated one takes
+  fewer), so {_BEYOND:,} hosts would need {_BEYOND * _HOST_BYTES / (1 << 20):.0f} MiB.
+- **Rows.** The service table holds at most {MAX_ROWS:,} rows. A host has about {_HOST_ROWS} rows of its own, and
+  {_SERVER_ROWS} more for each named server. With {gossip.members:,} hosts, that leaves room for about {servers:.0f}
+  servers on each host.
+- **The member list.** Each host refreshes its list of members every second. With {measured["size"]:,} members, that
+  takes {finite(100 * costs["members"], 0)} % of a core, and the cost grows in proportion to the members.
+- **One name on many hosts.** When many hosts serve the same name, the time to write their rows grows with the square
+  of their number. For {measured["sharing"]:,} hosts it is {finite(costs["name"], 1)} s of processor time. A host that
+  joins does this work up to twice, and its join fails after {SYNC_TIMEOUT:.0f} s, so keep each name to several
+  hundred hosts.
+- **Secure clusters.** A host that starts checks a certificate and a signature for every member, which takes time in
+  proportion to their number (see [Signatures](#signatures)). Each host also keeps a WireGuard peer for every other
+  host.
+
+Addresses are not a limit. The default range of virtual IPs has 4 million addresses, and the range for the tunnels of a
+secure cluster has 16 million.
+"""

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import statistics
-
 from . import charts
-from .scale import SHARES, Run, columns, percent, serf
+from .scale import SERF_SHARE, Run, percent, percentile, serf, until_all
 
 COLOURS = charts.BLUE, charts.GREEN, charts.ORANGE
 Line = tuple[str, str, bool, list[tuple[float, float]]]
@@ -18,8 +16,8 @@ def svg(run: Run) -> str:
     losses = sorted({arguments["loss"] for arguments, _ in run.all("rows")})
     for colour, loss in zip(COLOURS, losses, strict=False):
         cells = run.all("rows", loss=loss)
-        ours = [(a["size"], statistics.fmean(columns(f["times"])[-1])) for a, f in cells]
-        theirs = [(a["size"], serf(a["size"], loss, SHARES[-1])) for a, _ in cells]
+        ours = [(a["size"], percentile(until_all(f), 0.5)) for a, f in cells]
+        theirs = [(a["size"], serf(a["size"], loss, SERF_SHARE)) for a, _ in cells]
         time.append((f"{percent(loss)} loss", colour, False, ours))
         time.append(("", colour, True, theirs))
     digests, whole = run.all("idle", whole=False), run.all("idle", whole=True)
@@ -34,6 +32,6 @@ def svg(run: Run) -> str:
             axes.plot([x for x, _ in points], [y for _, y in points], "--" if dashed else "o-", c=colour, label=label)
         axes.set(xscale="log", xlabel="hosts")
         charts.legend(axes)
-    figure.axes[0].set(title="Seconds until 99.99 % have a new row\n(dashed: Serf's formula)", ylim=0)
+    figure.axes[0].set(title="Median seconds until all have a new row\n(dashed: Serf's formula)", ylim=0)
     figure.axes[1].set(title="Bytes per second and host at rest\n(dashed: whole states)", yscale="log")
     return charts.to_svg(figure)

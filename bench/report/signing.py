@@ -5,7 +5,7 @@ from __future__ import annotations
 from ..harness.record import Run
 from .tables import figure, load_before, machine, reflow, replace_section, spread, table
 
-FILE, HEADING, NEXT_HEADING = "scale.md", "## Signatures", "## What is not simulated"
+FILE, HEADING, NEXT_HEADING = "scale.md", "## Signatures", "## What limits the size of a cluster"
 CASE = "signing"
 HOSTS, ROWS = 5000, (10, 1000, 10_000)
 UNSIGNED, SIGNED = VARIANTS = "unsigned", "signed"
@@ -44,22 +44,27 @@ def with_section(page: str, run: Run) -> str:
     timed = [row(cell(rows)) for rows in ROWS for cell in (making, taking)] + [*map(row, (JOIN_TIME, LOAD, ADD))]
     start = (median(LOAD) + median(JOIN_TIME)) / 1000
     section = f"""
-In a secure cluster a host signs each version of its rows, and all hosts keep a *ledger* with each host's certificate
-and endpoint. For {HOSTS:,} hosts it has {figure(median(LEDGER_SIZE), 0)} kB.
+In a secure cluster, a host signs its rows of the service table each time they change, and the other hosts check the
+signature. All hosts also keep a *ledger*, which lists each host's certificate and address. For {HOSTS:,} hosts, the
+ledger takes {figure(median(LEDGER_SIZE), 0)} kB.
+
+The first table counts bytes and signature checks in a simulated cluster with one row on each host. The simulation
+leaves out WireGuard and the TLS connections that carry the ledger.
 
 {table([f"{HOSTS:,} hosts, simulated", *VARIANTS], counted)}
 
+The second table shows the processor time of the real code. Each figure is the median of {run.settings.rounds} runs,
+with the lowest and the highest in brackets.
+
 {table(["ms of processor time", *VARIANTS], timed)}
 
-Two costs can become significant:
+A signature covers all rows of a host, so a change costs more to check if its author has many rows. At {_RATE} changes a
+second, every host spends {core_share(ROWS[0])} of a core on them if the authors have {ROWS[0]:,} rows each, but
+{core_share(ROWS[-1])} if they have {ROWS[-1]:,}.
 
-- A signature covers all of a host's rows. {_RATE} changes a second take {core_share(ROWS[0])} of a core on every host
-  if their authors have {ROWS[0]:,} rows, but {core_share(ROWS[-1])} if they have {ROWS[-1]:,}.
-- A router that starts checks the whole ledger and all rows. That takes {start:.1f} s.
+A host that starts must check the whole ledger and the rows of all other hosts. With {HOSTS:,} hosts, that takes
+{start:.1f} s.
 
-The simulation has one row on each host and the same seed for both columns; it counts checks instead of making them, and
-leaves out WireGuard and the TLS connections that carry the ledger. Times are those of the real code in one process:
-medians of {run.settings.rounds} runs, with the lowest and the highest in brackets. `make sim-signing` writes
-this section. Measured on {run.date}: {machine(run.machine)}. {load_before(run.machine)}
+`make sim-signing` writes this section. Measured on {run.date}: {machine(run.machine)}. {load_before(run.machine)}
 """
     return replace_section(page, HEADING, reflow(section), NEXT_HEADING)

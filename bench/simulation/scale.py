@@ -1,4 +1,4 @@
-"""Clusters of 10 to 5,000 simulated hosts: `python -m bench.simulation.scale [--quick] [--again] [--write DIR]`.
+"""Clusters of 10 to 16,000 simulated hosts: `python -m bench.simulation.scale [--quick] [--again] [--write DIR]`.
 
 Writes docs/results/scale.md and docs/results/scale.svg. Each cell is a scene (scale_scenes.py) with its own seed, in a
 process of its own.
@@ -11,6 +11,7 @@ import datetime
 import json
 import multiprocessing
 import os
+import resource
 import signal
 import sys
 import time
@@ -26,38 +27,49 @@ from ..report import scale_plot, signing
 from ..report.tables import replace_section, section_of
 from .scale_scenes import play
 
-SIZES = (10, 100, 1000, 5000)
+SIZES = (10, 100, 1000, 5000, 16_000)
 LOSSES = (0.0, 0.1, 0.3)
 
 Cell = tuple[str, dict[str, Any]]
 _COUNTS = {  # by size; quick runs take a fraction
-    "rows": {10: 100, 100: 40, 1000: 4, 5000: 2},
-    "detection": {10: (1, 100), 100: (1, 40), 1000: (20, 2), 5000: (100, 1)},
-    "everybody": {10: 20, 100: 8, 1000: 1, 5000: 1},
-    "idle": {10: 300.0, 100: 60.0, 1000: 9.0, 5000: 2.0},
-    "whole": {10: 300.0, 100: 60.0, 1000: 4.0, 5000: 0.5},
-    "load": {10: 30.0, 100: 9.0, 1000: 3.0, 5000: 0.5},
+    "rows": {10: 1000, 100: 300, 1000: 20, 5000: 4, 16_000: 2},
+    "missed": {10: (1, 100), 100: (2, 50), 1000: (20, 2), 5000: (20, 1), 16_000: (10, 1)},
+    "detection": {10: (1, 100), 100: (1, 40), 1000: (20, 2), 5000: (100, 1), 16_000: (100, 1)},
+    "everybody": {10: 20, 100: 8, 1000: 1, 5000: 1, 16_000: 1},
+    "idle": {10: 300.0, 100: 60.0, 1000: 9.0, 5000: 2.0, 16_000: 0.3},
+    "whole": {10: 300.0, 100: 60.0, 1000: 3.6, 5000: 0.54, 16_000: 0.15},
+    "load": {10: 30.0, 100: 9.0, 1000: 3.0, 5000: 1.0, 16_000: 0.4},
 }
 
 
 def cells(quick: bool) -> Iterator[Cell]:
     """Yield each scenario to simulate with its arguments, slowest first."""
+    fraction = 10 if quick else 1
     for size in reversed([size for size in SIZES if size < 1000 or not quick]):
         yield "everybody", {"size": size, "deaths": _COUNTS["everybody"][size]}
         yield "joining", {"size": size}
         deaths, worlds = _COUNTS["detection"][size]
-        worlds = max(1, worlds // 10) if quick else worlds
+        worlds //= fraction
         for loss in (LOSSES[0], LOSSES[-1]):
             yield "detection", {"size": size, "loss": loss, "deaths": deaths, "worlds": worlds}
         for loss in LOSSES:
-            yield "rows", {"size": size, "loss": loss, "count": _COUNTS["rows"][size]}
+            yield "rows", {"size": size, "loss": loss, "count": _COUNTS["rows"][size] // fraction}
+        victims, count = _COUNTS["missed"][size]
+        yield "missed", {"size": size, "loss": LOSSES[-1], "victims": victims, "count": count // fraction}
         yield "load", {"size": size, "services": 10_000, "changes": 10.0, "seconds": _COUNTS["load"][size]}
         yield "idle", {"size": size, "seconds": _COUNTS["idle"][size]}
         yield "idle", {"size": size, "seconds": _COUNTS["whole"][size], "whole": True}
+    yield "table_costs", {"size": 100 if quick else SIZES[-1], "sharing": 1000 // fraction}
     seconds = 40.0 if quick else 80.0
     yield "lossy", {"size": 100, "loss": LOSSES[-1], "seconds": seconds}
     yield "slow", {"size": 50, "lag": 30.0, "seconds": seconds}
     yield "slow", {"size": 50, "lag": 16.0, "seconds": seconds, "paused": True}
+
+
+def _prepare_worker() -> None:
+    """Cap a worker's memory, and let it ignore Ctrl-C, because its parent terminates it."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    resource.setrlimit(resource.RLIMIT_DATA, (report.MEMORY_CAP, report.MEMORY_CAP))
 
 
 def simulate(quick: bool, workers: int) -> report.Run:
@@ -65,9 +77,7 @@ def simulate(quick: bool, workers: int) -> report.Run:
     started_at = time.monotonic()
     run = report.Run(datetime.date.today().isoformat(), machine.describe())
     context = multiprocessing.get_context("spawn")
-    # The workers ignore Ctrl-C; this process terminates them.
-    ignore = (signal.SIGINT, signal.SIG_IGN)
-    with ProcessPoolExecutor(workers, context, signal.signal, ignore, max_tasks_per_child=1) as pool:
+    with ProcessPoolExecutor(workers, context, _prepare_worker, max_tasks_per_child=1) as pool:
         running = {
             pool.submit(play, name, arguments | {"seed": number + 1}): (name, arguments)
             for number, (name, arguments) in enumerate(cells(quick))

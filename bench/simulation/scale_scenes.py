@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import random
+import resource
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -13,10 +15,12 @@ from typing import Any
 from unittest import mock
 
 from ..harness.paths import ROOT
+from ..report.scale import MISSED_FOR, SHARES
+from .table_costs import table_costs
 
 sys.path.insert(0, str(ROOT / "tests"))
 
-from appswitch.gossip.effect import MergeState
+from appswitch.cluster.repair import JOIN_DELAY
 from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.probes import Prober, _Probe
 from appswitch.gossip.settings import LAN, Timings
@@ -26,23 +30,22 @@ from unit.gossip.tables import Tables, tables
 
 Figures = dict[str, Any]
 
-#: Propagation times are reported for these fractions of the hosts.
-SHARES = (0.5, 0.9, 0.99, 0.9999)
 VALUE = bytes(120)
 """A value of the size of a service's row."""
 _NO_EXCHANGE = replace(LAN, push_pull_interval=1e9)
-"""Disables full-state exchanges. Used from 1,000 hosts up, where they could only improve the results."""
+"""Disables the periodic comparisons, which are slow to simulate in a large cluster. Checksums still start theirs."""
 _LARGE = 1000
+#: A scenario fails if a change has not reached every host after this many seconds.
+_DEADLINE = 30.0
 
 
 def timings(size: int) -> Timings:
     return _NO_EXCHANGE if size >= _LARGE else LAN
 
 
-def share(sorted_times: list[float], hosts: int, part: float) -> float | None:
-    """Return the time by which the fraction `part` of the hosts had an update, or None if that never happened."""
-    index = max(1, round(part * hosts + 0.4999)) - 1
-    return sorted_times[index] if index < len(sorted_times) else None
+def shares(sorted_times: list[float]) -> list[float]:
+    """Return the times by which each fraction in SHARES of the hosts had an update."""
+    return [sorted_times[math.ceil(part * len(sorted_times)) - 1] for part in SHARES]
 
 
 def rows(size: int, loss: float, count: int, seed: int) -> Figures:
@@ -65,11 +68,36 @@ def rows(size: int, loss: float, count: int, seed: int) -> Figures:
         key = b"news%d" % number
         started_at[key], arrivals[key] = world.now, []
         tables(world.rng.choice(hosts)).change({key: VALUE})
-        end = world.now + 10
-        while len(arrivals[key]) < size - 1 and world.now < end:
-            world.run(0.05)
-    found = [[share(sorted(times), size - 1, part) for part in SHARES] for times in arrivals.values()]
-    return {"times": found}
+        world.until(lambda: len(arrivals[key]) == size - 1, "a change to reach all", _DEADLINE, 0.05)  # noqa: B023
+    return {"times": [shares(times) for times in arrivals.values()]}
+
+
+def missed(size: int, loss: float, victims: int, count: int, seed: int) -> Figures:
+    """Measure how long a change takes to reach hosts that lose every broadcast of it. Nothing compares periodically."""
+    world = World(seed, _NO_EXCHANGE, loss=loss)
+    world.keep_events = False
+    hosts = formed(world, size, lambda number: {b"s%d" % number: VALUE})
+    took: list[float] = []
+
+    def miss_one(key: bytes) -> None:
+        author, *others = map(tables, world.rng.sample(hosts, victims + 1))
+        started_at, expected = world.now, len(took) + victims
+
+        def applied(host: str, changes: dict[bytes, bytes | None]) -> None:
+            if key in changes:
+                took.append(world.now - started_at)
+
+        with contextlib.ExitStack() as losses:
+            for other in others:
+                other.applied = applied
+                losses.enter_context(mock.patch.object(other, "message"))
+            author.change({key: VALUE})
+            world.run(MISSED_FOR)
+        world.until(lambda: len(took) == expected, "a missed change to be repaired", _DEADLINE, 0.05)
+
+    for number in range(count):
+        miss_one(b"news%d" % number)
+    return {"took": took}
 
 
 @contextlib.contextmanager
@@ -149,8 +177,8 @@ def everybody(size: int, deaths: int, seed: int) -> Figures:
         with first_suspicions(world, died) as first:
             world.until(lambda: len(arrivals) == left, "all to know", 300, 0.1)  # noqa: B023
         found["suspicion"].append(arrivals[0] - first[victim.name])
-        found["spread"].append([share([when - arrivals[0] for when in arrivals], left, part) for part in SHARES])
-        found["whole"].append((share(arrivals, left, SHARES[-1]) or 0.0) - died[victim.name])
+        found["spread"].append(shares([when - arrivals[0] for when in arrivals]))
+        found["whole"].append(arrivals[-1] - died[victim.name])
     return found
 
 
@@ -162,7 +190,7 @@ def idle(size: int, seconds: float, seed: int, whole: bool = False) -> Figures:
     world = World(seed)
     world.keep_events = False
     hosts = formed(world, size, lambda number: {b"s%d" % number: VALUE}, meta=b"" if whole else META)
-    world.run(1.0)
+    world.run(min(1.0, seconds))
     before = sent(hosts)
     world.run(seconds)
     return {name: (now - before[name]) / size / seconds for name, now in sent(hosts).items()}
@@ -235,7 +263,7 @@ def slow(size: int, lag: float, seconds: float, seed: int, paused: bool = False)
 
 def load(size: int, services: int, changes: float, seconds: float, seed: int) -> Figures:
     """Measure each host's traffic and CPU time with many services that change continuously."""
-    world = World(seed)
+    world = World(seed, timings(size))
     world.keep_events = False
     each = max(1, services // size)
     hosts = formed(world, size, lambda number: {b"s%d.%d" % (number, one): VALUE for one in range(each)})
@@ -254,7 +282,7 @@ def load(size: int, services: int, changes: float, seconds: float, seed: int) ->
         host = world.rng.choice(hosts)
         tables(host).change({b"s%d.%d" % (host.number - 1, number % each): b"%0120d" % number})
         number += 1
-        world.at(world.now + world.rng.expovariate(changes), change)
+        world.at(world.now + 1 / changes, change)
 
     change()
     world.run(1.2)  # reach a steady number of broadcasts in flight
@@ -264,7 +292,7 @@ def load(size: int, services: int, changes: float, seconds: float, seed: int) ->
     after = sent(hosts)
     found: Figures = {name: (after[name] - before[name]) / size / seconds for name in after}
     found["cpu"] = processing(received, known, size) / seconds
-    found["exchange"] = exchange(hosts[1])
+    found["comparisons"] = sum(host.counts["gossip_compared"] for host in hosts)
     return found
 
 
@@ -289,10 +317,11 @@ def joining(size: int, seed: int) -> Figures:
     world.join(new, seed_host)
     world.run(0.02)
     tables(new).announce()
-    world.run(10.0)
+    world.until(lambda: len(arrivals) == size, "all to have the new host's row", _DEADLINE, 0.05)
+    world.run(2 * JOIN_DELAY)  # the others might still compare their tables with the new host's
     others = [host.stream_octets - before[host.name] for host in hosts[1:]]
     return {
-        "times": [share(sorted(arrivals), size, part) for part in SHARES],
+        "times": shares(arrivals),
         "seed": seed_host.stream_octets - before[seed_host.name],
         "new": new.stream_octets,
         "others": sum(others) / len(others),
@@ -336,29 +365,17 @@ def real() -> Iterator[None]:
         yield
 
 
-def exchange(host: Host) -> Figures:
-    """Measure one full-state exchange: its bytes in each direction, and the CPU time to receive and answer it."""
-    stream = host.core.streams.push_pull(("10.0.0.1", 1), False, 0.0)
-    started_at = time.process_time()
-    message = host.core.streams.reader().feed(stream.data)
-    assert message is not None
-    answer, effects = host.core.serve(message, host.core._last_burst)
-    assert answer is not None
-    for effect in effects:
-        if isinstance(effect, MergeState):
-            tables(host).replica.merge(effect.state)
-    return {"octets": len(answer), "cpu": time.process_time() - started_at}
-
-
 SCENES: dict[str, Callable[..., Figures]] = {
-    scene.__name__: scene for scene in (rows, detection, everybody, idle, lossy, slow, load, joining)
+    scene.__name__: scene
+    for scene in (rows, missed, detection, everybody, idle, lossy, slow, load, joining, table_costs)
 }
 
 
 def play(name: str, arguments: dict[str, Any]) -> Figures:
-    """Run one scenario in this process, and add its CPU time to the figures."""
+    """Run one scenario in this process, and add its CPU time and the peak of its memory to the figures."""
     random.seed(0)
     started_at = time.process_time()
     with shortcuts():
         figures = SCENES[name](**arguments)
-    return figures | {"seconds": time.process_time() - started_at}
+    peak = 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    return figures | {"seconds": time.process_time() - started_at, "memory": peak}

@@ -12,7 +12,7 @@ import dataclasses
 import functools
 import gc
 import operator
-from collections.abc import Callable, ItemsView, Iterator
+from collections.abc import Callable, ItemsView, Iterator, MutableMapping, ValuesView
 from copy import copy
 from typing import Any, cast
 from unittest import mock
@@ -67,35 +67,65 @@ def shortcuts() -> Iterator[None]:
             gc.enable()
 
 
-class _Members(dict[str, MemberRecord]):
+class _Members(MutableMapping[str, MemberRecord]):
     """What one host knows of all: of each member the common record, until it is looked up."""
 
-    def __init__(self, common: dict[str, MemberRecord], places: dict[str, int], begin: int, roster: Roster) -> None:
-        """`places`: in an order of all; the roster's began at `begin` and leaves out its own."""
-        super().__init__(common)
-        self._common, self._places, self._begin, self._roster = common, places, begin, roster
-
-    def get(self, name: str, default: Any = None) -> Any:
-        record = super().get(name)
-        if record is None:
-            return default
-        return self._own(name, record)
+    def __init__(self, common: dict[str, MemberRecord], roster: Roster) -> None:
+        self._common, self._roster = common, roster
+        self.own = {roster.local.name: roster.local}
+        self._added = 0
 
     def __getitem__(self, name: str) -> MemberRecord:
-        return self._own(name, super().__getitem__(name))
+        if (record := self.own.get(name)) is None:
+            shared = self._common[name]
+            record = self.own[name] = MemberRecord(*_FIELDS(shared))
+            if isinstance(order := self._roster.order, list):  # after its first round of probes
+                order[next(place for place, known in enumerate(order) if known is shared)] = record
+        return record
 
-    def _own(self, name: str, record: MemberRecord) -> MemberRecord:
-        if record is not self._common.get(name):
-            return record
-        own = MemberRecord(*_FIELDS(record))
-        super().__setitem__(name, own)
-        order, size = self._roster.order, len(self._places)
-        place, mine = ((self._places[one] - self._begin) % size for one in (name, self._roster.local.name))
-        place -= place > mine
-        if place >= len(order) or order[place] is not record:
-            place = next(place for place, known in enumerate(order) if known is record)
-        order[place] = own
-        return own
+    def __setitem__(self, name: str, record: MemberRecord) -> None:
+        self._added += name not in self
+        self.own[name] = record
+
+    def __delitem__(self, name: str) -> None:
+        raise NotImplementedError("a formed cluster does not run long enough to forget a member")
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._common | self.own)
+
+    def __len__(self) -> int:
+        return len(self._common) + self._added
+
+    def values(self) -> ValuesView[MemberRecord]:
+        return (self._common | self.own).values()
+
+
+class _Order:
+    """One host's order of probing: a shared order of all, which begins at `begin` and leaves out the place `mine`."""
+
+    def __init__(self, shared: list[MemberRecord], begin: int, mine: int, own: dict[str, MemberRecord]) -> None:
+        self._shared, self._begin, self._own = shared, begin, own
+        self._skipped = (mine - begin) % len(shared)
+        self._length = len(shared) - 1
+        self._changed: dict[int, MemberRecord] = {}
+
+    def __len__(self) -> int:
+        return self._length
+
+    def __getitem__(self, place: int) -> MemberRecord:
+        if not -self._length <= place < self._length:
+            raise IndexError(place)
+        place %= self._length
+        shared = self._shared
+        record = self._changed.get(place) or shared[(self._begin + place + (place >= self._skipped)) % len(shared)]
+        return self._own.get(record.name, record)
+
+    def __setitem__(self, place: int, record: MemberRecord) -> None:
+        self._changed[place % self._length] = record
+
+    def append(self, record: MemberRecord) -> None:
+        self._length += 1
+        self[-1] = record
 
 
 class _States(dict[str, Any]):
@@ -146,11 +176,9 @@ def _introduce(
     host: Host, common: dict[str, MemberRecord], order: list[MemberRecord], places: dict[str, int], begin: int
 ) -> None:
     roster = host.core._roster
-    roster.order = order[begin:] + order[:begin]
-    del roster.order[(places[host.name] - begin) % len(order)]
-    members = _Members(common, places, begin, roster)
-    dict.__setitem__(members, host.name, roster.local)
-    roster.records = members
+    members = _Members(common, roster)
+    roster.records = cast(dict[str, MemberRecord], members)
+    roster.order = cast(list[MemberRecord], _Order(order, begin, places[host.name], members.own))
     roster._adjust_live_count(len(roster.order))
 
 

@@ -29,7 +29,7 @@ class Tables(Delegate):
     def change(self, changes: Changes) -> None:
         """This host's own rows change."""
         effects = self.replica.change(changes)
-        if not self._others():
+        if self.host.core._roster.live == 1:
             self._first += effects.broadcasts
             self._epoch = self.replica.epoch
         self._take(effects, relay=False)
