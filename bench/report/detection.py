@@ -60,7 +60,7 @@ def files(run: Run) -> dict[str, str]:
 
 This page measures how soon
 a cluster of five hosts notices a fault. The hosts are network namespaces of one machine, and use the default
-`--timings lan` unless the row says otherwise. [Clusters](../guides/clusters.md#when-a-host-fails) describes the effect
+`--timings lan` unless the row says otherwise. [Clusters](../reference/clusters.md#failures) describes the effect
 on programs, and [Scale](scale.md) has larger clusters.
 
 {made(run, "make bench-detection", NAME, method)}

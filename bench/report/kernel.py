@@ -29,7 +29,7 @@ def markdown(run: Run) -> str:
 # The kernel generator, measured
 
 This page measures the cost of a new connection
-under the [kernel generator](../guides/run.md#choose-how-calls-are-trapped), which needs no
+under the [kernel generator](../reference/generators.md#the-kernel-generator), which needs no
 trap. [Approaches](approaches.md) has nginx between two hosts.
 
 {made(run, "make bench-kernel", NAME)}

@@ -26,7 +26,7 @@ CANNOT = """
 ## What cannot work
 
 Each of these fails at once, with the error that programs get on a host without the feature. Multicast, broadcast and
-`ping` do work in [containers](../guides/containers.md).
+`ping` do work in [containers](../reference/container-networks.md#udp-multicast-and-ping).
 
 ROWS
 

@@ -219,7 +219,7 @@ COMMAND = ParentCommand(
     ),
     (_FILE, _AS, RUN_DIR),
     """
-A file looks like this (docs/guides/apps.md):
+A file looks like this (docs/reference/app-file.md):
 
     name = "shop"
     [db]
