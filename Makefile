@@ -96,7 +96,6 @@ dev: venv $(INSTALLED)-dev
 
 $(INSTALLED)-dev: $(INSTALLED) | venv
 	@tools/venv.sh $(VENV) dev
-	@$(VENV_PYTHON) tools/build_launcher.py
 	@touch $@
 
 # Targets that need the compiled core install a compiler first, if they have the privileges.
@@ -269,7 +268,6 @@ reloads: dev bpf
 
 $(INSTALLED)-docs: $(INSTALLED) | venv
 	@tools/venv.sh $(VENV) docs
-	@$(VENV_PYTHON) tools/build_launcher.py
 	@touch $@
 
 # Build the manual as a site with search. A broken link or anchor, or a file from another host, is an error.

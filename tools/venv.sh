@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Make the virtual environment named on the command line (or repair it) and install the project into it, editable.
-# With "dev" or "docs" after its name: add the tools for development, or those that build the manual.
+# With "dev" or "docs" after its name: only add the tools for development, or those that build the manual.
 # With --made-with PYTHON before its name: exit with 0 only if it was created with that interpreter.
 #
 # The interpreter is Python 3.11 or later; one that every user may execute is preferred, because programs of ordinary
@@ -94,9 +94,17 @@ if ! "$venv/bin/python" -c 'import pip, sys; sys.exit(sys.version_info < (3, 11)
   say "Making $venv with $python"
   "$python" -m venv "$venv"
 fi
-say "Installing AppSwitch${extra:+ and its $extra tools} into $venv"
+if [[ -z $extra ]]; then
+  say "Installing AppSwitch into $venv"
+  requirements=(--editable .)
+else
+  # Name the extra's packages themselves, because pip would compile the project again for ".[$extra]".
+  say "Installing the $extra tools into $venv"
+  list='import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["optional-dependencies"][sys.argv[1]], sep="\n")'
+  readarray -t requirements < <("$venv/bin/python" -c "$list" "$extra" <pyproject.toml)
+fi
 install() {
-  "$venv/bin/python" -m pip install --disable-pip-version-check --retries 10 --timeout 60 --editable ".${extra:+[$extra]}" "$@" |
+  "$venv/bin/python" -m pip install --disable-pip-version-check --retries 10 --timeout 60 "${requirements[@]}" "$@" |
     sed -unE 's/^Collecting ([[:alnum:]_.-]+).*/  fetching \1/p; s/^(Building|Installing) .*collected.*/  \l\1/p' >&2
 }
 if [[ ! -e requirements-dev.txt ]]; then

@@ -82,4 +82,7 @@ def test_the_tools_for_development_come_when_they_are_needed(checkout: Path) -> 
     make(checkout, checkout.parent / "one/python3")
     for _ in range(2):
         make(checkout, "", target="dev")
-    assert [line.split()[-1] for line in (checkout / "asked").read_text().splitlines()] == [".", ".[dev]"]
+    project, tools = (checkout / "asked").read_text().splitlines()
+    assert project.endswith(" --editable .")
+    assert " pytest>=" in tools
+    assert "--editable" not in tools, "the project is not compiled a second time"
