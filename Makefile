@@ -59,7 +59,7 @@ In depth   make compat | suites | differential       Compare with native sockets
 Measure    make bench               Run host and, as root, workloads (gunicorn, PHP-FPM, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app testing
-             as root: workloads cluster secure gateway containers kubernetes kernel health approaches detection sandbox
+             as root: workloads busy cluster secure gateway containers kubernetes kernel health approaches detection sandbox
            make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
 Release    make packages            Build a deb, an rpm, a wheel and an sdist into dist/
            make test-packages       Install them on bare Debian 12 and 13 (root)
@@ -325,7 +325,7 @@ fuzz-traps: core
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
 BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  detection workloads busy
+  detection workloads busy sandbox
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 	@$(if $(filter-out $(BENCHMARKS),$(or $(WHAT),none)),$(error WHAT must be one of: $(BENCHMARKS)),:)
 
@@ -400,11 +400,11 @@ bench-detection: core
 	@tools/debian-packages.sh iproute2 iptables nftables >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.detection $(BENCH_ARGS)
 
-# Measure the start and the downloads of a sandbox, beside a native program and sandbox-runtime (as root).
+# Measure a sandbox beside a native program and sandbox-runtime (as root); writes docs/results/sandbox-benchmarks.md.
 bench-sandbox: core
 	@tools/debian-packages.sh bubblewrap curl git iproute2 nginx-light nodejs npm openssl ripgrep socat squid >/dev/null
 	@npm install --silent --prefix build/sandbox-runtime @anthropic-ai/sandbox-runtime@0.0.78
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.sandbox
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.sandbox $(BENCH_ARGS)
 
 # Measure how long `app up` takes for ten parts, beside a native start.
 bench-app: core

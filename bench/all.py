@@ -25,6 +25,7 @@ TARGETS = (
     "bench-secure",
     "bench-gateway",
     "bench-approaches",
+    "bench-sandbox",
     "bench-containers",
     "bench-kubernetes",
     "bench-detection",

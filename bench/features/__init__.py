@@ -5,6 +5,7 @@ These write a page in docs/:
     udp         datagrams, with its own programs and with the standard tools in sockperf
     containers  containers under AppSwitch and on Docker's bridge
     kubernetes  a Service through AppSwitch and through kube-proxy
+    sandbox     the start and the downloads of a sandbox, beside sandbox-runtime
 
 These print a table:
 

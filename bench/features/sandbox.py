@@ -1,8 +1,7 @@
 """Measures `run --sandbox` beside a native program and sandbox-runtime: `make bench-sandbox`, as root.
 
 The programs are an ordinary user's, under that user's switch. nginx and squid run in another network namespace, behind
-a bridge. The rows alternate, so that a change in the machine's load affects all of them. Each ratio is the median of
-the ratios within the rounds.
+a bridge. The rows alternate, so that a change in the machine's load affects all of them.
 """
 
 from __future__ import annotations
@@ -13,9 +12,8 @@ import shutil
 import stat
 import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from statistics import median
@@ -27,11 +25,14 @@ from support.internet import Internet
 from support.needs import need
 from support.switch import Switch
 
-from ..harness import machine
+from ..harness import page
+from ..harness.lab import Lab
 from ..harness.paths import PROGRAMS, ROOT
-from ..harness.procs import until
+from ..harness.procs import Unavailable, until
+from ..harness.record import Run
+from ..report import sandbox as report
+from ..report.sandbox import NATIVE, OWN, PEER
 
-ROUNDS = 15
 STARTS_PER_ROUND = 3
 DOWNLOAD_BYTES = 500_000_000
 SITE = "files.example"
@@ -39,8 +40,6 @@ SITE_ADDRESS = "192.0.2.1"
 PROXY_ADDRESS = "192.0.2.80"
 PROXY = f"http://{PROXY_ADDRESS}:3128"
 SRT = ROOT / "build/sandbox-runtime"
-NATIVE = "native"
-PEER = "sandbox-runtime"
 _CLONE_NEWNS = 0x20000
 _NGINX = """
 daemon off; pid {folder}/nginx.pid; error_log {folder}/nginx.log; events {{}}
@@ -53,8 +52,8 @@ http {{
 }}
 """
 
-#: Milliseconds in each round, by row.
-Samples = dict[str, list[float]]
+#: The command of each cell and variant.
+Commands = dict[tuple[str, str], list[str]]
 
 
 class Client:
@@ -119,58 +118,58 @@ def peer_command(public: Path) -> list[str]:
     return [str(public / "peer/node_modules/.bin/srt"), "--settings", str(public / "peer.json")]
 
 
-def measure(client: Client, kind: str, rows: dict[str, list[str]], repeats: int = 1) -> Samples:
-    samples: Samples = {name: [] for name in rows}
-    order = list(rows)
-    for number in range(ROUNDS + 1):
-        for name in order:
-            milliseconds = median(client.time(kind, rows[name]) for _ in range(repeats))
+def alternate(lab: Lab, client: Client, case: str, commands: Commands, repeats: int = 1) -> None:
+    """Time each command in every round, and begin each round with another one."""
+    order = list(commands)
+    for number in range(lab.settings.rounds * report.ROUNDS_FACTOR + 1):
+        for key in order:
+            milliseconds = median(client.time(case, commands[key]) for _ in range(repeats))
             if number:  # the first round warms the caches
-                samples[name].append(milliseconds)
+                lab.results.add(case, *key, milliseconds)
         order.append(order.pop(0))
-    return samples
 
 
-def report(title: str, samples: Samples, reference: str) -> None:
-    print(f"\n| {title} | ms | range | speed ÷ {reference} |\n|---|---|---|---|")
-    for name, values in samples.items():
-        ratio = median(theirs / ours for theirs, ours in zip(samples[reference], values, strict=True))
-        print(f"| {name} | {median(values):.1f} | {min(values):.1f} to {max(values):.1f} | {ratio:.2f} |", flush=True)
-
-
-def main() -> None:
+def measure(lab: Lab, cases: Sequence[str]) -> None:
     if os.geteuid() != 0:
-        sys.exit("this benchmark needs root, for its network namespaces")
-    print(", ".join(machine.describe().values()))
+        raise Unavailable("network namespaces need root: run this with sudo")
+    manifest = SRT / "node_modules/@anthropic-ai/sandbox-runtime/package.json"
+    lab.machine[PEER] = json.loads(manifest.read_text())["version"]
     let_users_open_tun()
     with ExitStack() as stack:
-        public = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        public.chmod(0o755)
-        command = command_for(modes.ORDINARY, public)
+        command = command_for(modes.ORDINARY, lab.folder)
         internet = stack.enter_context(closing(Internet(lambda _: command, mode=modes.MODES[1])))
-        stack.enter_context(serving(internet, public))
+        stack.enter_context(serving(internet, lab.folder))
         host = internet[0]
         host.up()
-        shutil.copy(public / "site.pem", host.work)
+        shutil.copy(lab.folder / "site.pem", host.work)
         client = Client(host)
 
         sandbox = [str(command), "run", "--sandbox", "--egress-allow", SITE]
-        peer = peer_command(public)
-        starts = {
-            NATIVE: ["true"],
-            "AppSwitch, with the launcher": [*sandbox, "true"],
-            "AppSwitch, in Python alone": ["env", "APPSWITCH_WITHOUT=launcher", *sandbox, "true"],
-            PEER: [*peer, "true"],
-        }
-        report("start", measure(client, "start", starts, STARTS_PER_ROUND), PEER)
+        peer = peer_command(lab.folder)
+        if report.START in cases:
+            starts = {
+                (report.WITH_LAUNCHER, NATIVE): ["true"],
+                (report.WITH_LAUNCHER, OWN): [*sandbox, "true"],
+                (report.WITH_LAUNCHER, PEER): [*peer, "true"],
+                (report.IN_PYTHON, OWN): ["env", "APPSWITCH_WITHOUT=launcher", *sandbox, "true"],
+            }
+            alternate(lab, client, report.START, starts, STARTS_PER_ROUND)
+        if report.DOWNLOAD in cases:
+            curl = ["curl", "--fail", "--silent", "--show-error", "--cacert", "site.pem", "--output", "/dev/null"]
+            curl += ["--write-out", "%{time_total}", f"https://{SITE}/large"]
+            downloads = {
+                (report.DIRECT, NATIVE): curl,
+                (report.DIRECT, OWN): [*sandbox, *curl],
+                (report.DIRECT, PEER): [*peer, "--", *curl],
+                (report.PROXIED, NATIVE): [*curl, "--proxy", PROXY],
+                (report.PROXIED, OWN): [*sandbox, "--egress-proxy", PROXY, *curl],
+            }
+            alternate(lab, client, report.DOWNLOAD, downloads)
 
-        curl = ["curl", "--fail", "--silent", "--show-error", "--cacert", "site.pem", "--output", "/dev/null"]
-        curl += ["--write-out", "%{time_total}", f"https://{SITE}/large"]
-        direct = {NATIVE: curl, "AppSwitch": [*sandbox, *curl], PEER: [*peer, "--", *curl]}
-        report("500 MB by HTTPS", measure(client, "download", direct), NATIVE)
-        proxied = {NATIVE: [*curl, "--proxy", PROXY], "AppSwitch": [*sandbox, "--egress-proxy", PROXY, *curl]}
-        report("the same through squid", measure(client, "download", proxied), NATIVE)
+
+def write(run: Run) -> dict[str, str]:
+    return {f"{report.NAME}.md": report.markdown(run)}
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(page.main(page.Page(report.NAME, report.CASES, measure, write)))

@@ -1,0 +1,47 @@
+"""Renders docs/results/sandbox-benchmarks.md, which compares a sandbox with a native program and sandbox-runtime."""
+
+from __future__ import annotations
+
+from ..harness.record import Run
+from ..harness.stats import Results
+from .tables import made, reflow, spread, table
+
+NAME = "sandbox-benchmarks"
+NATIVE, OWN, PEER = VARIANTS = "native", "`--sandbox`", "sandbox-runtime"
+START, DOWNLOAD = CASES = "start", "download"
+WITH_LAUNCHER, IN_PYTHON = "start", "start, without the compiled launcher"
+DIRECT, PROXIED = "download 500 MB by HTTPS", "the same through squid, with `--egress-proxy`"
+#: The rounds of the benchmark for each round of the settings. They are short, and vary widely.
+ROUNDS_FACTOR = 3
+
+_CELLS = {START: (WITH_LAUNCHER, IN_PYTHON), DOWNLOAD: (DIRECT, PROXIED)}
+
+
+def _row(results: Results, case: str, cell: str) -> list[str]:
+    figures = [results.get(case, cell, variant) for variant in VARIANTS]
+    return [cell, *(spread(figure) if figure.samples else "" for figure in figures)]
+
+
+def markdown(run: Run) -> str:
+    """Return the text of the page."""
+    rows = [_row(run.results, case, cell) for case in CASES if run.results.has(case) for cell in _CELLS[case]]
+    method = f"The variants take turns for {run.settings.rounds * ROUNDS_FACTOR} rounds."
+    text = f"""
+# Sandboxes, measured
+
+This page compares an ordinary user's program when it runs natively, in a [sandbox](../guides/sandbox.md) under that
+user's switch, and under sandbox-runtime {run.machine[PEER]}. The web server and the proxy run in another network
+namespace.
+
+{made(run, "make bench-sandbox", NAME, method)}
+
+{table(["milliseconds", *VARIANTS], rows)}
+
+Most of a sandbox's start is the start of the Python interpreter, which makes the mounts. With `@FILE`,
+`--egress-report` and a few other options, `run` cannot use the
+[compiled launcher](../guides/operating.md#check-the-compiled-core), and takes the time of the second row.
+
+The switch does not carry the data of a download, even behind a proxy. sandbox-runtime forwards it through a proxy of
+its own.
+"""
+    return reflow(text) + "\n"
