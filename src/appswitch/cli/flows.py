@@ -22,6 +22,14 @@ def _instance_cell(row: Row) -> str | None:
     return str(program_of(row["instance"])) + (f"@{row['host']}" if row["host"] else "")
 
 
+def _port_cell(row: Row) -> str | None:
+    """Format the port with its protocol. A lookup has no port: it shows as `dns`, unless the name does not exist."""
+    if not row["port"] and row["verdict"] == FAILED:
+        return None
+    is_lookup = not row["port"] and row["protocol"] == "udp"
+    return "dns" if is_lookup else f"{row['port']}/{row['protocol']}"
+
+
 def _normalize_name(name: str | None) -> str | None:
     """Convert a value of --from or --to to lowercase, and remove AppSwitch's DNS suffix."""
     return name and re.sub(rf"\.{DOMAIN}(?=:|$)", "", name.strip().lower())
@@ -39,7 +47,7 @@ def main(values: Values) -> int:
             "TIME": lambda row: short_time(row["time"]),
             "HOST": lambda row: row["client_host"],
             "SERVICE": lambda row: row["service"] or row.get("dns_name") or row["destination"],
-            "PORT": lambda row: f"{row['port']}/{row['protocol']}" if row["port"] or row["verdict"] != FAILED else None,
+            "PORT": _port_cell,
             "INSTANCE": _instance_cell,
             "SETUP": lambda row: None if row["setup_us"] is None else latency(row["setup_us"]),
             "RULE": lambda row: row["rule"] if all_rules or row["verdict"] != ALLOWED else None,

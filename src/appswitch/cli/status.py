@@ -174,7 +174,7 @@ def _counter_rows(counts: dict[str, int], show_all: bool) -> list[tuple[str, str
     shown = list(counters.DESCRIPTIONS) if show_all else ranked[:_MAX_COUNTERS]
     rows = [(name, f"{counts.get(name, 0)} {counters.DESCRIPTIONS[name]}") for name in shown]
     if len(nonzero) > len(shown):
-        rows.append(("other counters", f"{len(nonzero) - len(shown)} have changed: see --all"))
+        rows.append(("other counters", f"{len(nonzero) - len(shown)} changed: see --all"))
     return rows
 
 

@@ -126,6 +126,17 @@ def test_no_request_from_inside_widens_or_stops(own_host, folder_on, python):
     assert shop.ps()["web"]["pid"] == pid
 
 
+def test_a_copy_keeps_the_focus_when_it_is_confined(own_host, folder_on):
+    first, second = (
+        folder_on(own_host, name, '[web]\nrun = "SERVE 80"\nopen = "8123:80"') for name in ("first", "second")
+    )
+    for folder in (first, second):
+        folder.app("up", "-d")
+    result = confine(first)
+    assert "because its sandbox has changed" in result.stderr
+    assert "first has the focus" in result.stderr
+
+
 def test_an_agent_repairs_the_only_part(roots_host, folder_on):
     shop = folder_on(roots_host, "shop", '[web]\nrun = "sh start.sh"\nready = 8000\ngenerator = "ptrace"')
     shop.write("start.sh", "echo $APPSWITCH_SANDBOX >> sandboxed; exec SERVE 8000")

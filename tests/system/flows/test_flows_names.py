@@ -76,6 +76,14 @@ def test_a_failed_lookup_is_one_flow_with_a_name_that_the_client_can_reach(switc
     assert 0 < len(flows(switch, 1, "destination", service="flood*", limit=1000)) < 200
 
 
+def test_a_denied_lookup_is_one_flow(switch, program_on):
+    build = program_on(switch, "build", options=["--egress-allow", "shop.example", "--egress-allow", "gone.example"])
+    build(LOOK_UP)
+    build("look_up('tracker.example'); look_up('gone.example')")  # both are reported after the same delay
+    assert flows(switch, 2, "destination verdict") == [("tracker.example", "denied"), ("gone.example", "failed")]
+    assert switch.cli("flows").splitlines()[1].split()[2:4] == ["tracker.example", "dns"]
+
+
 def test_each_flow_names_the_site_that_was_looked_up_before_it(switch, program_on):
     web = program_on(switch, "web", options=["--egress", "deny"])  # nothing leaves
     web(LOOK_UP)

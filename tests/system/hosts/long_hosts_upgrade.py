@@ -162,9 +162,7 @@ def test_a_loaded_cluster_is_upgraded(hosts, actor_on, releases, version, kind, 
         use(host, versions.today)
         host.up("--upgrade")
         assert (roles(host)["supervisor"] != old["supervisor"], host.ask("status")["version"]) == (True, __version__)
-        if (
-            version == "0.1.0"
-        ):  # its workers do not hand over their ports (docs/guides/upgrading.md)
+        if version == "0.1.0":  # its workers do not hand over their ports (docs/guides/upgrading.md)
             traffic.excuse_closed_port(host)
         traffic.add_clients(host)
         traffic.proceed()

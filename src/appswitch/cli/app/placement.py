@@ -16,6 +16,7 @@ from appswitch.cli.main import print_stderr
 from appswitch.cli.options import Values
 from appswitch.control import client, paths, state_homes
 from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.control.requests import InheritRank
 from appswitch.features.apps import discovery, folder_lock, readiness, reconcile, status
 from appswitch.features.apps.discovery import Copy
@@ -98,8 +99,7 @@ class CopyPlacement:
             if is_other and (copy.run_dir, copy.name) == (self.state.run_dir, self.state.name) and copy.has_runner():
                 raise name_in_use_error(self._plan.name, record.file)
         for (copy, record), reason in self._replaced:
-            with suppress(SwitchError):  # the copy has lost its switch, or that is too old
-                client.request(copy.run_dir, InheritRank(file=record.digest, successor=self._plan.digest))
+            pass_on_focus(copy.run_dir, record.digest, self._plan.digest)
             print_stderr(f"stopping {record.name} first, because {reason.value}")
             if survivors := stop.stop_copy(copy, record, None, STOP_TIMEOUT):
                 raise SwitchError(stop.survivors_message(survivors))
@@ -133,6 +133,12 @@ class CopyPlacement:
             is_sandboxed=plan.sandbox is not None,
         )
         return Wanted(plan.name, plan.file, origin, may_leave_sandbox=values.flag("--no-sandbox"))
+
+
+def pass_on_focus(run_dir: RunDir, digest: str, successor: str) -> None:
+    """Give the next copy with the digest `successor` the place of a running copy in the order of the focus."""
+    with suppress(SwitchError):  # the copy has lost its switch, or that is too old
+        client.request(run_dir, InheritRank(file=digest, successor=successor))
 
 
 def name_in_use_error(name: str, file: str) -> SwitchError:

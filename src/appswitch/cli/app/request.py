@@ -18,7 +18,7 @@ from pathlib import Path
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.output import Printer
-from appswitch.cli.app.placement import CopyPlacement, name_in_use_error
+from appswitch.cli.app.placement import CopyPlacement, name_in_use_error, pass_on_focus
 from appswitch.cli.main import print_stderr, warn
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import diagnosis, readiness, state, status
@@ -191,6 +191,7 @@ class StartRequest:
             print_stderr(f"stopping {self.plan.name} first, because its sandbox has changed")
             if self._env_files is None:  # the plan was loaded with these
                 self._env_files = self.state.read_env_files()
+            pass_on_focus(self.state.run_dir, self.plan.digest, self.plan.digest)
             session.send("down", keys=None, timeout=STOP_TIMEOUT)
             return Phase.WAITING
         if not self._for_command:

@@ -213,6 +213,7 @@ class DnsQueries:
 
         def deny() -> None:
             self._filter.record_denial(asker, query.name, rule)  # first, because the program may exit at the answer
+            self.recording.note_denial(asker, query.name)
             # After any other error, resolvers would try again, or stop before the next search domain.
             query.deliver(dns.error(query.message, dns.NXDOMAIN))
 

@@ -11,7 +11,8 @@ from ipaddress import ip_address
 
 from appswitch.dns import message as dns
 from appswitch.dns.addresses import name_text
-from appswitch.dns.lookups import Lookups
+from appswitch.dns.lookups import MAX_GROUPS, Lookups
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timer, Timers
 from appswitch.model.identity import DOMAIN
@@ -38,6 +39,7 @@ class DnsRecording:
     def __init__(self, timers: Timers, table: Table) -> None:
         self._table = table
         self._lookups: Lookups[RelayProgram] = Lookups()
+        self._denied_at = BoundedDict[tuple[int, str], float](MAX_GROUPS)  # by program and name
         self._timer, self._due = Timer(timers, self._report_failures), math.inf
         self._limiter_created_at = -math.inf
         self._limiter = LogLimiter(INTERVAL, MAX_FLOWS)
@@ -74,6 +76,10 @@ class DnsRecording:
         """Record a lookup that is known to fail, whatever further queries it makes."""
         assert asker.identity is not None
         self._flows.add(unresolved(asker.identity.label, asker.id, name, reason))
+
+    def note_denial(self, asker: RelayProgram, name: str) -> None:
+        """Note a denied query. It has its own flow, so the rest of the resolver's search needs none."""
+        self._denied_at[asker.id, name] = time.monotonic()
 
     def watch(
         self, asker: RelayProgram | None, query: bytes, deliver: Callable[[bytes], None], *, outside: bool = True
@@ -112,7 +118,10 @@ class DnsRecording:
         for asker, name, code in failures:
             assert asker.identity is not None
             if self._limiter.should_log(asker.id, name, now):
-                nearest = self._nearest(asker, name.removesuffix(_SUFFIX), now)
+                stem = name.removesuffix(_SUFFIX)
+                nearest = self._nearest(asker, stem, now)
+                if not nearest and now - self._denied_at.get((asker.id, stem), -math.inf) < INTERVAL:
+                    continue
                 reason = _ERRORS.get(code, _OTHER_ERROR) + (f"; did you mean {nearest!r}?" if nearest else "")
                 self._flows.add(unresolved(asker.identity.label, asker.id, name, reason))
 

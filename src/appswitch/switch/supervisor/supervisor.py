@@ -206,7 +206,9 @@ class Supervisor:
                 "the switch has resumed: version %s, %d programs", __version__, len(self._context.registry.entries)
             )
         else:
-            log.info("the switch is up: %d workers, names in %s", self._programs.pool.count(), self._settings.network)
+            log.info(
+                "the switch is up, with names in %s; workers: %d", self._settings.network, self._programs.pool.count()
+            )
 
     def _handle_signals(self) -> None:
         # Undo whatever the caller had ignored or blocked.
