@@ -36,19 +36,19 @@ class Repair:
 
     def __init__(self, replica: Replica, rng: random.Random, others: Callable[[], Sequence[str]]) -> None:
         self._replica, self._rng, self._others = replica, rng, others
-        self._silent: dict[str, tuple[int, int]] = {}  # members that joined, with the version of their rows then
+        self._joined: dict[str, None] = {}  # an ordered set of the members that have joined
         self._compare_at = self._fetch_at = math.inf
         self._delay = FETCH_DELAY
         self._attempt = self._last_behind = 0
 
     def joined(self, host: str, now: float) -> None:
         """Note that a member has joined or returned."""
-        self._silent[host] = self._replica.version(host)
+        self._joined[host] = None
         if self._compare_at == math.inf:
             self._compare_at = now + JOIN_DELAY * self._rng.uniform(0.5, 1.0)
 
     def gone(self, host: str) -> None:
-        self._silent.pop(host, None)
+        self._joined.pop(host, None)
 
     def check(self, now: float) -> None:
         """Schedule a fetch if rows are missing. Call this after each received update."""
@@ -63,8 +63,9 @@ class Repair:
         requests: list[RepairRequest] = []
         if now >= self._compare_at:
             self._compare_at = math.inf
-            silent = [host for host, version in self._silent.items() if self._replica.version(host) == version]
-            self._silent.clear()
+            # Rows may arrive before the news of the join. If that counted as silence, many hosts would ask at once.
+            silent = [host for host in self._joined if not self._replica.has_sent_rows(host)]
+            self._joined.clear()
             requests += [RepairRequest(host) for host in self._sample(silent)]
         if now >= self._fetch_at:
             self._fetch_at = math.inf

@@ -74,7 +74,7 @@ class _HostState:
 
     `announced` is the latest version that any peer has reported. `needs_check` is set when a message of an earlier
     epoch arrives, because the host may have restarted without knowing its previous epoch. `counted` is the version
-    that the replica's checksum includes.
+    that the replica's checksum includes, and `when_gone` is the version at which the host last left or failed.
     """
 
     epoch: int = 0  # 0 until its rows have been received
@@ -87,6 +87,7 @@ class _HostState:
     needs_check: bool = False
     signature: bytes = b""
     counted: tuple[int, int] = (0, 0)
+    when_gone: tuple[int, int] = (0, 0)
 
     @property
     def version(self) -> tuple[int, int]:
@@ -140,6 +141,11 @@ class Replica:
         """Return the (epoch, seq) of a host's rows here, or (0, 0) if none are known."""
         state = self._states.get(host)
         return (0, 0) if state is None else state.version
+
+    def has_sent_rows(self, host: str) -> bool:
+        """Return whether rows of a host have arrived since it last left or failed, or at all if it never did."""
+        state = self._states.get(host)
+        return state is not None and state.version != state.when_gone
 
     def packed_version(self, host: str) -> bytes:
         return pack_version(*self.version(host))
@@ -317,7 +323,7 @@ class Replica:
         """Withdraw the rows of a host that has left or failed. They are remembered in case it returns."""
         state, effects = self._state(host), Effects()
         if state.alive and host != self._me:
-            state.alive = False
+            state.alive, state.when_gone = False, state.version
             self._on_state_change(host, state)
             effects.add_rows(host, dict.fromkeys(state.rows))
         return effects

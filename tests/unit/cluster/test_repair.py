@@ -105,6 +105,18 @@ def test_a_new_member_that_sends_its_rows_is_not_asked() -> None:
     assert repair.tick(due) == []
 
 
+def test_a_member_whose_rows_came_before_its_join_is_asked_only_when_it_returns_without_any() -> None:
+    replica, repair = made(3)
+    replica.on_broadcast(Replica("new", 7 << 32).change({b"k": b"v"}).broadcasts[0])
+    replica.alive("new")
+    repair.joined("new", 5.0)
+    assert repair.tick(repair.due()) == []
+    replica.gone("new")
+    replica.alive("new")
+    repair.joined("new", 9.0)
+    assert repair.tick(repair.due()) == [RepairRequest("new")]
+
+
 def test_only_a_few_of_many_rejoining_members_are_asked() -> None:
     _, repair = made(300)
     for number in range(200):

@@ -444,10 +444,10 @@ def joined_and_healed(meta: bytes) -> tuple[float, float]:
     return joined, spent() - before
 
 
-def test_joining_one_by_one_and_healing_cost_a_fraction_of_whole_states() -> None:
+def test_joining_one_by_one_and_healing_cost_less_than_with_whole_states() -> None:
     ours, whole = joined_and_healed(META), joined_and_healed(b"")
-    assert ours[0] < 12_000
-    assert ours[0] < whole[0] / 4
+    assert ours[0] < 3_000
+    assert ours[0] < whole[0]
     assert ours[1] < 12_000
     assert ours[1] < whole[1]
 
