@@ -22,6 +22,12 @@ def test_two_worktrees_work_as_the_readme_says(follow: Callable[[list[str]], Non
 
 
 @pytest.mark.slow
+def test_the_front_page_works_as_documented(follow: Callable[[list[str]], None]) -> None:
+    need("redis-server")
+    follow([*commands((ROOT / "docs/README.md").read_text()), "appswitch stop db; wait; appswitch down"])
+
+
+@pytest.mark.slow
 def test_the_tutorial_works_as_documented(follow: Callable[[list[str]], None]) -> None:
     need("git")
     follow(list(commands((ROOT / "docs/tutorial.md").read_text())))
