@@ -13,13 +13,15 @@ import signal
 import socket
 import struct
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 
 from appswitch.launch.confine import LaunchError
+from appswitch.linux import libc
 from appswitch.linux.isolation import program_cgroup
-from appswitch.linux.process import companion, procfs, subreaper
+from appswitch.linux.process import companion, pidfd, procfs, subreaper
+from appswitch.linux.sockets.view import View, view
 
 #: A request holds the run's sequence number and its timeout in seconds.
 REQUEST = struct.Struct("=Qd")
@@ -64,9 +66,9 @@ class CheckRunner:
             pid = os.posix_spawn("/bin/sh", argv, environment, setpgroup=0, setsigdef=ignored)
         except OSError:
             return _EXIT_NOT_EXECUTED
-        pidfd = os.pidfd_open(pid)
-        ended = self._wait(pidfd, time.monotonic() + timeout)
-        os.close(pidfd)
+        command_pidfd = os.pidfd_open(pid)
+        ended = self._wait(command_pidfd, time.monotonic() + timeout)
+        os.close(command_pidfd)
         os.killpg(pid, signal.SIGKILL)
         status = os.waitpid(pid, 0)[1]
         with suppress(ChildProcessError):
@@ -96,6 +98,27 @@ def is_descendant(pid: int) -> bool:
             if procfs.process_name(pid) == _NAME:
                 return True
     return False
+
+
+def command_sockets() -> Iterator[View]:
+    """Yield a short-lived copy of each socket of the health commands that are running. This reads all of /proc."""
+    for pid in _command_processes():
+        with suppress(OSError):  # it has exited, or belongs to another user
+            for number in procfs.sockets(pid):
+                if (fd := pidfd.copy_of(pid, number)) >= 0:
+                    with libc.closing_fd(fd):
+                        yield view(fd)
+
+
+def _command_processes() -> list[int]:
+    """Return the descendants of all runners."""
+    found: list[int] = []
+    for pid in procfs.processes():
+        if procfs.process_name(pid) == _NAME:
+            found += procfs.children(pid)
+    for pid in found:  # the list grows by each process's children
+        found += [child for thread in procfs.threads(pid) for child in procfs.children(thread)]
+    return found
 
 
 def _poll_readable(fds: list[int], timeout: float | None) -> list[int]:

@@ -5,7 +5,7 @@ import pytest
 from support import modes
 from support.program import wait_until
 from support.released import Versions, use
-from system.faults.injecting import REFUSED, add, await_hits, clear
+from system.faults.injecting import REFUSED, add, await_hits, check_health_command, clear
 from system.grants.world import GIT4, world
 from system.kernel.using import KERNEL, need_hooks
 
@@ -72,6 +72,11 @@ def test_the_kernel_generator_leaves_faulted_connects_to_a_worker(lab, program_o
 
     add(host, "cache", seconds=0.2)
     wait_until(lambda: is_direct() and client("attempt('cache', 80)") == "ok", host.describe)
+
+
+def test_a_health_command_meets_no_fault_under_the_kernel_generator(lab, program_on):
+    need_hooks()
+    check_health_command(lab[0], program_on, *KERNEL)
 
 
 def test_other_users_may_only_list_and_a_restart_ends_all_faults(hosts):

@@ -12,7 +12,7 @@ from appswitch.control.requests import ClearFaults, ListFaults
 from support import modes, upgrading
 from support.policies import apply, rule
 from support.program import wait_until
-from system.faults.injecting import ACTOR_CODE, REFUSED, add, await_hits, clear, reasons
+from system.faults.injecting import ACTOR_CODE, REFUSED, add, await_hits, check_health_command, clear, reasons
 from system.grants.sandboxes import start_sandbox
 from system.grants.world import CDN, GIT4, GIT6, world
 from system.service.acting import start_actor
@@ -80,6 +80,11 @@ def test_first_is_exact_across_workers_and_generators(host, db, program_on):
     assert clients[2]("sock, code = begin_call(gethostbyname('db'), 80); 0") is None
     assert (clients[2]("code, is_silent(sock)"), clients[0]("attempt('db', 80)")) == (["EINPROGRESS", True], "ok")
     assert (clear(host), clients[2]("finish(sock)")) == ([1], "ok")
+
+
+@pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
+def test_a_health_command_meets_no_fault(host, program_on, generator):
+    check_health_command(host, program_on, f"--generator={generator}")
 
 
 def test_rate_takes_a_share_and_counts_it(host, web):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import socket
 
+from appswitch.launch import check_runner
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import show, unpack
 from appswitch.model.faults import InjectedFault
@@ -54,6 +55,8 @@ class _FaultSweep:
 
     def run(self) -> None:
         ends = self._matching_ends()
+        for sock in check_runner.command_sockets():  # no fault applies to a health command
+            ends.pop(cookie_of(sock), None)
         # A second, wider pass finds the sockets that moved during the first.
         for everywhere in (False, True):
             existing = cut_sockets.open_cookies(self._view)

@@ -135,7 +135,7 @@ def _inject(attempt: Attempt, destination: bytes, port: int) -> bool:
     """Refuse or hold the connect, if an injected fault takes it. Otherwise return False."""
     from appswitch.trap.calls import faults  # imported late, because most switches have no faults
 
-    if (fault := faults.take(attempt.worker, attempt.program, destination, port)) is None:
+    if (fault := faults.take(attempt.worker, attempt.program, destination, port, thread=attempt.call.tid)) is None:
         return False
     if not fault.holds:
         _refuse(attempt, destination)

@@ -1,17 +1,21 @@
 """Applies injected faults (`appswitch fault`) to TCP connects. A worker imports this module when it meets the first.
 
 A connect that hangs or is delayed becomes a `DetachedConnect`, so the program waits as it would for a slow network.
+The connects of a health command are exempt, so that they neither use up a fault nor count as its hits.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
+from appswitch.launch import check_runner
 from appswitch.linux.events.timers import Timer
 from appswitch.model import faults
 from appswitch.model.faults import InjectedFault
+from appswitch.model.options.health import COMMAND
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.results import Deny
 from appswitch.model.service import TCP
@@ -22,10 +26,17 @@ from appswitch.trap.transports.background import DetachedConnect
 from appswitch.trap.worker import Worker
 
 
-def take(worker: Worker, program: TrappedProgram, address: bytes, port: int) -> InjectedFault | None:
-    """Return the fault that applies to a new connect, after counting and recording its hit. A denial takes none."""
+def take(
+    worker: Worker, program: TrappedProgram, address: bytes, port: int, *, thread: int = 0, source_port: int = 0
+) -> InjectedFault | None:
+    """Return the fault that applies to a new connect, after counting and recording its hit. A denial takes none.
+
+    `thread` is the one that connects. If that is unknown, `source_port` identifies its socket.
+    """
     matching = worker.decisions.fault_matcher.matching(program.linked_caller, address, port, TCP)
     if not matching or _is_denied(worker, program, address, port):
+        return None
+    if _is_health_command(program, thread, source_port, port):
         return None
     if (fault := worker.table.faults.take(matching)) is None:
         return None
@@ -73,6 +84,19 @@ def hold(connect: DetachedConnect, fault: InjectedFault, proceed: Callable[[str]
     timer.start(min(fault.delay, remaining) if fault.effect == faults.DELAY else remaining)
     connect.abort = stop
     worker.table_waiters.add(check)
+
+
+def _is_health_command(program: TrappedProgram, thread: int, source_port: int, port: int) -> bool:
+    """Return whether the program's health command makes a connect, judging by its thread or else by its ports."""
+    if program.options.health is None or program.options.health.kind != COMMAND:
+        return False
+    if thread:
+        return check_runner.is_descendant(thread)
+    for sock in check_runner.command_sockets():
+        with suppress(OSError):  # it is not connected
+            if sock.getsockname()[1:2] == (source_port,) and sock.getpeername()[1] == port:
+                return True
+    return False
 
 
 def _is_denied(worker: Worker, program: TrappedProgram, address: bytes, port: int) -> bool:

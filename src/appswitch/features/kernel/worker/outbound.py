@@ -101,7 +101,7 @@ class _FallbackConnect(DetachedConnect):
         """Reset or hold the connection, if an injected fault takes it. Otherwise return False."""
         from appswitch.trap.calls import faults  # imported late, because most switches have no faults
 
-        if (fault := faults.take(self.worker, self.program, *self.end.peer)) is None:
+        if (fault := faults.take(self.worker, self.program, *self.end.peer, source_port=self.end.local[1])) is None:
             return False
         if not fault.holds:
             self.fail(errno.ECONNREFUSED)
