@@ -21,6 +21,7 @@ from appswitch.model.identity import Refusal, check_name
 from appswitch.model.telemetry.flow import MAX_LIMIT
 from appswitch.switch.api import documents
 from appswitch.testing.application import RunningApp
+from appswitch.testing.arguments import check_port, check_timeout, signal_number
 from appswitch.testing.fault import ActiveFault
 from appswitch.testing.manager_client import DIRECTORY_VARIABLE, ENCLOSING_DIRECTORY, ManagerClient, start_manager
 from appswitch.testing.options import RunOptions, StrPath, Texts, appswitch_command, flags, with_name
@@ -112,7 +113,7 @@ class Network:
         stdout: Stream = None,
         stderr: Stream = None,
         text: bool = False,
-        stop_signal: int = signal.SIGTERM,
+        stop_signal: int | str = signal.SIGTERM,
         **options: Unpack[RunOptions],
     ) -> RunningProgram:
         """Start a program with the options of `appswitch run`, and wait until it is ready.
@@ -127,11 +128,16 @@ class Network:
         exits before it is ready, or is not ready after `timeout` seconds.
 
         `env`, `cwd`, `text` and the three streams work as in `subprocess.Popen`, but by default the input is empty and
-        the output is collected in `RunningProgram.output`. `stop_signal` is the signal that `RunningProgram.stop` sends
-        first.
+        the output is collected in `RunningProgram.output`. `env` replaces the whole environment, including `PATH`, so
+        add a variable with `env=os.environ | {"NAME": "value"}`.
+
+        `stop_signal` is the signal that `RunningProgram.stop` sends first. It is a number such as `signal.SIGINT`, or a
+        name as in app.toml, such as `"INT"`.
         """
         if ready not in (None, "listen", "start") and not (type(ready) is int and 0 < ready < 65536):
             raise ValueError(f'ready takes a port, "listen" or "start", not {ready!r}')
+        check_timeout(timeout)
+        stop_signal = signal_number("stop_signal", stop_signal)
         if has_check := "health" in self._defaults | options:
             options = {"health_interval": _HEALTH_INTERVAL, **self._defaults, **options}
         spec = self._program(args, env, cwd, options)
@@ -198,6 +204,8 @@ class Network:
         """Run a program and wait for it to exit, as `subprocess.run` does, with the options of `appswitch run`."""
         if (capture_output and (stdout, stderr) != (None, None)) or (input is not None and stdin is not None):
             raise ValueError("give either capture_output or stdout and stderr, and either input or stdin")
+        if timeout is not None:
+            check_timeout(timeout)
         if capture_output:
             stdout = stderr = subprocess.PIPE
         spec = self._program(args, env, cwd, options)._replace(
@@ -244,6 +252,7 @@ class Network:
         A caller outside AppSwitch gets a port of 127.0.0.1 that is forwarded to the service. Under `pytest
         --appswitch`, the caller reaches the service directly, so it gets `name` and `port` back.
         """
+        check_port(port)
         if self.is_inside:
             return name, port
         if (name, port) not in self._addresses:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import IO, Any, NamedTuple, Self
 
 from appswitch.control.errors import SwitchError
+from appswitch.testing.arguments import check_timeout, signal_number
 from appswitch.testing.manager_client import ManagerClient
 
 #: A descriptor, a file, or one of subprocess.PIPE, DEVNULL and STDOUT.
@@ -148,10 +149,11 @@ class RunningProgram:
             with pipe:
                 self._received[key] = pipe.read()
 
-    def send_signal(self, sig: int) -> None:
-        """Send a signal to the program's first process."""
+    def send_signal(self, sig: int | str) -> None:
+        """Send a signal, such as `signal.SIGHUP` or `"HUP"`, to the program's first process."""
+        number = signal_number("send_signal", sig)
         if self.returncode is None:
-            self._manager.call("signal", child=self._id, number=sig)
+            self._manager.call("signal", child=self._id, number=number)
 
     def terminate(self) -> None:
         """Send SIGTERM to the program's first process."""
@@ -166,6 +168,7 @@ class RunningProgram:
 
         They get the program's stop signal first, and SIGKILL after `timeout` seconds.
         """
+        check_timeout(timeout)
         if self._final_output is not None:
             return
         self._manager.call("stop", child=self._id, number=self._spec.stop_signal, timeout=timeout)

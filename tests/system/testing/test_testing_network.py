@@ -92,6 +92,25 @@ def test_mistakes_in_a_call_are_explained(network: Network) -> None:
         Network().run(["true"])
 
 
+def test_a_wrong_value_is_refused_before_anything_starts(network: Network) -> None:
+    for value in ("INTERRUPT", 999, None):
+        with pytest.raises(ValueError, match="stop_signal takes a signal's number or one of TERM, INT"):
+            network.start(["sleep", "600"], ready="start", stop_signal=value)
+    for method in (network.start, network.run):
+        with pytest.raises(TypeError, match="timeout takes a number of seconds"):
+            method(["sleep", "600"], timeout="5s")
+    with pytest.raises(ValueError, match="port takes a number"):
+        network.address("db", "redis")
+
+
+def test_signals_have_the_names_of_app_toml(network: Network) -> None:
+    stopped = network.start(["sleep", "600"], ready="start", stop_signal="sigusr1")
+    stopped.stop()
+    killed = network.start(["sleep", "600"], ready="start")
+    killed.send_signal("KILL")
+    assert (stopped.returncode, killed.wait()) == (-signal.SIGUSR1, -signal.SIGKILL)
+
+
 def test_the_handle_works_like_popen(network: Network) -> None:
     pipe = subprocess.PIPE
     cat = network.start(["cat"], ready="start", stdin=pipe, stdout=pipe, text=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import signal
 import tomllib
 import unicodedata
 from collections.abc import Callable, Collection
@@ -195,8 +194,8 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
             entry.restart = word.lower()
         case "restart", _:
             raise ValueError(f'takes "no", "on-failure" or "always", not {format_value(value)}')
-        case "stop-signal", str(word) if (name := word.upper().removeprefix("SIG")) in document.STOP_SIGNALS:
-            entry.stop_signal = signal.Signals[f"SIG{name}"]
+        case "stop-signal", str(word) if number := document.stop_signal_named(word):
+            entry.stop_signal = number
         case "stop-signal", _:
             raise ValueError(f"takes one of {', '.join(document.STOP_SIGNALS)}, not {format_value(value)}")
         case "ready", str(word) if word.lower() in (document.LISTEN, document.START):

@@ -88,6 +88,12 @@ class AppFile:
     lines: dict[str, int] = field(default_factory=dict)
 
 
+def stop_signal_named(word: str) -> signal.Signals | None:
+    """Return the stop signal with a name such as `INT` or `sigint`, or None if there is none."""
+    name = word.upper().removeprefix("SIG")
+    return signal.Signals[f"SIG{name}"] if name in STOP_SIGNALS else None
+
+
 def format_value(value: object) -> str:
     """Format a value for an error message, truncated to 80 characters."""
     text = repr(value).lower() if isinstance(value, bool) else repr(value)
