@@ -83,8 +83,10 @@ def _choose(wanted: str | None, flows: Sequence[Row], denials: Sequence[Row], wa
         )
     latest, *others = dict.fromkeys(map(lists.reference, reversed(rows)))
     if others:
-        choices = format_names(others)
-        warnings.append(f"this is for the latest program, {latest}: name another after --allow-list ({choices})")
+        warnings.append(
+            f"several programs have used the outside, and this list covers only the most recent (program {latest}). "
+            f"For an earlier one ({format_names(others)}), run `appswitch policy suggest --allow-list {others[0]}`"
+        )
     return latest
 
 
