@@ -152,6 +152,14 @@ def test_a_link_in_a_writable_folder_does_not_widen_the_next_sandbox(laptop):
     laptop.run(f"test ! -e {laptop.secret}", env=planted)
 
 
+def test_the_certificates_of_git_and_package_managers_are_readable_but_nothing_beside_them(laptop):
+    names = ["GIT_SSL_CAINFO", "PIP_CERT", "npm_config_cafile", "CARGO_HTTP_CAINFO"]
+    env = {name: str(laptop.file(laptop.home / "certs" / name, f"{name}\n")) for name in names}
+    env["GIT_SSL_KEY"] = str(laptop.file(laptop.home / "certs/key"))
+    script = f'cat ${" $".join(names)}; test ! -w $PIP_CERT; test ! -e ~/certs/key; test -z "$GIT_SSL_KEY"'
+    assert laptop.run(script, env=env).stdout.split() == names
+
+
 def test_links_to_granted_paths_work_and_a_linked_list_cannot_be_replaced(laptop):
     laptop.link(laptop.home / ".cache", laptop.folder(laptop.top / "disk/cache"))
     laptop.link(laptop.project / "allowed.txt", laptop.file(laptop.project / "lists/real.txt", "none"))

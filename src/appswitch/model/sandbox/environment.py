@@ -5,7 +5,13 @@ from __future__ import annotations
 #: This is set to 1 in every sandbox.
 MARKER = "APPSWITCH_SANDBOX"
 #: These name the certificates that the user trusts. Their files are readable in the sandbox.
-CERTIFICATES = ("SSL_CERT_FILE", "SSL_CERT_DIR", "CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")
+#: A variable that names a client's certificate, such as GIT_SSL_CERT, does not belong here: that file may hold a key.
+CERTIFICATES = (
+    *("SSL_CERT_FILE", "SSL_CERT_DIR", "NIX_SSL_CERT_FILE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO", "GIT_SSL_CAPATH"),
+    *("REQUESTS_CA_BUNDLE", "PIP_CERT", "NODE_EXTRA_CA_CERTS", "NPM_CONFIG_CAFILE", "npm_config_cafile"),
+    *("YARN_HTTPS_CA_FILE_PATH", "DENO_CERT", "CARGO_HTTP_CAINFO", "BUNDLE_SSL_CA_CERT", "COMPOSER_CAFILE"),
+    *("HEX_CACERTS_PATH", "AWS_CA_BUNDLE", "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"),
+)
 #: These name folders that are private in the sandbox, like the home folder.
 PRIVATE_FOLDERS = ("XDG_RUNTIME_DIR", "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME")
 _SESSION = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "PWD", "EDITOR", "VISUAL", "PAGER", "CI")
