@@ -66,12 +66,20 @@ def test_a_linked_worktree_commits_and_leaves_the_others_alone(laptop):
         f"rm {common}/worktrees/other/HEAD",
         f"echo >> {common}/HEAD",
         f"ls {laptop.project}/inner",
+        f"touch {laptop.project}/new",
     ]
     assert refused(actor, *attempts) == attempts
     actor("shell('git worktree prune')")
     assert len(laptop.native("git worktree list").splitlines()) == 4
     assert laptop.native("git log -1 --format=%s mine") == "inside\n"
     assert refused(laptop.actor(), "touch outer", "touch inner/file") == ["touch inner/file"]
+
+
+def test_private_folders_stay_writable_beside_the_main_checkout(laptop):
+    laptop.native("git worktree add -q inner")
+    script = "mkdir ~/.cache ~/src/new; touch file $XDG_CACHE_HOME/file; ! touch ../new"
+    done = laptop.run(script, cwd=laptop.project / "inner", env={"XDG_CACHE_HOME": f"{laptop.project}/.cache"})
+    assert "Read-only file system" in done.stderr
 
 
 def test_automatic_maintenance_waits_while_other_worktrees_exist(laptop):
@@ -107,6 +115,7 @@ def test_submodules_commit_and_keep_their_hooks(laptop):
     for actor in (laptop.actor(), laptop.actor(cwd=laptop.project / "deps/library")):
         actor(f"os.chdir('{laptop.project}/deps/library')")
         assert refused(actor, "git commit -qm more --allow-empty", *attempts) == attempts
+    assert refused(actor, "touch ../../new")
 
 
 @pytest.mark.parametrize("target", [".git", ".git/worktrees/other"])

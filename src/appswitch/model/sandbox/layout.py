@@ -120,7 +120,7 @@ class SandboxLayout:
         for path in sorted(self.entries):
             access = self.entries[path]
             inherited = result.access(path)
-            if access == inherited != PRIVATE or (access == HIDDEN and inherited not in (READ, WRITE)):
+            if access == inherited != PRIVATE or (access == HIDDEN and not self._needs_cover(path, inherited)):
                 continue
             if inherited == WRITE:
                 result._fix_parents(path)
@@ -129,6 +129,12 @@ class SandboxLayout:
             limit = f"{MAX_ENTRIES:,} paths of {MAX_ENCODED_SIZE >> 10} KiB in all"
             raise SandboxError(f"a sandbox takes at most {limit}: name the folders that contain them")
         return dict(sorted(result.entries.items()))
+
+    def _needs_cover(self, hidden: str, inherited: str | None) -> bool:
+        """Return whether a hidden path would otherwise exist: as the host's, or as a private folder around a mount."""
+        if inherited == PRIVATE:
+            return any(access != HIDDEN and contains(hidden, path) for path, access in self.entries.items())
+        return inherited in (READ, WRITE)
 
     def _fix_parents(self, path: str) -> None:
         while (path := path.rpartition("/")[0]) not in self.entries:

@@ -39,6 +39,8 @@ class Repositories:
         #: The values of core.hooksPath in the user's configuration.
         self._user_hooks: list[str] = []
         self.warnings: list[str] = []
+        #: The checkouts whose `.git` was added for a linked worktree or a submodule.
+        self.main_checkouts: list[str] = []
         #: The variables that git needs in the sandbox.
         self.variables: dict[str, str] = {}
 
@@ -78,6 +80,8 @@ class Repositories:
         if not self._layout.is_untrusted(own) and (is_linked or _worktree_of(own) == folder):
             paths.offer(self._layout, _named_folder(dot_git, resolve=False), WRITE)
             self._layout.offer(common, WRITE)
+            if checkout := f"{common}/".rpartition("/.git/")[0]:
+                self.main_checkouts.append(checkout)
         if not self._layout.is_visible(own):
             self.warnings.append(
                 f"git will not work in the sandbox, because {dot_git} leads to a repository that does not name this "

@@ -12,7 +12,7 @@ from appswitch.features.sandbox.launch.repositories import Repositories
 from appswitch.features.sandbox.launch.tools import Tools
 from appswitch.model.sandbox import environment as variables
 from appswitch.model.sandbox import layout as layouts
-from appswitch.model.sandbox.layout import HIDDEN, READ, WRITE, SandboxLayout
+from appswitch.model.sandbox.layout import HIDDEN, PRIVATE, READ, WRITE, SandboxLayout
 from appswitch.model.sandbox.request import SandboxError, SandboxRequest
 
 #: The home folder of a user who has none.
@@ -57,6 +57,8 @@ class Survey:
         self._add_tools(program)
         for path in request.list_files:
             paths.protect(self.layout, os.path.expanduser(path))
+        for folder in repositories.main_checkouts:  # last, because nothing is added to a hidden folder
+            self._refuse_writes(folder)
 
     def _add_requested(self, request: SandboxRequest) -> None:
         """Add the working folder, and the paths of --write, --read and --hide."""
@@ -113,6 +115,16 @@ class Survey:
         for path in (run_dir, f"/tmp/appswitch-{os.geteuid()}", *user_folders, *_SYSTEM_SWITCH_FOLDERS):
             if os.path.isdir(path):
                 self.layout.hide(os.path.realpath(path))
+
+    def _refuse_writes(self, folder: str) -> None:
+        """Make a folder read-only if it exists only to hold mounts, where a write would seem to reach the host."""
+        if self.layout.access(folder) != PRIVATE or folder in self.layout.entries:
+            return
+        for name in variables.PRIVATE_FOLDERS:
+            path = os.path.realpath(self._environment.get(name) or "/")
+            if path.startswith(f"{folder}/") and self.layout.access(path) == PRIVATE:
+                self.layout.make_private(path)
+        self.layout.hide(folder)
 
     def _add_tools(self, program: str) -> None:
         tools = Tools(self.layout, self._environment, self.home)
