@@ -56,12 +56,38 @@ def test_the_same_file_runs_on_two_hosts(hosts, folder_on, python):
     assert "already runs on" in front.app("up", "-d", status=1).stderr
     assert "db does not run on this host" in front.app("restart", "db", status=1).stderr
     lab[1].cli("stop", "migrate.ready.shop")
+    wait_until(lambda: any(row["name"] == "migrate.ready.shop" for row in lab[1].ask("ps")), lambda: "a new marker")
     front.app("restart")
     assert front.events("started") == ["api", "web"] * 2
     front.app("down")
     assert "already runs on" in front.app("up", "-d", status=1).stderr
     back.app("down")
     assert lab[1].ask("ps") == []
+
+
+def test_a_step_stays_finished_after_its_host_has_left(hosts, folder_on):
+    text = '[migrate]\nonce = "true"\n[api]\nrun = "SERVE 5000"\nneeds = ["migrate"]\nrestart = "always"\n'
+    lab = hosts(2)
+    lab.up()
+    old, new = (folder_on(host, "shop", text) for host in lab)
+    old.app("up", "-d", "--only", "migrate")
+    new.app("up", "-d", "--only", "api")
+    assert "stopped shop, which had no running process (migrate: done)" in old.app("down").stderr
+    wait_until(lambda: "unknown name" in lab[1].control("resolve", "migrate.ready.shop:1").stderr, lambda: "no marker")
+
+    new.app("restart", "api", "--timeout", "15s")
+    text += 'env = { EDITED = "yes" }\n'
+    new.write("app.toml", text)
+    new.app("up", "-d", "--only", "api", "--timeout", "15s")
+    os.kill(new.ps()["api"]["pid"], signal.SIGKILL)
+    wait_until(lambda: new.events("started") == ["api"] * 4, lambda: f"a start after the crash: {new.ps()}")
+
+    new.write("app.toml", text.replace("migrate", "seed"))  # no host has run this step
+    restart = new.start("restart", "api")
+    wait_until(lambda: "run `appswitch app up -d --only seed`" in restart.errors(), lambda: f"advice: {restart}")
+    new.app("up", "-d", "--only", "seed")
+    assert restart.wait() == 0, restart
+    new.app("down")
 
 
 def test_up_restarts_the_parts_of_a_switch_that_was_killed(hosts, folder_on):

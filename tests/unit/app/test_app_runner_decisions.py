@@ -1,13 +1,19 @@
-"""The pure decisions about links inside a copy, debuggers' prompts, and polling."""
+"""The pure decisions about links inside a copy, debuggers' prompts, polling, dependencies and the choice of parts."""
 
 import math
 
 import pytest
 
-from appswitch.features.apps.plan import Part
-from appswitch.features.apps.runner import warnings
+from appswitch.cli.app.stop import idle_message
+from appswitch.control.errors import SwitchError
+from appswitch.features.apps.file.document import EXTERNAL, ONCE, RUN
+from appswitch.features.apps.plan import Part, select
+from appswitch.features.apps.readiness import Observation
+from appswitch.features.apps.runner import dependencies, warnings
 from appswitch.features.apps.runner.polling import PortWatch
 from appswitch.features.apps.runner.typed_input import debugger_prompt
+from appswitch.features.apps.state import CopyRecord
+from appswitch.features.apps.status import InstanceStatus
 from appswitch.model.routing import links
 
 
@@ -64,3 +70,53 @@ def test_a_part_of_the_kernel_generator_is_warned_of_another_link():
     other = own._replace(env={"API": "http://back.localhost:80"})
     assert "back.localhost" in warnings.unusable_link(other)
     assert warnings.unusable_link(own) is warnings.unusable_link(other._replace(options=[])) is None
+
+
+def make_part(key, kind, *needs):
+    fields = {"key": key, "kind": kind, "host": "shop", "needs": needs, "is_needed": True}
+    return Part(**dict.fromkeys(Part._fields) | fields)
+
+
+def make_row(key, state, pid=None):
+    return InstanceStatus(key, key, f"shop/{key}", (), state, "", pid)
+
+
+@pytest.mark.parametrize(
+    ("kind", "state_here", "expected"),
+    [
+        (ONCE, None, None),
+        (ONCE, "stopped", None),
+        (ONCE, "starting", "waiting"),
+        (ONCE, "failed", "blocked"),
+        (RUN, None, "waiting"),
+    ],
+)
+def test_an_earlier_finish_counts_only_for_a_step_that_does_not_run_again_here(kind, state_here, expected):
+    api, parts = make_part("api", RUN, "migrate"), {"migrate": make_part("migrate", kind)}
+    local = {"migrate": [make_row("migrate", state_here)]} if state_here else {}
+    wait = dependencies.wait_for_needs(api, parts, local, Observation(), {"migrate"})
+    assert (wait and wait.state) == expected
+
+
+def test_the_advice_for_an_absent_dependency_fits_its_kind():
+    absent = [make_part("pay", EXTERNAL)._replace(host="payments"), make_part("db", RUN)]
+    expected = "to end the wait, start the application payments, and run `appswitch app up -d db`"
+    assert dependencies.advice(absent, distributed=False) == expected
+    assert dependencies.advice([], distributed=True) == ""
+
+
+def test_commas_separate_the_names_of_parts():
+    labels = {key: f"shop/{key}" for key in ("db", "migrate", "api", "web")}
+    assert select(labels, ["api,migrate,", "web"]) == ["migrate", "api", "web"]
+    with pytest.raises(SwitchError, match=r"no part 'apo': did you mean api\?"):
+        select(labels, ["db,apo"])
+    with pytest.raises(SwitchError, match="no part ''"):
+        select(labels, [","])
+
+
+def test_down_says_what_it_did_to_parts_without_a_process():
+    rows = [make_row("db", "ready", pid=7), make_row("api", "waiting"), make_row("web", "stopped")]
+    record = CopyRecord("shop", "/shop/app.toml", parts=rows)
+    assert idle_message(record, None) is None
+    assert idle_message(record, ["api"]) == "stopped api, which had no running process (api: waiting)"
+    assert idle_message(record, ["web"]) == "nothing to stop: `app up` does not run web on this host"

@@ -38,10 +38,24 @@ def down(values: Values, args: list[str]) -> int:
         access.check_caller(copy.run_dir)
         record = app_copy.current_record(copy, record)
         keys = select_parts(values, record, args) if args else None
-        if not (_has_name(copy, record) and app_copy.is_live(copy, record)):
+        is_live = _has_name(copy, record) and app_copy.is_live(copy, record)
+        if not is_live:
             print_stderr(app_copy.not_running_message(values, record))
         survivors += stop_copy(copy, record, keys, timeout)
+        if is_live and (message := idle_message(record, keys)):
+            print_stderr(message)
     return report_survivors(survivors)
+
+
+def idle_message(record: CopyRecord, keys: Sequence[str] | None) -> str | None:
+    """Say what `down` has done if none of the parts had a process. Otherwise return None: each process is reported."""
+    rows = [row for row in record.parts if keys is None or row.key in keys]
+    if any(row.pid for row in rows):
+        return None
+    subject = record.name if keys is None else ", ".join(keys)
+    if states := dict.fromkeys(f"{row.key}: {row.state}" for row in rows if row.state != status.STOPPED):
+        return f"stopped {subject}, which had no running process ({', '.join(states)})"
+    return f"stopped {subject}" if keys is None else f"nothing to stop: `app up` does not run {subject} on this host"
 
 
 def prune(values: Values, _: list[str]) -> int:

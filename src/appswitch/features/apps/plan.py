@@ -185,10 +185,10 @@ def needed(graph: Mapping[str, Sequence[str]], keys: Iterable[str]) -> set[str]:
 def select(labels: Mapping[str, str], selectors: Sequence[str]) -> list[str]:
     """Return the keys that `selectors` name, each by key, label or included application. `labels` maps keys to labels.
 
-    Raises SwitchError if a selector matches nothing.
+    A selector may be a list with commas, which no name contains. Raises SwitchError if a name matches nothing.
     """
     selected = set() if selectors else set(labels)
-    for given in selectors:
+    for given in (name for text in selectors for name in text.strip(",").split(",")):
         selector = given.strip().lower().rstrip("/")
         keys = [key for key, label in labels.items() if selector in (key, label) or key.startswith(f"{selector}/")]
         if not keys:

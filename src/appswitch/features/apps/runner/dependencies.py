@@ -2,36 +2,44 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from appswitch.features.apps import readiness, status
-from appswitch.features.apps.file.document import AUTO, EXTERNAL, LISTEN, ONCE, RUN
+from appswitch.features.apps.file.document import AUTO, EXTERNAL, LISTEN, ONCE, RUN, format_names
 from appswitch.features.apps.plan import Part
 from appswitch.features.apps.readiness import Observation
 from appswitch.features.apps.status import InstanceStatus
 
 
 class WaitReason(NamedTuple):
-    """The reason why a part cannot start. `is_remote` is true if only polling the switch will reveal a change."""
+    """The reason why a part cannot start."""
 
     state: str
     detail: str
-    is_remote: bool = False
+    absent: tuple[Part, ...] = ()  # the awaited parts that do not run here, which only polling the switch reveals
 
 
 def wait_for_needs(
-    part: Part, parts: Mapping[str, Part], local: Mapping[str, Sequence[InstanceStatus]], observation: Observation
+    part: Part,
+    parts: Mapping[str, Part],
+    local: Mapping[str, Sequence[InstanceStatus]],
+    observation: Observation,
+    finished_steps: Collection[str],
 ) -> WaitReason | None:
-    """Return why a part must wait for its dependencies, or None if it may start. `local` has our instances, by key."""
+    """Return why a part must wait for its dependencies, or None if it may start.
+
+    `local` has our instances, by key. `finished_steps` has the keys of the steps that were seen to finish earlier.
+    """
     waits = []
-    is_remote = False
+    absent = []
     for need in (parts[key] for key in part.needs):
         rows = [row for row in local.get(need.key, ()) if row.state != status.STOPPED]
-        if not rows and not readiness.is_ready_anywhere(need, observation):
+        has_finished = need.kind == ONCE and need.key in finished_steps
+        if not rows and not has_finished and not readiness.is_ready_anywhere(need, observation):
             where = "" if need.kind == EXTERNAL else " (it does not run here)"
             waits.append(f"{need.host if need.kind == EXTERNAL else need.key} {readiness.ready_condition(need)}{where}")
-            is_remote = True
+            absent.append(need)
         elif status.unsettled(rows, [need.key]):
             waits.append(f"{need.key} {readiness.ready_condition(need)}")
         elif rows and not is_satisfied(need, rows) and not is_optional(part, need):
@@ -41,7 +49,25 @@ def wait_for_needs(
     if not waits:
         return None
     more = f", and {len(waits) - 3} more" if len(waits) > 3 else ""
-    return WaitReason(status.WAITING, f"for {', '.join(waits[:3])}{more}", is_remote)
+    return WaitReason(status.WAITING, f"for {', '.join(waits[:3])}{more}", tuple(absent))
+
+
+def steps_finished_elsewhere(part: Part, parts: Mapping[str, Part], observation: Observation) -> set[str]:
+    """Return the keys of the steps that a part needs, and that another host announces as finished."""
+    needs = (parts[key] for key in part.needs)
+    return {need.key for need in needs if need.kind == ONCE and readiness.other_hosts(need, observation)}
+
+
+def advice(absent: Sequence[Part], *, distributed: bool) -> str:
+    """Say how to end a wait for parts that do not run here. Return "" if there are none."""
+    actions = [f"start the application {need.host}" for need in absent if need.kind == EXTERNAL]
+    keys = [need.key for need in absent if need.kind != EXTERNAL]
+    if keys and distributed:
+        command = f"appswitch app up -d --only {' '.join(keys)}"
+        actions.append(f"run `{command}` on one host, unless a host is already starting {format_names(keys)}")
+    elif keys:
+        actions.append(f"run `appswitch app up -d {' '.join(keys)}`")
+    return f"to end the wait, {', and '.join(actions)}" if actions else ""
 
 
 def is_optional(part: Part, need: Part) -> bool:

@@ -175,6 +175,7 @@ class PartInstance:
     failures: int = 0  # consecutive ones
     restart_at: float = 0.0
     slow_start_reported: bool = False
+    advice: str = ""  # what was last said about how to end its wait
     opened: dict[int, bool] = field(default_factory=dict)  # of a Procfile: whether each port tried could be opened
     last_lines: tuple[str, ...] = ()
     notices: list[str] = field(default_factory=list)  # from the switch, about the current process

@@ -58,6 +58,8 @@ class Runner:
         self.stopper = Stopper(run_dir, plan.digest, self._report)
         self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._report, self._mark_dirty)
         self._observation = Observation()
+        #: The keys of the steps that were seen to finish. They stay finished after `down`, on any host.
+        self._finished_steps: set[str] = set()
         self._changed_at = 0.0
         self._observe_at = 0.0
         self._port_watch = polling.PortWatch()
@@ -93,6 +95,7 @@ class Runner:
             for instance in self._instances[key]:
                 instance.part = part
         self.plan = plan
+        self._finished_steps &= plan.parts.keys()
         self._instances = {key: self._instances[key] for key in plan.parts if key in self._instances}
         self._warned = set()
         self._warn_of_changed_variables(start)
@@ -355,6 +358,7 @@ class Runner:
         stopping_keys = {stop.key for stop in self.stopper.stops.values()}
         is_removing = self.is_removing  # a renamed part must not meet its predecessor at its files or ports
         launching = sum(bool(inst.child and inst.child.program is None) for inst in self._all_instances())
+        parts, observation = self.plan.parts, self._observation
         local: dict[str, list[InstanceStatus]] = {}
         for key, instances in self._instances.items():  # in dependency order
             for instance in instances:
@@ -362,13 +366,12 @@ class Runner:
                     instance.state = status.WAITING
                 if instance.state not in (status.WAITING, status.BLOCKED):
                     continue
-                part = instance.part._replace(needs=[need for need in instance.part.needs if need in self.plan.parts])
+                part = instance.part._replace(needs=[need for need in instance.part.needs if need in parts])
+                self._finished_steps |= dependencies.steps_finished_elsewhere(part, parts, observation)
                 if key in stopping_keys or is_removing:
                     instance.state = status.WAITING
-                elif wait := dependencies.wait_for_needs(part, self.plan.parts, local, self._observation):
-                    self._waits_for_switch |= wait.is_remote
-                    text = f"waiting {wait.detail}" if wait.state == status.WAITING else f"not started: {wait.detail}"
-                    self._set_state(instance, wait.state, wait.detail, text)
+                elif wait := dependencies.wait_for_needs(part, parts, local, observation, self._finished_steps):
+                    self._wait(instance, wait)
                 elif self._is_switch_down:
                     self._waits_for_switch = True
                     text = "waiting for the switch: run `appswitch up`"
@@ -380,8 +383,20 @@ class Runner:
                     self._start(instance)
             local[key] = [instance.status() for instance in instances]
 
+    def _wait(self, instance: PartInstance, wait: dependencies.WaitReason) -> None:
+        """Report why an instance cannot start, and what to do about dependencies that do not run here."""
+        self._waits_for_switch |= bool(wait.absent)
+        text = f"waiting {wait.detail}" if wait.state == status.WAITING else f"not started: {wait.detail}"
+        self._set_state(instance, wait.state, wait.detail, text)
+        advice = "" if self._is_switch_down else dependencies.advice(wait.absent, distributed=self.distributed)
+        if advice and advice != instance.advice:
+            self._report(instance.part.key, instance.name, advice)
+        instance.advice = advice
+
     def _start(self, instance: PartInstance) -> None:
         part = instance.part
+        self._finished_steps.discard(part.key)
+        instance.advice = ""
         instance.activity = None
         instance.slow_start_reported = False
         instance.opened = {}
@@ -448,6 +463,7 @@ class Runner:
             text = f"{detail}; restarting in {delay:g}s"
         self._set_state(instance, state, detail, text)
         if state == status.DONE:
+            self._finished_steps.add(part.key)
             for need in (inst for key in part.needs for inst in self._instances.get(key, ())):
                 if need.state == status.FAILED and dependencies.is_optional(part, need.part):
                     need.failures = 0
