@@ -11,6 +11,7 @@ def main() -> int:
     import sys
 
     gc.disable()  # imports create many objects, but hardly any garbage
+    _leave_installation_to_its_owner()
     if sys.argv[1:2] == ["--build-sandbox"]:
         import os
 
@@ -38,6 +39,21 @@ def main() -> int:
     from appswitch.cli.main import main
 
     return main(on_loaded)
+
+
+def _leave_installation_to_its_owner() -> None:
+    """Write no bytecode if root runs another user's installation, because that user could not remove or upgrade it."""
+    import os
+    import sys
+
+    if os.geteuid() != 0 or (installed := os.stat(__file__)).st_uid == 0:
+        return
+    sys.dont_write_bytecode = True
+    cache = f"{os.path.dirname(__file__)}/__pycache__"  # the import of this module may have created it
+    try:  # noqa: SIM105 (contextlib would delay every start)
+        os.chown(cache, installed.st_uid, installed.st_gid, follow_symlinks=False)
+    except OSError:
+        pass
 
 
 def _adopt_launcher(script: str) -> None:

@@ -14,6 +14,7 @@ import os
 import select
 import signal
 import socket
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -230,7 +231,8 @@ def execute(python: str, path: str, store: FdStore, link: ProcessLink) -> str:
             file.flush()
             for fd in fds:
                 os.set_inheritable(fd, True)
-            os.execv(python, [python, "-P", "-c", _ENTRY_POINT, path, str(file.fileno())])
+            options = ["-P", "-B"] if sys.dont_write_bytecode else ["-P"]
+            os.execv(python, [python, *options, "-c", _ENTRY_POINT, path, str(file.fileno())])
     except OSError as error:
         log.error("%s cannot be executed: %s", python, error)
         for fd in fds:

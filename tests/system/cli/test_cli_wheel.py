@@ -96,3 +96,16 @@ def test_other_scripts_stay_as_they_are(tmp_path: Path, monkeypatch: pytest.Monk
     script = install(tmp_path / "another-users")
     monkeypatch.setattr(os, "geteuid", lambda: script.stat().st_uid + 1)
     assert not is_adopted(script)
+
+
+@pytest.mark.slow
+def test_root_leaves_no_folder_in_another_users_installation(tmp_path: Path) -> None:
+    """That user could not remove the files in such a folder, so `uv tool uninstall` would fail."""
+    if os.geteuid() != 0:
+        pytest.skip("it needs root")
+    shutil.copytree(ROOT / "src/appswitch", tmp_path / "appswitch", ignore=shutil.ignore_patterns("__pycache__"))
+    for path in tmp_path.rglob("*"):
+        modes.ORDINARY.give(path)
+    subprocess.run([sys.executable, "-m", "appswitch", "version"], cwd=tmp_path, env={}, check=True)
+    assert [path for path in tmp_path.rglob("__pycache__") if path.stat().st_uid == 0] == []
+    assert (tmp_path / "appswitch/__pycache__").is_dir()
