@@ -50,7 +50,7 @@ def _leave_installation_to_its_owner() -> None:
         return
     sys.dont_write_bytecode = True
     cache = f"{os.path.dirname(__file__)}/__pycache__"  # the import of this module may have created it
-    try:  # noqa: SIM105 (contextlib would delay every start)
+    try:
         os.chown(cache, installed.st_uid, installed.st_gid, follow_symlinks=False)
     except OSError:
         pass
