@@ -16,13 +16,13 @@ from bench.report.tables import section_of
 from bench.simulation import scale
 
 #: What makes a scene short.
-_LESS: dict[str, Any] = {"seconds": 1.0, "count": 1, "deaths": 1, "worlds": 1, "services": 10}
+_LESS: dict[str, Any] = {"seconds": 1.0, "count": 1, "deaths": 1, "worlds": 1, "services": 10, "sharing": 10}
 
 
 def small(quick: bool) -> Iterator[scale.Cell]:
     """The smallest cluster of each kind of cell."""
     for name, arguments in CELLS(quick):
-        if arguments["size"] == 10 or name in ("lossy", "slow"):
+        if arguments["size"] == 10 or name in ("lossy", "slow", "table_costs"):
             yield name, {key: _LESS.get(key, value) for key, value in arguments.items()} | {"size": 10}
 
 
@@ -42,7 +42,7 @@ def test_the_simulation_covers_everything_on_the_page(monkeypatch: pytest.Monkey
     text = (tmp_path / "scale.md").read_text()
     own = text.replace(section_of(text, signing.HEADING), "")
     rows = [line for line in own.splitlines() if line.startswith("| ") and "---" not in line]
-    assert len(rows) == 3 + 8 + 4 + 5
+    assert len(rows) == 5 + 13 + 4 + 7 + 3 + 5  # the heads, and the rows of each table
     monkeypatch.setattr(sys, "argv", ["bench.simulation.scale", "--again", "--write", str(tmp_path / "again")])
     assert scale.main() == 0
     assert (tmp_path / "again" / "scale.md").read_text() == text

@@ -67,10 +67,11 @@ class Notes:
 class Peer(Node):
     """A member with its notes."""
 
-    def __init__(self, settings: NodeSettings) -> None:
+    def __init__(self, settings: NodeSettings, *, has_table: bool = True) -> None:
         self.notes = Notes()
         notes = self.notes
-        super().__init__(settings, notes, rng=random.Random(settings.name), counters=notes.count, versioned_state=notes)
+        state = notes if has_table else None
+        super().__init__(settings, notes, rng=random.Random(settings.name), counters=notes.count, versioned_state=state)
 
     @property
     def where(self) -> tuple[str, int]:

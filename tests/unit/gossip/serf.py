@@ -132,7 +132,7 @@ class SerfPeer(Peer):
     """
 
     def __init__(self, of: NodeSettings) -> None:
-        super().__init__(of)
+        super().__init__(of, has_table=False)  # as in router/serf.py: Serf would complain of a checksum in an ack
         self.keys = list(of.keys)
         self.notes.pass_on = self._hear
         self.heard: list[str] = []

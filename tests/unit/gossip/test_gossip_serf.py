@@ -62,8 +62,6 @@ def test_serf_and_appswitch_form_one_cluster(
             [meta] = [member.meta for member in a.members() if member.name == "one"]
             assert tags.unpack(meta) == {"role": "peer"}
             assert one.members()["c"]["tags"] == {"role": "appswitch", "of": "c"} | sync_messages.TAG
-            a.notes.held = {"rows": b"1"}
-            await until(lambda: {"rows": b"1"} in c.notes.heard, "a comparison", a, c)
             b._apply(b._core.set_meta(tags.pack({"role": "changed"}), b._loop.time()))
 
             await events_go_both_ways(a, c, one, two)
