@@ -197,24 +197,32 @@ def test_udp_s_page() -> None:
 
 def test_the_page_of_simulated_clusters() -> None:
     run = scale.Run("2000-01-02", {"AppSwitch": "9.8.7"})
+    cells = [("table_costs", {"size": 1000, "sharing": 10}, {"members": 0.1, "name": 2.0})]
     for size in (10, 1000):
         octets = {"datagram_octets": 100.0, "stream_octets": size}
-        run.cells += [
+        cells += [
             ("rows", {"size": size, "loss": 0.0}, {"times": [[0.1, 0.2, 0.3, 0.4], [0.1, 0.2, 0.3, 0.6]]}),
-            ("rows", {"size": size, "loss": 0.3}, {"times": [[0.1, 0.2, 0.3, None]]}),
+            ("rows", {"size": size, "loss": 0.3}, {"times": [[0.1, 0.2, 0.3, 0.7]]}),
+            ("missed", {"size": size, "loss": 0.3}, {"took": [3.0, 4.0, 5.0]}),
             ("detection", {"size": size, "loss": 0.0}, {"took": [1.0, 2.0]}),
             ("detection", {"size": size, "loss": 0.3}, {"took": [2.0, 3.0]}),
             ("joining", {"size": size}, {"seed": 2000.0}),
-            ("load", {"size": size}, octets | {"cpu": 0.004}),
+            ("load", {"size": size}, octets | {"cpu": 0.004, "comparisons": 0}),
             ("everybody", {"size": size}, {"whole": [7.0, 9.0]}),
             ("idle", {"size": size}, octets),
             ("idle", {"size": size, "whole": True}, octets),
         ]
+    run.cells += [
+        (name, arguments, figures | {"memory": 1 << 20, "seconds": 1.0}) for name, arguments, figures in cells
+    ]
     text = scale.markdown(run)
-    assert row(text, "99.99 %, 0 % of datagrams lost") == ["0.50", "0.50"]
-    assert row(text, "99.99 %, 30 % of datagrams lost") == ["inf", "inf"], "some never knew"
-    assert row(text, "Serf: 99.99 %, 0 % lost") == ["1.60", "2.20"], "as Serf publishes it"
-    assert row(text, "until one host suspects it") == ["1.5", "1.5"]
-    assert row(text, "until all mark it as failed, max") == ["9.0", "9.0"]
-    assert row(text, "at rest, bytes/s") == ["110", "1,100"]
+    propagation = text.partition("## Repair")[0]
+    assert row(propagation, "0 % loss: median") == ["0.40", "0.40"]
+    assert row(propagation, "0 % loss: 99th percentile") == ["0.60", "0.60"]
+    assert row(text, "0 % loss: Serf's formula") == ["1.60", "2.20"], "as Serf publishes it"
+    assert row(text, "number of misses") == ["3", "3"]
+    assert row(text, "maximum, without loss") == ["9.0", "9.0"]
+    assert row(text, "idle: bytes sent per second") == ["110", "1,100"]
+    with pytest.raises(ValueError, match="inf"):
+        scale.finite(float("inf"), 2)
     ElementTree.fromstring(scale_plot.svg(run))

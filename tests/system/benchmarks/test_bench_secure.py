@@ -15,7 +15,7 @@ from bench.multihost import cluster
 from bench.report import secure
 from bench.simulation import signing
 
-BEFORE, AFTER = "# Title\n\n## First\n\nText.\n", "\n## What is not simulated\n\nMore.\n"
+BEFORE, AFTER = "# Title\n\n## First\n\nText.\n", "\n## What limits the size of a cluster\n\nMore.\n"
 
 
 def encrypted(own: list[float], wireguard: str = "wireguard-go v1") -> Run:
