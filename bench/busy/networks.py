@@ -43,7 +43,7 @@ class Forwarded(Network):
     def __init__(self, lab: Lab, cleanup: ExitStack) -> None:
         super().__init__(lab, Namespace(lab.procs))
         self._serve_names(cleanup, self._outside, [OUTSIDE])
-        self.host.ip(f"route add default via {_UNUSED_GATEWAY}")
+        self.host.ip(f"route replace default via {_UNUSED_GATEWAY}")
         self._route = forwarders.pasta_on(self.host, lab, cleanup, [web.PORT, *PROXY_PORTS])
         self._resolver = names.resolver(lab, self.address(OUTSIDE))
 

@@ -40,6 +40,8 @@ class Network(ABC):
             namespace.ip(f"addr add {address}/24 dev uplink")
             namespace.ip("link set uplink up")
             _disable_time_wait(namespace)
+        # Without a default route, which real hosts have, the switch would check each UDP connect in Python.
+        host.ip(f"route add default via {_OUTSIDE_ADDRESS}")
 
     def address(self, program: str) -> str:
         """Return the address at which the host's programs reach this one."""
