@@ -1,9 +1,10 @@
-"""Reads CPU time from /proc: the number of idle cores, and the time used by single processes."""
+"""Reads CPU time from /proc: the number of idle cores, the steal time, and the time used by single processes."""
 
 from __future__ import annotations
 
 import os
 import time
+from collections import Counter
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -11,6 +12,8 @@ from typing import NamedTuple, TypeVar
 from .procs import Unavailable
 
 T = TypeVar("T")
+#: The columns of a core's row in /proc/stat, after its name. The remaining two repeat parts of the first two.
+_COLUMNS = ("user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal")
 
 
 class Times(NamedTuple):
@@ -25,11 +28,25 @@ def idle_case(case: str) -> str:
     return f"{case} idle cores"
 
 
-def parse_idle_ticks(stat: str, cores: Collection[int]) -> int:
-    """Return the sum of these cores' idle and iowait ticks, given the text of /proc/stat."""
+def parse_ticks(stat: str, cores: Collection[int]) -> Counter[str]:
+    """Return the sum of these cores' ticks for each of `_COLUMNS`, given the text of /proc/stat."""
     names = {f"cpu{core}" for core in cores}
-    rows = (line.split() for line in stat.splitlines())
-    return sum(int(row[4]) + int(row[5]) for row in rows if row and row[0] in names)
+    ticks: Counter[str] = Counter()
+    for row in (line.split() for line in stat.splitlines()):
+        if row and row[0] in names:
+            ticks.update(dict(zip(_COLUMNS, map(int, row[1:]), strict=False)))
+    return ticks
+
+
+def read_ticks() -> Counter[str]:
+    """Return the ticks of the usable cores since the machine started."""
+    return parse_ticks(Path("/proc/stat").read_text(), os.sched_getaffinity(0))
+
+
+def steal_percent(before: Counter[str], after: Counter[str]) -> float:
+    """Return the share of the time in which a core was ready to run, but the hypervisor ran something else."""
+    elapsed = after - before
+    return 100 * elapsed["steal"] / max(1, elapsed.total())
 
 
 def with_idle_cores(action: Callable[[], T]) -> tuple[T, float]:
@@ -37,7 +54,8 @@ def with_idle_cores(action: Callable[[], T]) -> tuple[T, float]:
     cores = os.sched_getaffinity(0)
 
     def idle_seconds() -> float:
-        return parse_idle_ticks(Path("/proc/stat").read_text(), cores) / os.sysconf("SC_CLK_TCK")
+        ticks = read_ticks()
+        return (ticks["idle"] + ticks["iowait"]) / os.sysconf("SC_CLK_TCK")
 
     started_at, before = time.monotonic(), idle_seconds()
     result = action()

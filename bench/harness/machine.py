@@ -18,6 +18,10 @@ IDLE = "Idle cores before the run"
 """The label of a row whose value looks like `1.98 of 2`."""
 BACKGROUND_CORES = 0.1
 """A machine counts as idle if at most this many cores are busy."""
+STEAL = "Steal time during the run, %"
+"""The label of a row whose value looks like `1.2`."""
+MAX_STEAL_PERCENT = 5.0
+"""With more steal time, other guests of the hypervisor distort the figures, although this machine looks idle."""
 DIRTY = "-dirty"
 _SETTLE_SECONDS = 4
 

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from types import FrameType
 
-from . import machine
+from . import cpu, machine
 from .lab import FULL, QUICK, Lab, Settings
 from .paths import PAGES_DIR, RESULTS_DIR, ROOT
 from .procs import Procs, Unavailable
@@ -44,7 +44,7 @@ class Page:
 
 
 def main(page: Page, argv: Sequence[str] | None = None) -> int:
-    """Run the command line. Return 0 if everything was measured, 1 if something was not, and 130 if interrupted."""
+    """Run the command line. Return 0 if everything was measured, 1 if not or unreliably, and 130 if interrupted."""
     args = _parser(page).parse_args(argv)
     is_full_run = not (args.quick or args.only or args.networks or args.rounds or args.seconds)
     results_file = RESULTS_DIR / f"{page.name}{'' if is_full_run else '-part'}.json"
@@ -66,6 +66,14 @@ def main(page: Page, argv: Sequence[str] | None = None) -> int:
     run = Run.load(results_file.read_text())
     files = page.write(run)
     target: Path | None = args.write or (PAGES_DIR if is_full_run and not args.no_write else None)
+    steal = float(run.machine.get(machine.STEAL, 0))
+    if target and not (args.write or args.again) and steal > machine.MAX_STEAL_PERCENT:
+        print(
+            f"bench: {page.file} was not rewritten, because the hypervisor withheld {steal:.0f} % of the processors' "
+            "time: repeat the run later, or add --again to write these figures nevertheless",
+            file=sys.stderr,
+        )
+        return 1
     if target:
         target.mkdir(parents=True, exist_ok=True)
         for name, content in files.items():
@@ -128,11 +136,12 @@ def _measure_to_json(page: Page, cases: Sequence[str], networks: Sequence[str], 
     signal.signal(signal.SIGINT, _interrupt)
     signal.signal(signal.SIGTERM, _interrupt)
     run = Run(datetime.date.today().isoformat(), machine.describe(), settings)
-    started_at = time.monotonic()
+    started_at, ticks_before = time.monotonic(), cpu.read_ticks()
     with tempfile.TemporaryDirectory(prefix="appswitch-bench-") as folder, Procs() as procs:
         Path(folder).chmod(0o755)  # nginx's workers run as another user if root starts it
         page.measure(Lab(procs, Path(folder), run.settings, run.results, run.machine, networks), cases)
     run.seconds = time.monotonic() - started_at
+    run.machine[machine.STEAL] = f"{cpu.steal_percent(ticks_before, cpu.read_ticks()):.1f}"
     # Error messages contain paths, whose directories mean nothing to a reader of the page.
     return run.dump().replace(f"{folder}/", "").replace(f"{ROOT}/", "")
 

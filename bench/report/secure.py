@@ -6,7 +6,7 @@ from ..harness.lab import Lab, Settings
 from ..harness.record import Run
 from ..harness.stats import Results
 from ..host.web import CONNECTIONS
-from .tables import IDLE_CORES, idle_cores, load_before, machine, reflow, replace_section, spread, table
+from .tables import IDLE_CORES, idle_cores, machine, other_load, reflow, replace_section, spread, table
 
 FILE, HEADING = "cluster-benchmarks.md", "## Encryption"
 CASE = "secure"
@@ -52,6 +52,6 @@ in {transfer_seconds(run.settings)} s. New connections are wrk's to nginx, {CONN
 turned off. The rows take turns, and each rate is divided by {TUNNEL}'s of its round.
 
 `make bench-secure` writes this section. Measured on {run.date}, in {run.settings.rounds} rounds:
-{machine(about)}. {load_before(about)}
+{machine(about)}. {other_load(about)}
 """
     return replace_section(page, HEADING, reflow(section))

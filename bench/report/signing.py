@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ..harness.record import Run
-from .tables import figure, load_before, machine, reflow, replace_section, spread, table
+from .tables import figure, machine, other_load, reflow, replace_section, spread, table
 
 FILE, HEADING, NEXT_HEADING = "scale.md", "## Signatures", "## What limits the size of a cluster"
 CASE = "signing"
@@ -65,6 +65,6 @@ second, every host spends {core_share(ROWS[0])} of a core on them if the authors
 A host that starts must check the whole ledger and the rows of all other hosts. With {HOSTS:,} hosts, that takes
 {start:.1f} s.
 
-`make sim-signing` writes this section. Measured on {run.date}: {machine(run.machine)}. {load_before(run.machine)}
+`make sim-signing` writes this section. Measured on {run.date}: {machine(run.machine)}. {other_load(run.machine)}
 """
     return replace_section(page, HEADING, reflow(section), NEXT_HEADING)

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from ..harness import traps
 from ..harness.cpu import idle_case
-from ..harness.machine import BACKGROUND_CORES, IDLE
+from ..harness.machine import BACKGROUND_CORES, IDLE, MAX_STEAL_PERCENT, STEAL
 from ..harness.record import Run
 from ..harness.stats import NOT_MEASURED, Figure, Results, ratio
 
@@ -93,12 +93,26 @@ def made(run: Run, command: str, name: str, method: str = "") -> str:
     return f"""
 `{command}` writes this page{duration(run.seconds)}, and saves all samples in `build/bench/{name}.json`.
 
-Measured on {run.date}, as {user}: {machine(run.machine)}. {load_before(run.machine)} {method} Figures are medians,
+Measured on {run.date}, as {user}: {machine(run.machine)}. {other_load(run.machine)} {method} Figures are medians,
 with the lowest and the highest sample in brackets.
 """
 
 
-def load_before(about: Mapping[str, str]) -> str:
+def other_load(about: Mapping[str, str]) -> str:
+    """Return sentences on what else used the processors: in this machine, and in other guests of its hypervisor."""
+    return f"{_load_before(about)} {_steal_time(about)}".strip()
+
+
+def _steal_time(about: Mapping[str, str]) -> str:
+    if STEAL not in about:
+        return ""
+    sentence = f"Steal time during the run was {about[STEAL]} %"
+    if float(about[STEAL]) > MAX_STEAL_PERCENT:
+        return f"{sentence}, so other virtual machines have **disturbed these figures**."
+    return f"{sentence}."
+
+
+def _load_before(about: Mapping[str, str]) -> str:
     if IDLE not in about:
         return ""
     idle, cores = map(float, about[IDLE].split(" of "))

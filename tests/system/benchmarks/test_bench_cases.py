@@ -158,9 +158,10 @@ def test_runs_of_redis_are_sized_by_the_previous_rate(lab: Lab) -> None:
     assert counts == [500, 6000, 15_000]
 
 
-def test_idle_time_is_that_of_the_usable_cores() -> None:
-    stat = "cpu  9 9 9 700 70 9\ncpu0 1 1 1 100 10 1\ncpu1 1 1 1 200 20 1\ncpu10 1 1 1 400 40 1\nctxt 5\n"
-    assert cpu.parse_idle_ticks(stat, {0, 1}) == 330
+def test_ticks_are_those_of_the_usable_cores() -> None:
+    rows = ["cpu  9 9 9 700 70 9 9 24", "cpu0 1 1 1 100 10 1 1 3 50 50", "cpu1 1 1 1 200 20 1 1 5 50 50"]
+    ticks = cpu.parse_ticks("\n".join([*rows, "cpu10 1 1 1 400 40 1 1 16", "ctxt 5"]), {0, 1})
+    assert (ticks["idle"], ticks["iowait"], ticks["steal"], ticks.total()) == (300, 30, 8, 348)
 
 
 def test_the_count_of_requests_of_wrk() -> None:

@@ -3,6 +3,7 @@
 import json
 import signal
 import sys
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from xml.etree import ElementTree
@@ -13,7 +14,7 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from bench import __main__ as host
 from bench.features import udp
-from bench.harness import machine, page
+from bench.harness import cpu, machine, page
 from bench.harness.lab import FULL, Lab
 from bench.harness.procs import Unavailable
 from bench.harness.record import Run
@@ -67,6 +68,24 @@ def test_a_page_is_regenerated_from_saved_results(measured: list[str], tmp_path:
     assert page.main(one, ["--again", "--write", str(second)]) == 0
     assert len(measured) == 2, "nothing was measured the second time"
     assert (first / "benchmarks.md").read_text() == (second / "benchmarks.md").read_text()
+
+
+@pytest.mark.parametrize(("steal", "is_disturbed"), [(50, False), (380, True)])
+def test_steal_time_keeps_a_run_out_of_the_docs(measured, tmp_path, monkeypatch, capsys, steal, is_disturbed):
+    ticks = iter([Counter(user=7, steal=9000), Counter(user=7 + 1000 - steal, steal=9000 + steal)])
+    monkeypatch.setattr(cpu, "read_ticks", lambda: next(ticks))
+    monkeypatch.setattr(page, "PAGES_DIR", tmp_path)
+    file = tmp_path / "benchmarks.md"
+    file.write_text("earlier figures")
+    one = made_up(measured, {NATIVE: [1], OWN: [3]})
+    assert page.main(one, []) == int(is_disturbed)
+    assert (file.read_text() == "earlier figures") == is_disturbed
+    assert ("withheld 38 %" in capsys.readouterr().err) == is_disturbed
+
+    assert page.main(one, ["--again"]) == 0
+    text = " ".join(file.read_text().split())
+    assert f"Steal time during the run was {steal / 10} %" in text
+    assert ("disturbed these figures" in text) == is_disturbed
 
 
 def test_a_partial_run_is_printed_and_saved_separately(
