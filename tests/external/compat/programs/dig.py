@@ -9,7 +9,8 @@ DIG = Program("dig", "deb:bind9-dnsutils")
 
 CONF = """
 options { directory "$work"; listen-on port 5353 { any; }; listen-on-v6 { none; }; pid-file none; recursion no;
-          allow-transfer { any; }; session-keyfile none; managed-keys-directory "$work"; };
+          allow-transfer { any; }; session-keyfile none; managed-keys-directory "$work";
+          dnssec-validation no; };
 controls { };
 zone "big.example" { type primary; file "zone"; };
 """
@@ -23,7 +24,9 @@ def _serve(scene: Scene) -> Running:
     pieces = [text[at : at + PIECE] for at in range(0, len(text), PIECE)]
     scene.write("zone", ZONE + "".join(f'r{number:05} IN TXT "{piece}"\n' for number, piece in enumerate(pieces)))
     command = ["/usr/sbin/named", "-g", "-n", "2", "-c", str(scene.write("named.conf", CONF))]
-    return scene.server("ns", command, 5353)
+    server = scene.server("ns", command, 5353)
+    server.wait_output("all zones loaded")  # it listens before that, and answers SERVFAIL
+    return server
 
 
 @DIG.case("AXFR from BIND over TCP", "deb:bind9")

@@ -12,15 +12,26 @@ IPERF3 = Program("iperf 3", "deb:iperf3")
 SIZE = "4M"
 
 
+def _transfer(scene: Scene, *words: str) -> None:
+    """Run one test of iperf 2 with a new server, because that of 2.1.8 can corrupt its heap when streams end."""
+    server = scene.server("perf", ["iperf", "-s"], 5001)
+    try:
+        # With a name: in some of these tests the server connects to the client.
+        told = scene.client(["timeout", "-s", "KILL", "30", "iperf", "-c", "perf", "-n", SIZE, *words], name="client")
+        assert "bits/sec" in told, f"{words}: {told}"
+    finally:
+        server.kill()
+
+
 @IPERF2.case("TCP, reverse, both ways at once")
 def two(scene: Scene) -> None:
-    for words in ([], ["-r"], ["-d"], ["--reverse"], ["--full-duplex"]):
-        # Each test gets a new server, because that of 2.1.8 can corrupt its heap when parallel streams end.
-        server = scene.server("perf", ["iperf", "-s"], 5001)
-        # With a name: in some of these tests the server connects to the client.
-        told = scene.client(["iperf", "-c", "perf", "-n", SIZE, *words], name="client", seconds=30)
-        assert "bits/sec" in told, f"{words}: {told}"
-        server.kill()
+    for words in ([], ["-r"], ["--reverse"], ["--full-duplex"]):
+        _transfer(scene, *words)
+    try:
+        _transfer(scene, "-d")
+    except AssertionError:
+        # The threads of 2.1.8 race in this test. On a busy machine, it hangs natively in about 1 of 40 runs.
+        _transfer(scene, "-d")
     server = scene.server("perf", ["iperf", "-s"], 5001)
     loop = f"for i in $(seq {scene.effort.one_after_the_other}); do iperf -c perf -n 64K -y C || exit 1; done"
     told = scene.client(["sh", "-c", loop], trace=False, seconds=180)
