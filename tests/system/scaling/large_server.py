@@ -5,6 +5,7 @@ of a listener outside.
 """
 
 import contextlib
+import fcntl
 import os
 import resource
 import select
@@ -16,6 +17,8 @@ from concurrent.futures import ThreadPoolExecutor
 LOCAL = ("10.99.0.1", 80)
 #: What `grow` adds: registered descriptors, and further epolls.
 IDLE, EPOLLS = 2000, 128
+#: Used epolls are kept at this number or above, which leaves the lower numbers for the next ones.
+FIRST_KEPT = 32
 TIMEOUT = 30
 
 
@@ -51,8 +54,14 @@ class Client:
         self.before(where, self.others[-1] if self.others else self.epoll)
 
     def new_epoll(self, where):
+        """Use an epoll that the switch has not seen.
+
+        It stays open at another number. Otherwise the kernel would sometimes give its memory to the next epoll, which
+        the switch would then find with less work.
+        """
         with select.epoll() as epoll:
             self.before(where, epoll)
+            fcntl.fcntl(epoll, fcntl.F_DUPFD, FIRST_KEPT)
 
     def child_before(self, where):
         self._in_child(self.before, where)

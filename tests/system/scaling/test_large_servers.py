@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.linux.arch import NR
+from appswitch.linux.process import procfs
 from appswitch.model.serving.slow_paths import MANY_WAITING_THREADS
 from appswitch.trap.slow_paths import REPORT_AFTER
 from support import modes, needs
@@ -47,6 +49,7 @@ class LargeServer:
         outside = stack.enter_context(socket.create_server((OUTSIDE, 0), backlog=1000))
         script = [python, large_server.__file__]
         switch.run([*script, "server"], name="server", ip=large_server.LOCAL[0]).wait_output("ready")
+        [self._server] = (row["pid"] for row in switch.ask("ps"))
         self._control, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         stack.enter_context(self._control).settimeout(DEADLINE)
         with theirs:
@@ -61,10 +64,15 @@ class LargeServer:
     def grown(self, operations: list[str]) -> dict[str, tuple[Work, Work]]:
         """Make the client large, and return the operations that then cost more in each of several rounds."""
 
+        def read_meter() -> Work:
+            # The worker also answers the server's calls for a connection, which may come after the client has finished.
+            wait_until(lambda: procfs.system_call(self._server) == NR.accept4, lambda: "the server's next accept()")
+            return meter.read()
+
         def measure(operation: str) -> Work:
-            before = meter.read()
+            before = read_meter()
             self(operation)
-            return Work(*(after - start for after, start in zip(meter.read(), before, strict=True)))
+            return Work(*(after - start for after, start in zip(read_meter(), before, strict=True)))
 
         def is_dearer(small: Work, large: Work) -> bool:
             return large.epoll_searches > 0 or has_grown(small, large)
