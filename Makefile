@@ -427,7 +427,7 @@ bench-flows: core
 bench-generators: core
 	@$(VENV_PYTHON) -m bench.features.generators $(BENCH_ARGS)
 
-# Simulate up to 16,000 hosts (about 7 minutes on 2 cores); writes docs/results/scale.md.
+# Simulate up to 16,000 hosts (about 5 minutes on 2 cores); writes docs/results/scale.md.
 sim: dev
 	@$(VENV_PYTHON) -m bench.simulation.scale $(SIM_ARGS)
 
