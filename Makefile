@@ -1,8 +1,10 @@
 # Every target works from a fresh clone: it does its own setup first.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
+# Prerequisites are made in their order, so that packages are installed before anything is built.
+.NOTPARALLEL:
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-all \
-  test-new-docker test-new-podman \
+  test-new-docker test-new-podman packages-for-core packages-for-demo \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
   differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
@@ -70,13 +72,17 @@ endef
 help:
 	@:$(info $(HELP))
 
+has_compiler = command -v $(firstword $(CC)) >/dev/null
+# Without a compiler, each part would print its own warning.
+build_parts = $(has_compiler) || exec 2>/dev/null; \
+  for part in core runtime launcher; do $(VENV_PYTHON) tools/build_$$part.py || exit; done
+
 # Create .venv with .venv/bin/appswitch, and build the compiled parts if there is a C compiler.
 # Bytecode is compiled here, because users who cannot write to the checkout would otherwise compile it at every start.
 # That step may fail for such a user.
 venv: $(INSTALLED)
-	@$(VENV_PYTHON) tools/build_core.py
-	@$(VENV_PYTHON) tools/build_runtime.py
-	@$(VENV_PYTHON) tools/build_launcher.py
+	@$(has_compiler) || echo 'There is no C compiler, so AppSwitch runs in Python alone. That is slower, and leaves out containers.'
+	@$(build_parts)
 	@$(VENV_PYTHON) tools/build_bpf.py
 	@$(VENV_PYTHON) -m compileall -q src >/dev/null || true
 
@@ -99,11 +105,17 @@ $(INSTALLED)-dev: $(INSTALLED) | venv
 	@touch $@
 
 # Targets that need the compiled core install a compiler first, if they have the privileges.
-core: dev
-	@tools/debian-packages.sh gcc libc6-dev python3-dev >/dev/null
-	@$(VENV_PYTHON) tools/build_core.py
-	@$(VENV_PYTHON) tools/build_runtime.py
-	@$(VENV_PYTHON) tools/build_launcher.py
+core: packages-for-core dev
+	@$(build_parts)
+
+# A target's packages are installed together with those of .venv, so that a user without privileges gets one command.
+CORE_PACKAGES := gcc libc6-dev python3-dev
+packages-for-core:
+	@for_venv=$$(tools/venv.sh --missing $(VENV)) && \
+	  tools/debian-packages.sh $${for_venv:+--required} $$for_venv $(CORE_PACKAGES) >/dev/null
+
+packages-for-demo:
+	@tools/debian-packages.sh --required $$(tools/venv.sh --missing $(VENV)) curl >/dev/null
 
 # The BPF programs of the kernel generator.
 bpf: core
@@ -116,8 +128,7 @@ lock: venv
 	@$(MAKE) --no-print-directory dev
 
 # Demonstrate names, a firewall, two copies of an application and an allow list with real programs.
-demo: venv
-	@tools/debian-packages.sh curl >/dev/null
+demo: packages-for-demo venv
 	@$(VENV_PYTHON) tools/demo.py
 
 # Show one application over three hosts (as root).
@@ -133,13 +144,18 @@ $(INSTALLED)-tests: | core
 
 test test-slow test-no-core test-extended: $(INSTALLED)-tests
 
-# $(call pytest,PACKAGES,ARGUMENTS). Tests mostly wait, so it takes six processes to keep two cores busy.
-pytest = left_out="$$(tools/debian-packages.sh $(1))" && APPSWITCH_LEFT_OUT="$$left_out" \
-  $(VENV_PYTHON) -m pytest -n "$${APPSWITCH_TEST_JOBS:-$$(($$(nproc) * 3))}" --dist loadfile $(2) $(PYTEST_ARGS)
+# The number of test processes. Tests mostly wait, so it takes three to keep a core busy. With many more than 16, their
+# switches would use up a user's 128 inotify instances.
+APPSWITCH_TEST_JOBS ?= $(shell jobs=$$(($$(nproc) * 3)); echo $$((jobs < 16 ? jobs : 16)))
 
-# The quick tests; installs up to eight small Debian packages if it has the privileges.
+# $(call pytest,PACKAGES,ARGUMENTS)
+pytest = left_out="$$(tools/debian-packages.sh $(1))" && APPSWITCH_LEFT_OUT="$$left_out" \
+  $(VENV_PYTHON) -m pytest -n $(APPSWITCH_TEST_JOBS) --dist loadfile $(2) $(PYTEST_ARGS)
+
+# The quick tests; installs a few small Debian packages if it has the privileges.
+test: CORE_PACKAGES := --for-quick-tests
 test: core
-	@$(call pytest,--for-quick-tests,-m 'not slow')
+	@$(call pytest,--quiet --for-quick-tests,-m 'not slow')
 
 # The slow tests; installs Docker, Chromium and servers (2.5 GB), but starts no service.
 test-slow: bpf

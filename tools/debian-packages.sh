@@ -6,10 +6,12 @@
 # are listed on one line of standard output; all messages go to standard error.  Services that come with a
 # package are neither started nor left enabled.
 #
-# Exit status: 1 if an installation failed; otherwise 0, even if packages were skipped for lack of privileges.
+# Exit status: 1 if an installation failed.  Lacking the privileges is a failure only with --required, and is not even
+# reported with --quiet.
 set -euo pipefail
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 
+for_quick_tests=(gcc libc6-dev python3-dev curl git iproute2 nftables procps busybox-static)
 # Each line has a package, and a command whose presence makes the package unnecessary ("-" if there is none).
 for_tests='
 nginx-light     nginx
@@ -138,7 +140,7 @@ install_quietly() {
       for unit in "$service".{socket,timer}; do
         [[ ! -e /lib/systemd/system/$unit ]] || systemctl --quiet disable "$unit" || true
       done
-    else
+    elif [[ -e /etc/init.d/$service ]]; then
       update-rc.d "$service" disable || true
     fi
   done
@@ -150,13 +152,27 @@ if [[ ${1:-} == --as-root ]]; then
   exit
 fi
 
-if [[ ${1:-} == --for-tests ]]; then
-  mapfile -t wanted < <(awk 'NF { print $1 }' <<<"$for_tests")
-elif [[ ${1:-} == --for-quick-tests ]]; then
-  wanted=(gcc libc6-dev python3-dev curl iproute2 nftables procps busybox-static)
-else
-  wanted=("$@")
-fi
+wanted=() required= quiet=
+for argument in "$@"; do
+  case $argument in
+    --for-tests) mapfile -t -O ${#wanted[@]} wanted < <(awk 'NF { print $1 }' <<<"$for_tests") ;;
+    --for-quick-tests) wanted+=("${for_quick_tests[@]}") ;;
+    --required) required=yes ;;
+    --quiet) quiet=yes ;;
+    *) wanted+=("$argument") ;;
+  esac
+done
+
+# leave_out REASON ADVICE: report the missing packages, and stop if they are required.
+leave_out() {
+  if [[ -n $required ]]; then
+    say "Packages are missing, and $1. $2"
+    exit 1
+  fi
+  [[ -n $quiet ]] || say "Continuing without some optional packages, because $1. $2"
+  echo "${missing[*]}"
+}
+
 find_missing() {
   local package
   missing=()
@@ -168,8 +184,7 @@ find_missing
 [[ ${#missing[@]} -gt 0 ]] || exit 0
 
 if ! command -v apt-get >/dev/null; then
-  say "Left out, because this is not a Debian system: ${missing[*]}"
-  echo "${missing[*]}"
+  leave_out 'this is not a Debian system' "Debian calls them: ${missing[*]}"
 elif [[ $EUID -eq 0 ]] || sudo -n true 2>/dev/null; then
   sudo=()
   [[ $EUID -eq 0 ]] || sudo=(sudo -n)
@@ -179,7 +194,6 @@ elif [[ $EUID -eq 0 ]] || sudo -n true 2>/dev/null; then
   find_missing
   [[ ${#missing[@]} -eq 0 ]] || echo "${missing[*]}"
 else
-  say "Left out, because installing needs root: ${missing[*]}"
-  say "To install them without starting their services: sudo $0 ${missing[*]}"
-  echo "${missing[*]}"
+  leave_out 'installing them needs root' "An administrator can add them with this command, which starts no service:
+  $(command -v sudo >/dev/null && echo 'sudo ')$(printf %q "$(realpath "$0")") ${missing[*]}"
 fi

@@ -8,6 +8,7 @@ result, and exits with 0 only if all checks pass.
 import json
 import os
 import shlex
+import shutil
 import socket
 import struct
 import subprocess
@@ -212,6 +213,9 @@ def demo(base: Path, cleanup: ExitStack) -> None:
 
 
 def main() -> int:
+    if shutil.which("curl") is None:
+        print("The demo needs curl: install it (on Debian, `sudo apt-get install curl`).", file=sys.stderr)
+        return 1
     with tempfile.TemporaryDirectory(prefix="as-demo-", dir="/tmp") as temporary, ExitStack() as cleanup:
         base = Path(temporary)
         run_dir = base / "run"

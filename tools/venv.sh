@@ -2,6 +2,7 @@
 # Make the virtual environment named on the command line (or repair it) and install the project into it, editable.
 # With "dev" or "docs" after its name: only add the tools for development, or those that build the manual.
 # With --made-with PYTHON before its name: exit with 0 only if it was created with that interpreter.
+# With --missing before its name: only print the Debian packages that making it would install.
 #
 # The interpreter is Python 3.11 or later; one that every user may execute is preferred, because programs of ordinary
 # users run under it too and an interpreter in somebody's private home could not be started by them.  PYTHON=… overrides.
@@ -50,6 +51,8 @@ if [[ $1 == --made-with ]]; then
   made_with "$(executable "$2")"
   exit
 fi
+only_list=
+[[ $1 != --missing ]] || { only_list=yes; shift; }
 venv=$1 extra=${2:-}
 [[ -z ${PYTHON:-} ]] || PYTHON=$(executable "$PYTHON")
 
@@ -75,20 +78,33 @@ choose() {
   echo "$private"
 }
 
-if ! "$venv/bin/python" -c 'import pip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
-  { [[ -n ${PYTHON:-} ]] && ! made_with "$PYTHON"; }; then
+# is_usable: the virtual environment works, and has the requested interpreter.
+is_usable() {
+  "$venv/bin/python" -c 'import pip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null &&
+    { [[ -z ${PYTHON:-} ]] || made_with "$PYTHON"; }
+}
+
+# venv_package PYTHON: print the package in which Debian keeps this interpreter's ensurepip, if that is missing.
+venv_package() { "$1" -c 'import ensurepip, venv' 2>/dev/null || echo "$(basename "$1")-venv"; }
+
+if [[ -n $only_list ]]; then
+  if ! is_usable && python=$(choose 2>/dev/null); then
+    venv_package "$python"
+  fi
+  exit 0
+fi
+
+if ! is_usable; then
   [[ -z ${PYTHON:-} ]] || choose >/dev/null || exit 1 # check before deleting the old environment
   rm -rf "$venv"
   if ! python=$(choose); then
-    "$here/debian-packages.sh" python3 python3-venv >/dev/null
+    "$here/debian-packages.sh" --required python3 python3-venv >/dev/null
     python=$(choose) || { say 'No Python 3.11 or later found: install one, or name it with PYTHON=/path/to/python3.'; exit 1; }
   fi
-  if ! "$python" -c 'import ensurepip, venv' 2>/dev/null; then
-    # Debian keeps these two modules in a package of their own.
-    package=python3-venv
-    [[ $python == /usr/bin/python3 ]] || package=$(basename "$python")-venv
-    "$here/debian-packages.sh" "$package" >/dev/null
-    "$python" -c 'import ensurepip, venv' 2>/dev/null ||
+  package=$(venv_package "$python")
+  if [[ -n $package ]]; then
+    "$here/debian-packages.sh" --required "$package" >/dev/null
+    [[ -z $(venv_package "$python") ]] ||
       { say "$python cannot make virtual environments: install $package, then try again."; exit 1; }
   fi
   say "Making $venv with $python"

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from .modes import MODES, Mode, Person
-from .needs import need
+from .needs import need, writable_sysctls
 from .offline import CLONE_NEWNET, CURRENT_NAMESPACE, system_call
 from .program import DEADLINE, Program, wait_until
 from .switch import Row, Switch, watch
@@ -45,6 +45,7 @@ class Namespace:
             system_call("unshare", CLONE_NEWNET)
             return os.open(CURRENT_NAMESPACE, os.O_RDONLY | os.O_CLOEXEC)
 
+        writable_sysctls()
         self._fd = _in_thread(enter_new_one)
         self.path = f"/proc/{os.getpid()}/fd/{self._fd}"
         # Addresses are there at once, without duplicate address detection (RFC 4862, 5.4).

@@ -10,11 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.linux.isolation import landlock
+
 from . import builds
 
-_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-_PACKAGES = {
+#: The Debian package of each program.
+PACKAGES = {
     "nginx": "nginx-light",
     "redis-server": "redis-server",
     "redis-cli": "redis-tools",
@@ -34,14 +37,23 @@ _PACKAGES = {
     "systemd-analyze": "systemd",
     "curl": "curl",
     "ip": "iproute2",
-    "unshare": "util-linux",
-    "nsenter": "util-linux",
+    "tc": "iproute2",
+    "ps": "procps",
+    "pgrep": "procps",
+    "pkill": "procps",
+    "sysctl": "procps",
+    "dockerd": "docker.io",
+    "docker-compose": "docker-compose",
+    "podman": "podman",
+    "crun": "crun",
+    "/usr/lib/cni/bridge": "containernetworking-plugins",
     "nft": "nftables",
     "iptables": "iptables",
     "wg": "wireguard-tools",
     "wireguard-go": "wireguard-go",
     "ss": "iproute2",
     "gcc": "gcc",
+    "cc": "gcc",
     "strace": "strace",
     "gdb": "gdb",
     "ruby": "ruby",
@@ -66,8 +78,16 @@ _PACKAGES = {
     "groff": "groff-base",
 }
 
-#: What `make test` installs (tools/debian-packages.sh), or every Debian system has.
-_QUICK_PACKAGES = {"gcc", "curl", "iproute2", "nftables", "busybox-static", "util-linux"}
+#: Programs that every system has on which `make test` starts: those of Debian's required packages, make and Python.
+_ALWAYS_PRESENT = re.compile(
+    "sh|bash|dash|awk|sed|grep|find|tar|getent|hostname|make|appswitch|python[0-9.t]*"
+    "|cat|cp|df|echo|env|false|head|id|ls|mkdir|nice|nohup|printenv|printf|pwd|readlink|rm|sleep|stat|tail|test|timeout"
+    "|touch|true|tty|uname|yes"
+    "|chroot|flock|mount|nsenter|prlimit|script|setarch|setpriv|setsid|taskset|umount|unshare"
+)
+_INSTALLER = Path(__file__).parents[2] / "tools/debian-packages.sh"
+#: The packages that `make test` installs.
+_QUICK_PACKAGES = re.findall(r"(?m)^for_quick_tests=\((.*)\)", _INSTALLER.read_text())[0].split()
 #: Whether the running test belongs to `make test`.
 quick_only = False
 
@@ -107,10 +127,16 @@ _GIT = ("git", "-c", "safe.directory=*", "-C", str(Path(__file__).parents[2]))
 @functools.cache
 def _has_released() -> bool:
     oldest = RELEASES["0.1.0"]
-    try:
-        return subprocess.run([*_GIT, "cat-file", "-e", f"{oldest}^{{tree}}"], capture_output=True).returncode == 0
-    except FileNotFoundError:
+    if shutil.which("git") is None:
         return False
+    return subprocess.run([*_GIT, "cat-file", "-e", f"{oldest}^{{tree}}"], capture_output=True).returncode == 0
+
+
+def check_tier(program: str) -> None:
+    """Fail a quick test that needs a program which `make test` does not install, even if this machine has it."""
+    if quick_only and not _ALWAYS_PRESENT.fullmatch(program) and PACKAGES.get(program) not in _QUICK_PACKAGES:
+        advice = "" if program in PACKAGES else ", or list the program in tests/support/needs.py"
+        pytest.fail(f"`make test` does not install {program}: mark this test as slow{advice}", pytrace=False)
 
 
 def find(program: str) -> str | None:
@@ -118,12 +144,11 @@ def find(program: str) -> str | None:
 
     Any other absence fails the test: a missing package must not look like a passed test.
     """
-    if quick_only and _PACKAGES.get(program, "util-linux") not in _QUICK_PACKAGES:
-        pytest.fail(f"`make test` does not install {program}: mark this test as slow", pytrace=False)
-    path = shutil.which(program, path=_PATH)
+    check_tier(program)
+    path = shutil.which(program, path=PATH)
     if path is not None:
         return path
-    package = _PACKAGES[program]
+    package = PACKAGES.get(program, program)
     if package in left_out():
         return None
     pytest.fail(f"{program} is not installed: run `make test-all`, or apt-get install {package}", pytrace=False)
@@ -133,14 +158,14 @@ def need(program: str) -> str:
     """The program's path; skips the test when `make test` could not install its package and said so."""
     path = find(program)
     if path is None:
-        pytest.skip(f"{_PACKAGES[program]} could not be installed")
+        pytest.skip(f"{PACKAGES[program]} could not be installed")
     return path
 
 
 def build_go(source: str, target: Path, cache: Path) -> None:
     """Build one Go file without cgo, so that it is static and has Go's own resolver; `cache` holds what is built."""
     environment = {
-        "PATH": _PATH,
+        "PATH": PATH,
         "HOME": str(cache),
         "GOCACHE": str(cache),
         "CGO_ENABLED": "0",
@@ -158,6 +183,18 @@ def compile_c(source: str, target: str, *flags: str) -> None:
     command = [need("gcc"), "-O1", "-Wall", "-o", target, source, "-pthread", *flags]
     result = subprocess.run(command, capture_output=True, text=True)
     assert result.returncode == 0, f"{' '.join(command)}\n{result.stderr}"
+
+
+def allow_lists() -> None:
+    """Skip the test if the kernel cannot enforce an allow list."""
+    if landlock.abi() < landlock.NETWORK_ABI:
+        pytest.skip("allow lists need Landlock for TCP (Linux 6.7)")
+
+
+def writable_sysctls() -> None:
+    """Skip the test if /proc/sys is read-only, as it is in a container."""
+    if os.statvfs("/proc/sys").f_flag & os.ST_RDONLY:
+        pytest.skip("/proc/sys is read-only; for Docker, add `--security-opt systempaths=unconfined`")
 
 
 def kernel_has_tcx() -> bool:

@@ -29,7 +29,7 @@ _IPV4 = (
     "route add default via 192.0.2.1",
 )
 _IPV6 = (
-    "address add fd00::2/64 dev eth0",
+    "address add fd00::2/64 dev eth0 nodad",
     "route add default via fd00::1",
 )
 
@@ -79,7 +79,8 @@ def _configure(ip: str) -> None:
     has_ipv6 = ipv6.exists() and (ipv6 / "disable_ipv6").read_text().strip() == "0"
     commands = list(_IPV4)
     if has_ipv6:
-        (ipv6 / "accept_dad").write_text("0")  # addresses are usable at once
+        with contextlib.suppress(OSError):  # in a container, /proc/sys is read-only
+            (ipv6 / "accept_dad").write_text("0")  # addresses are usable at once
         commands += _IPV6
     # A lookup at the machine's resolvers fails at once, instead of waiting for the gateway.
     commands += [f"route replace unreachable {address}" for address in _resolvers() if has_ipv6 or ":" not in address]

@@ -37,8 +37,9 @@ def test_where_appswitch_cannot_run_only_pure_tests_do_and_ci_fails(tmp_path: Pa
         command = [sys.executable, "-m", "pytest", "-p", "support.tiers", "-m", "not slow", *options]
         return subprocess.run(command, cwd=tmp_path, env=os.environ | env, capture_output=True, text=True).stdout
 
-    assert "2 passed in" in run("")
+    assert "2 passed in" in run("").splitlines()[-1]
     said = run("seccomp-notify")
     assert "1 passed, 1 skipped" in said
     assert "Skipped 1 in trap: AppSwitch cannot run on this machine" in said
+    assert said.splitlines()[-1].startswith("Only the unit tests ran. AppSwitch cannot run on this machine: ")
     assert "1 passed, 1 error" in run("seccomp-notify", "--no-skips")

@@ -19,17 +19,19 @@ TIERS: dict[str, list[str]] = tomllib.loads((Path(__file__).parents[1] / "tiers.
 _PROBE = """
 import os
 from appswitch.linux import features
-from appswitch.linux.host import probe
+from appswitch.linux.host import privileges, probe
 from appswitch.linux.isolation import namespace
 features.leave_out(os.environ.get(features.ENVIRONMENT, ""))
 for name, reason in probe.missing().items():
     if features.FEATURES[name].needed:
         print(reason)
+own_privileges = privileges.current()
 try:
     namespace.enter(user=os.geteuid() != 0)
 except namespace.NamespaceError as error:
-    print(error)
+    print(privileges.with_remedy(str(error), own_privileges))
 """
+_CANNOT_RUN = "AppSwitch cannot run on this machine"
 
 
 def rank(test: str, tier: str) -> int | None:
@@ -75,7 +77,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     impure = [item for item in items if not item.nodeid.startswith("tests/unit/")]
     if impure and (reason := why_appswitch_cannot_run()):
         for item in impure:
-            item.add_marker(pytest.mark.skip(f"AppSwitch cannot run on this machine: {reason}"))
+            item.add_marker(pytest.mark.skip(f"{_CANNOT_RUN}: {reason}"))
     if "PYTEST_XDIST_WORKER" in os.environ:
         _start_long_files_first(items)
 
@@ -91,9 +93,14 @@ def _start_long_files_first(items: list[pytest.Item]) -> None:
     items.sort(key=place)
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    needs.quick_only = item.get_closest_marker("slow") is None
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Tell the guard whether the test is quick. Files with other names, such as check_*.py, have their own targets."""
+    needs.quick_only = item.path.name.startswith("test_") and item.get_closest_marker("slow") is None
+    try:
+        return (yield)
+    finally:
+        needs.quick_only = False
 
 
 def _reason(report: pytest.TestReport) -> str:
@@ -116,3 +123,11 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         folders.setdefault(_reason(report), Counter())[Path(report.fspath).parent.name] += 1
     for reason, counts in sorted(folders.items()):
         terminalreporter.write_line(f"Skipped {counts.total()} in {', '.join(sorted(counts))}: {reason}", yellow=True)
+
+
+def pytest_unconfigure(config: pytest.Config) -> None:
+    """Say in the very last line if AppSwitch itself was not tested, because the count above it looks like success."""
+    if reporter := config.pluginmanager.getplugin("terminalreporter"):
+        reasons = map(_reason, reporter.stats.get("skipped", []))
+        if reason := next((reason for reason in reasons if reason.startswith(_CANNOT_RUN)), None):
+            reporter.write_line(f"Only the unit tests ran. {reason}", yellow=True, bold=True)

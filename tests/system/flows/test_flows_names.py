@@ -8,7 +8,7 @@ import pytest
 
 from appswitch.dns import message as dns
 from appswitch.model.telemetry.traffic import TrafficLoad
-from support import modes
+from support import modes, needs
 from support.program import wait_until
 from support.released import Versions, use
 from support.switch import Switch
@@ -77,6 +77,7 @@ def test_a_failed_lookup_is_one_flow_with_a_name_that_the_client_can_reach(switc
 
 
 def test_a_denied_lookup_is_one_flow(switch, program_on):
+    needs.allow_lists()
     build = program_on(switch, "build", options=["--egress-allow", "shop.example", "--egress-allow", "gone.example"])
     build(LOOK_UP)
     build("look_up('tracker.example'); look_up('gone.example')")  # both are reported after the same delay

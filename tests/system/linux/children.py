@@ -9,6 +9,8 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from appswitch.linux import libc
 
 NOBODY = 65534
@@ -27,6 +29,8 @@ def in_child(work: Callable[..., Any], *args: Any, drop: bool = False) -> Any:
                 os.setuid(NOBODY)
                 libc.call("prctl", 4, 1, 0, 0, 0)  # PR_SET_DUMPABLE: else /proc/self belongs to root
             outcome = (True, work(*args))
+        except pytest.skip.Exception as skip:
+            outcome = (None, skip.msg)
         except BaseException:
             outcome = (False, traceback.format_exc())
         os.write(writer, pickle.dumps(outcome))
@@ -39,5 +43,7 @@ def in_child(work: Callable[..., Any], *args: Any, drop: bool = False) -> Any:
         os.kill(pid, 9)
         os.waitpid(pid, 0)
         os.close(reader)
+    if done is None:
+        pytest.skip(value)
     assert done, value
     return value

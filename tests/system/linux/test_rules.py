@@ -12,6 +12,7 @@ import pytest
 
 from appswitch.linux.isolation import namespace
 from appswitch.linux.network.rules import RoutingRule, Rules
+from support.needs import need
 from system.linux import children
 from system.linux.children import AS_ROOT, NOBODY
 
@@ -25,7 +26,8 @@ def shown() -> list[list[str]]:
     """The rules but those that every namespace has, of both families."""
     found = []
     for family in ("-4", "-6"):
-        lines = subprocess.run(["ip", family, "rule"], capture_output=True, text=True, check=True).stdout.splitlines()
+        text = subprocess.check_output([need("ip"), family, "rule"], text=True)
+        lines = text.replace("ipproto-17", "udp").splitlines()  # ip(8) takes the name from /etc/protocols
         found.append([" ".join(line.split()) for line in lines if int(line.split(":")[0]) < 32766])
     return found
 

@@ -4,13 +4,14 @@ import contextlib
 
 import pytest
 
-from support import modes
+from support import modes, needs
 from support.switch import Switch
 from system.sandbox.laptop import WAYS, Laptop
 
 
 @pytest.fixture(scope="module")
 def own_switch(appswitch_command):
+    needs.allow_lists()
     with contextlib.closing(Switch(modes.MODES[1], appswitch_command)) as switch:
         switch.up()
         yield switch

@@ -120,7 +120,7 @@ def test_it_does_not_nest(switch: Switch) -> None:
 
 
 @own_switch
-def test_the_switch_validates_its_requests(switch: Switch) -> None:
+def test_the_switch_validates_its_requests(switch: Switch, appswitch_command) -> None:
     valid = {
         "op": "launch",
         "build": launcher.build_id(),
@@ -145,7 +145,10 @@ def test_the_switch_validates_its_requests(switch: Switch) -> None:
 
     assert reply().startswith(b"\0")
     wrong: list[dict[str, object]] = [{key: value} for key in valid for value in (None, [], -1, 2**40, "\u0100")]
-    wrong += [{"build": "0.0.1/1/"}, {"build": launcher.build_id()[:-1] + "x"}, {"run_dir": "/run/other"}]
+    wrong += [{"build": "0.0.1/1/"}, {"run_dir": "/run/other"}]
+    # In a private clone, the ordinary user runs a copy without the sources, which cannot check their hash.
+    if appswitch_command(switch.mode.switch_owner) == installed_command():
+        wrong.append({"build": launcher.build_id()[:-1] + "x"})
     wrong += [{"has_run_dir_option": True}, {"hosts": "x" * 40_000}, {"nodename": "\xff"}, {"nodename": "x" * 65}]
     wrong += [{"op": "launch-veth", "namespace_fd": value} for value in (None, "3", -1, 2**40)]
     for arguments in ("", "--help\0", "--name\0-\0true\0", "--trace\0true\0", "--run-dir=/x\0true\0", "x\0" * 2000):
