@@ -4,7 +4,7 @@ SHELL := /bin/bash
 # Prerequisites are made in their order, so that packages are installed before anything is built.
 .NOTPARALLEL:
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-all \
-  test-new-docker test-new-podman packages-for-core packages-for-demo \
+  test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
   differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
@@ -31,6 +31,7 @@ FUZZ_SECONDS ?= 60
 SIM_ARGS ?=
 COMPAT_ARGS ?=
 KERNELS_ARGS ?=
+BARE_ARGS ?=
 # The suites of Debian whose engines `make test-new-docker` and `make test-new-podman` try. The last has the newest.
 ENGINE_SUITES ?= trixie experimental
 # The release number, which follows the version in the names of the deb and the rpm.
@@ -51,6 +52,7 @@ Develop    make venv | core | bpf   Build .venv; add the tools and the core; add
            make cli-reference | python-reference | pictures | lock   Regenerate references, screenshots, pinned versions
            make clean               Remove everything that was generated
 Test       make test                Run the quick tests (PYTEST_ARGS="-k nginx")
+           make test-bare           Run demo and test on a bare Debian system (root)
            make test-all            Run test, test-slow, test-no-core and test-extended (installs 2.5 GB)
            make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
@@ -156,6 +158,10 @@ pytest = left_out="$$(tools/debian-packages.sh $(1))" && APPSWITCH_LEFT_OUT="$$l
 test: CORE_PACKAGES := --for-quick-tests
 test: core
 	@$(call pytest,--quiet --for-quick-tests,-m 'not slow')
+
+# `make demo` and `make test` in a copy of the checkout on a bare Debian system (as root; BARE_ARGS=-h).
+test-bare: venv
+	@PYTHONPATH=tools $(VENV_PYTHON) -m bare $(BARE_ARGS)
 
 # The slow tests; installs Docker, Chromium and servers (2.5 GB), but starts no service.
 test-slow: bpf

@@ -8,13 +8,18 @@ PATH=$PATH:/usr/sbin:/sbin
 folder=$1 release=$2
 [[ $(cat "$folder.made" 2>/dev/null) != "${*:2}" || ! -d $folder ]] || exit 0
 [[ $EUID -eq 0 ]] || { echo "Only root can make a Debian system in $folder." >&2; exit 1; }
-mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+find_mirror() { apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p; }
+[[ -n $(find_mirror) ]] || apt-get -qq update >&2 || true # container images come without apt's lists
+mirror=$(find_mirror)
 if [[ -z $mirror ]]; then
-  echo "Cannot make $folder, because apt knows no mirror of Debian. Add one to apt's sources, and run apt-get update." >&2
+  echo "Cannot make $folder, because apt knows no mirror of Debian. Add one to apt's sources." >&2
   exit 1
 fi
 if [[ $# -eq 2 ]]; then
   command=(debootstrap --variant=minbase)
+  # debootstrap does not read apt's settings.
+  eval "$(apt-config shell proxy "Acquire::${mirror%%:*}::Proxy")"
+  [[ ${proxy:-} != *://* ]] || export "${mirror%%:*}_proxy=$proxy"
 else
   command=(mmdebstrap --variant=extract --skip=check/qemu --architectures="$3" --include="${*:4}")
 fi
