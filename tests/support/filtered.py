@@ -8,7 +8,11 @@ import sys
 from appswitch.linux import arch, libc
 from appswitch.linux.bpf.classic import ALLOW, FilterAssembler
 
-NUMBERS = arch.NUMBERS | {"unshare": 272 if arch.MACHINE == "x86_64" else 97}
+_OTHER_NUMBERS = {
+    "x86_64": {"unshare": 272, "mount": 165, "umount2": 166, "sethostname": 170},
+    "aarch64": {"unshare": 97, "mount": 40, "umount2": 39, "sethostname": 161},
+}
+NUMBERS = arch.NUMBERS | _OTHER_NUMBERS[arch.MACHINE]
 _SET_MODE_FILTER, _PR_SET_NO_NEW_PRIVS, _KILL_PROCESS = 1, 38, 0x80000000
 
 

@@ -213,8 +213,12 @@ def source4(address: str) -> str:
 
 
 def remedy(error: OSError, otherwise: str) -> str:
-    """Return the advice for an error: a higher limit if descriptors ran out, or else `otherwise`."""
-    return "raise the limit of open files (`ulimit -n`)" if error.errno == errno.EMFILE else otherwise
+    """Return the advice for an error: `otherwise`, unless descriptors ran out or a profile refuses the call."""
+    if error.errno == errno.EMFILE:
+        return "raise the limit of open files (`ulimit -n`)"
+    from appswitch.linux.isolation import namespace_calls  # imported late, so that a successful start does not wait
+
+    return namespace_calls.advice_for(error) or otherwise
 
 
 @contextmanager

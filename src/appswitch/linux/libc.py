@@ -8,11 +8,15 @@ from __future__ import annotations
 import ctypes
 import os
 
+from appswitch.linux.arch import NUMBERS
+
 libc = ctypes.CDLL(None, use_errno=True)
 """The library's handle, for calls whose argument types must be declared."""
 
 _syscall = libc.syscall
 _syscall.restype = ctypes.c_long
+
+_NAMES = {number: name for name, number in NUMBERS.items()}
 
 Argument = int | bytes | None | ctypes.Array[ctypes.c_char]
 
@@ -29,8 +33,13 @@ def syscall(number: int, *args: Argument) -> int:
     """Make the system call `number` of this machine's table (syscall(2)); its result is a C long."""
     result: int = _syscall(ctypes.c_long(number), *_as_longs(args))
     if result == -1:
-        raise _error(f"system call {number}")
+        raise _error(_NAMES.get(number) or f"system call {number}")
     return result
+
+
+def failed_call(error: OSError) -> str:
+    """Return the name of the call in an error of `call` or `syscall`, or "" for an error of the standard library."""
+    return (error.strerror or "").rpartition(": ")[0]
 
 
 def last_error() -> OSError:

@@ -1,23 +1,70 @@
-"""AppSwitch inside a Docker container: the first error gives the whole fix, and that fix is enough."""
+"""AppSwitch itself runs in a container, with the options of docs/installing.md."""
 
 import json
 import re
-import sys
+import shlex
 from pathlib import Path
 
 import pytest
 
 from external.containers.dockerd import PLAIN
 from external.containers.images import BOX
-from external.containers.machine import APPSWITCH, Machine
+from support import needs
+from support.modes import ORDINARY
 
-_FOLDERS = {Path(__file__).parents[3], Path(sys.prefix), Path(sys.base_prefix)} - {Path("/usr")}
-_RUN = f"{PLAIN} --rm --network none --tmpfs /run " + " ".join(f"-v {folder}:{folder}:ro" for folder in _FOLDERS)
+CHECKOUT = Path(__file__).parents[3]
+PAGE = (CHECKOUT / "docs/installing.md").read_text()
+USER, ROOT, ROOT_WITH_SANDBOX = re.findall(r"(?m)\| `(--.*)` \|$", PAGE)
+DEVCONTAINER, RULE = map(json.loads, re.findall(r"(?s)```json\n(.*?)```", PAGE))
+EXAMPLE = "sh /example {appswitch}"
+DOCTOR = "{appswitch} doctor"
 
 
-@pytest.mark.parametrize("user", ["0", "1000"])
-def test_the_advice_is_enough(docker: Machine, user: str) -> None:
-    error = docker.sh(f"{_RUN} -u {user} {BOX} {APPSWITCH} run -- true", 125)
-    [options] = re.findall(r"start this container with `(.*?)`", error)
-    rows = json.loads(docker.sh(f"{_RUN} -u {user} {options} {BOX} {APPSWITCH} doctor -o json"))
-    assert [row["state"] for row in rows if row["check"] == "run"] == ["ok"]
+@pytest.fixture
+def inside(docker, appswitch_command, public):
+    """Return a function that runs a command in a new container, and returns its exit code and its output."""
+    needs.allow_lists()
+    appswitch = appswitch_command(ORDINARY)
+    script = docker.folder / "example.sh"
+    script.write_text((Path(__file__).parent / "src/first_example.sh").read_text())
+    volumes = shlex.join(f"--volume={folder}:{folder}:ro" for folder in (CHECKOUT, public))
+    run = f"{PLAIN} --rm --tmpfs /run {volumes} --volume={script}:/example --security-opt apparmor=unconfined"
+    return lambda options, command: docker.attempt(f"{run} {options} {BOX} {command.format(appswitch=appswitch)}")
+
+
+def assert_works(code, output):
+    assert code == 0, output
+    assert {"hello", "confined"} <= set(output.splitlines())
+
+
+@pytest.mark.parametrize("options", [f"-u www {USER}", ROOT_WITH_SANDBOX], ids=["user", "root"])
+def test_the_first_example_and_a_sandbox_work(inside, options):
+    assert_works(*inside(options, EXAMPLE))
+
+
+def test_a_devcontainer_has_the_options_that_are_tested():
+    assert shlex.join(DEVCONTAINER["runArgs"]) == f"{USER} --security-opt apparmor=unconfined"
+
+
+def test_the_listed_calls_suffice_with_dockers_own_profile(docker, inside):
+    container = docker.sh(f"{PLAIN} -d {BOX}")
+    profile = json.loads(docker.sh(f"cat /run/containerd/*/moby/{container}/config.json"))["linux"]["seccomp"]
+    profile["syscalls"].append(RULE)
+    (docker.folder / "narrow.json").write_text(json.dumps(profile))
+    assert_works(*inside("-u www --security-opt seccomp=narrow.json", EXAMPLE))
+
+
+def test_with_capabilities_alone_only_the_sandbox_is_refused(inside):
+    code, output = inside(ROOT, EXAMPLE)
+    assert (code, "hello" in output) == (125, True), output
+    assert re.search("allow pivot_root .*seccomp=unconfined", output)
+    assert "--sandbox does not work, because this system refuses pivot_root" in inside(ROOT, DOCTOR)[1]
+
+
+@pytest.mark.parametrize(("user", "call", "options"), [("www", "unshare", USER), ("root", "pidfd_getfd", ROOT)])
+def test_in_a_default_container_errors_name_the_call_and_the_options(inside, user, call, options):
+    for command in (EXAMPLE, DOCTOR):
+        code, output = inside(f"-u {user}", command)
+        assert code != 0
+        assert f"this system refuses {call}" in output
+        assert f"`{options}`" in output

@@ -869,10 +869,7 @@ def test_root_without_the_capability(child: Inside, folder: str) -> None:
         child.call(_drop)
     number, sentence = child.call(_refusal, plan_for(Case(False, ""), folder, [V4]))
     assert number == errno.EPERM
-    assert sentence == (
-        "cannot create a network namespace: root lacks CAP_SYS_ADMIN here (a container?); "
-        "give the container that capability or run as an ordinary user"
-    )
+    assert "because this system refuses unshare(2): give root CAP_SYS_ADMIN" in sentence
 
 
 def test_missing_tun_and_veth_are_reported_in_one_error(child: Inside, folder: str) -> None:

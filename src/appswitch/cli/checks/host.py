@@ -23,7 +23,7 @@ from appswitch.launch import namespace_setup, outer_listener, privileged_program
 from appswitch.linux import features, libc
 from appswitch.linux.bpf.epoll_reader import loading
 from appswitch.linux.host import probe
-from appswitch.linux.isolation import control_groups, program_cgroup
+from appswitch.linux.isolation import control_groups, namespace_calls, program_cgroup
 from appswitch.linux.process import access
 from appswitch.model.identity import Refusal
 from appswitch.router import membership
@@ -46,11 +46,26 @@ def kernel(facts: HostFacts) -> Iterator[Finding]:
         else:
             fix = feature.fix or f"use a kernel that has it: {feature.since}"
             yield Finding(NOTE, f"no {name}: {consequence}", fix)
-    if not missing:
+    refusals = list(_refused_calls())
+    yield from refusals
+    if not missing and not refusals:
         yield Finding(OK, f"Linux {os.uname().release} has every feature that AppSwitch uses")
     if os.statvfs("/proc/sys").f_flag & os.ST_RDONLY:
         text = "/proc/sys is read-only, so programs get the kernel's default network settings instead of the host's"
         yield Finding(NOTE, text, "mount it writable; for Docker, add --security-opt systempaths=unconfined")
+
+
+def _refused_calls() -> Iterator[Finding]:
+    """Yield notes. If a call keeps every program from starting, the test program of `end_to_end` has the problem."""
+    refused = probe.refused_namespace_calls()
+    for needed, consequence in (
+        (namespace_calls.FOR_PROGRAMS, "programs may not start or work"),
+        (namespace_calls.FOR_HOSTNAME, "--hostname does not work"),
+        (namespace_calls.FOR_SANDBOX, "--sandbox does not work"),
+    ):
+        if calls := [name for name in needed if name in refused]:
+            text = f"{consequence}, because this system refuses {', '.join(calls)}"
+            yield Finding(NOTE, text, namespace_calls.advice(calls))
 
 
 def epolls(facts: HostFacts) -> Iterator[Finding]:

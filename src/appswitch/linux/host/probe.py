@@ -8,13 +8,15 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from typing import Any
 
 from appswitch.linux import features
 from appswitch.linux.bpf import tcx
 from appswitch.linux.bpf.classic import ALLOW, FilterAssembler
 from appswitch.linux.features import FEATURES, left_out
 from appswitch.linux.host import privileges
-from appswitch.linux.isolation import landlock, namespace
+from appswitch.linux.isolation import landlock, namespace, namespace_calls
 from appswitch.linux.network import device
 from appswitch.linux.process import access, pidfd, user
 from appswitch.linux.sockets.sockopt import SO_PASSRIGHTS
@@ -31,12 +33,18 @@ def missing() -> dict[str, str]:
 
     The probes run in a child process, because some change it irreversibly. Raises OSError if it cannot be forked.
     """
+    report = _in_child(_probe_all)
+    return {features.ACCESS: features.PROBE_KILLED} if report is None else dict(report)
+
+
+def _in_child(probe: Callable[[], object]) -> Any:
+    """Return what `probe` returns in a child process, or None if that is killed. The result travels as JSON."""
     read_fd, write_fd = os.pipe()
     pid = os.fork()
     if pid == 0:
         try:
             os.close(read_fd)
-            os.write(write_fd, json.dumps(_probe_all()).encode())
+            os.write(write_fd, json.dumps(probe()).encode())
         finally:
             os._exit(0)
     os.close(write_fd)
@@ -44,7 +52,25 @@ def missing() -> dict[str, str]:
         report = pipe.read()
     with suppress(ChildProcessError):  # if the caller ignores SIGCHLD, it is already reaped
         os.waitpid(pid, 0)
-    return dict(json.loads(report)) if report else {features.ACCESS: features.PROBE_KILLED}
+    return json.loads(report) if report else None
+
+
+def refused_namespace_calls() -> list[str]:
+    """Return the calls of `namespace_calls` that this system refuses. It is empty if no namespace can be created.
+
+    Each call is tried in a child process of its own, because a seccomp profile may kill the caller.
+    """
+    return [name for name in namespace_calls.ALL if not _in_child(partial(_probe_namespace_call, name))]
+
+
+def _probe_namespace_call(name: str) -> bool:
+    try:
+        namespace.enter(user=os.geteuid() != 0)
+        if name in namespace_calls.FOR_HOSTNAME:
+            return _works(lambda: namespace.set_hostname("probe"))
+    except namespace.NamespaceError:
+        return _UNKNOWN
+    return namespace_calls.is_allowed(name)
 
 
 def _probe_all() -> dict[str, str]:

@@ -63,7 +63,8 @@ def enter(*, user: bool) -> None:
     except OSError as error:
         names = [name for name, _, _ in _USERNS_SYSCTLS] + [*_LIMIT_SYSCTLS, APPARMOR_RESTRICTION]
         sysctls = {name: sysctl(name) for name in names}
-        raise NamespaceError(error.errno or 0, explain(error.errno or 0, user, sysctls)) from None
+        message = explain(error.errno or 0, user, sysctls, libc.failed_call(error))
+        raise NamespaceError(error.errno or 0, message) from None
 
 
 def keep_bind_capability() -> None:
@@ -91,7 +92,8 @@ def cookie(sock: int) -> int:
 def set_hostname(hostname: str) -> None:
     """Give this process a hostname of its own (uts_namespaces(7)). Call this after `enter`."""
     libc.call("unshare", _CLONE_NEWUTS)
-    socket.sethostname(hostname)
+    encoded = os.fsencode(hostname)
+    libc.call("sethostname", encoded, len(encoded))
 
 
 def _make_mounts_slave() -> None:
@@ -138,13 +140,15 @@ def unmount(directory: str) -> None:
     libc.call("umount2", os.fsencode(directory), _MNT_DETACH)
 
 
-def explain(error_number: int, user: bool, sysctls: dict[str, str]) -> str:
-    """Return the error message for a namespace that failed with this errno, given the relevant sysctls."""
+def explain(error_number: int, user: bool, sysctls: dict[str, str], call: str = "unshare") -> str:
+    """Return the error message for a namespace that failed with this errno in `call`, given the relevant sysctls."""
+    is_refused = error_number in (errno.EPERM, errno.EACCES, errno.ENOSYS)
+    refused = f"{call}(2)" if call else "it"
     if not user:
-        if error_number == errno.EPERM:
+        if is_refused:
             return (
-                "cannot create a network namespace: root lacks CAP_SYS_ADMIN here (a container?); give the "
-                "container that capability or run as an ordinary user"
+                f"cannot create a network namespace, because this system refuses {refused}: give root CAP_SYS_ADMIN, "
+                "and allow the call in the container, unit or security profile around appswitch"
             )
         return f"cannot create a network namespace: {os.strerror(error_number)}{_limit_advice(error_number, sysctls)}"
     if error_number in (errno.EPERM, errno.EACCES, errno.ENOSPC, errno.EUSERS):
@@ -163,10 +167,10 @@ def explain(error_number: int, user: bool, sysctls: dict[str, str]) -> str:
             f"cannot create a user namespace, because {APPARMOR_RESTRICTION} is 1 on this system: run "
             f"`{apparmor.install_command()}` to allow it for the `appswitch` command alone, or run appswitch as root"
         )
-    if error_number in (errno.EPERM, errno.EACCES):
+    if is_refused:
         return (
-            "cannot create a user namespace: this system refuses it (a chroot, a container's seccomp profile or a "
-            "security module); allow unshare(CLONE_NEWUSER) there, or run appswitch as root"
+            f"cannot create a user namespace, because this system refuses {refused}: allow that in the container, "
+            "systemd unit or security profile around appswitch, leave any chroot, or run appswitch as root"
         )
     return f"cannot create a user namespace: {os.strerror(error_number)}{_limit_advice(error_number, sysctls)}"
 

@@ -153,7 +153,10 @@ def open_descriptors() -> list[int]:
 
 
 def _cannot_build(error: OSError) -> SandboxError:
-    return SandboxError(
-        f"the sandbox cannot be built ({error.strerror or error}): it needs to mount file systems in a user namespace, "
-        "so allow that in the container or security profile around it"
+    from appswitch.linux.isolation import namespace_calls  # imported late, so that a successful start does not wait
+
+    advice = namespace_calls.advice_for(error) or (
+        "it needs to mount file systems in a user namespace, so allow that in the container or security profile "
+        "around it"
     )
+    return SandboxError(f"the sandbox cannot be built ({error.strerror or error}): {advice}")
