@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux.isolation import landlock
+from appswitch.linux.host import probe
+from appswitch.linux.isolation import landlock, namespace_calls
 
 from . import builds
 
@@ -189,6 +190,13 @@ def allow_lists() -> None:
     """Skip the test if the kernel cannot enforce an allow list."""
     if landlock.abi() < landlock.NETWORK_ABI:
         pytest.skip("allow lists need Landlock for TCP (Linux 6.7)")
+
+
+def sandboxes() -> None:
+    """Skip the test if a sandbox cannot be built, as under Docker's seccomp profile."""
+    allow_lists()
+    if refused := probe.refused_namespace_calls():
+        pytest.skip(f"a sandbox cannot be built: {namespace_calls.advice(refused)}")
 
 
 def writable_sysctls() -> None:

@@ -1,5 +1,6 @@
 """`appswitch run --user`: root starts a program as another user, whose it then is in every respect."""
 
+import os
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -7,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.linux.network import addresses
+from appswitch.linux.process.capabilities import NET_BIND_SERVICE
 from support import modes
 from support.modes import MYSELF, ORDINARY, Person
 from support.program import wait_until
@@ -38,7 +40,8 @@ def test_the_program_belongs_to_the_given_user(switch: Switch, python: str) -> N
     said = switch.check(["sh", "-c", look], options=["--user", WHO], status=0).stdout.split()
     assert said[:3] == [str(ORDINARY.uid), str(ORDINARY.gid), "/"]
     assert said[3:9:2] == ["CapPrm:", "CapEff:", "CapAmb:"]
-    assert not any(int(digits, 16) for digits in said[4:10:2])
+    kept = 1 << NET_BIND_SERVICE if os.statvfs("/proc/sys").f_flag & os.ST_RDONLY else 0  # see differences.md
+    assert {int(digits, 16) for digits in said[4:10:2]} == {kept}
     assert said[9] != Path("/proc/self/ns/user").readlink().as_posix(), "as an ordinary user's programs are"
     server = switch.run([python, "-c", SERVER], name="web", options=["--user", WHO])
     server.wait_output("ready")

@@ -34,7 +34,7 @@ def test_drained_instances_get_nothing_new_and_keep_what_is_open(shared: Switch,
     wait_until(lambda: from_outside(port) == "ConnectionRefusedError", shared.describe)
     assert client("get(s) + talk(u, b'?')") == "aa"
     assert "drained" in shared.control("resolve", "shop:80").stdout
-    assert one("labels('localhost', 1)") == "a"
+    assert one("labels('127.0.0.1', 1)") == "a"
     shared.cli("undrain", "shop", user=owner)
     wait_until(lambda: from_outside(port) == "a", shared.describe)
     shared.cli("drain", "--program", str(row["program"]), user=owner)

@@ -4,7 +4,7 @@ import pytest
 
 from appswitch.linux.host import probe
 from appswitch.linux.isolation import namespace, namespace_calls
-from support import filtered
+from support import filtered, needs
 from system.linux.children import in_child
 
 #: Without these, there is no namespace in which to try the others.
@@ -18,6 +18,7 @@ def test_exactly_the_refused_calls_are_found(action, as_user):
         filtered.install(action, calls)
         return probe.refused_namespace_calls()
 
+    needs.sandboxes()
     others = [name for name in namespace_calls.ALL if name not in FIRST_CALLS]
     for calls in (others[::2], others[1::2]):
         assert in_child(refused, calls, drop=as_user) == calls

@@ -3,6 +3,7 @@
 import ctypes
 import os
 import struct
+import subprocess
 
 import pytest
 
@@ -22,6 +23,12 @@ def at_a_time(pid: int) -> int:
     return int(struct.unpack_from("=Q", attributes, 24)[0])
 
 
+def may_raise_priority() -> bool:
+    """Return whether nice(1) can do it. Root cannot in a container without CAP_SYS_NICE."""
+    step = -10 - os.getpriority(os.PRIO_PROCESS, 0)
+    return subprocess.run(["nice", f"-n{step}", "nice"], capture_output=True).stdout == b"-10\n"
+
+
 def test_root_has_a_larger_share_and_others_are_not_refused() -> None:
     read, write = os.pipe()
     before = os.getpriority(os.PRIO_PROCESS, 0)
@@ -38,7 +45,7 @@ def test_root_has_a_larger_share_and_others_are_not_refused() -> None:
         own, now = file.read().split()
     assert os.waitpid(child, 0)[1] == 0
     assert own == "True"
-    assert int(now) < before if os.geteuid() == 0 else int(now) == before
+    assert int(now) < before if may_raise_priority() else int(now) == before
 
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
@@ -46,6 +53,6 @@ def test_workers_have_a_raised_priority(switch: Switch) -> None:
     """Beside programs that never sleep, who waits for a worker would wait for their turns, too."""
     [worker] = [row["pid"] for row in switch.cli("status", "-o", "json")["processes"] if row["role"] == "worker-0"]
     assert os.getsid(worker) == worker
-    assert os.getpriority(os.PRIO_PROCESS, worker) == (-10 if os.geteuid() == 0 else 0)
+    assert os.getpriority(os.PRIO_PROCESS, worker) == (-10 if may_raise_priority() else 0)
     assert at_a_time(worker) in (0, 10_000_000)
     assert at_a_time(worker) > at_a_time(os.getpid()) or not at_a_time(os.getpid())

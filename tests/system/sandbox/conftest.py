@@ -11,7 +11,7 @@ from system.sandbox.laptop import WAYS, Laptop
 
 @pytest.fixture(scope="module")
 def own_switch(appswitch_command):
-    needs.allow_lists()
+    needs.sandboxes()
     with contextlib.closing(Switch(modes.MODES[1], appswitch_command)) as switch:
         switch.up()
         yield switch

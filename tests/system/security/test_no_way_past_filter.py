@@ -4,7 +4,7 @@ import errno
 import itertools
 import re
 import socket
-from pathlib import Path
+import subprocess
 
 import pytest
 
@@ -13,6 +13,7 @@ from appswitch.launch import filter
 from appswitch.launch.filter_32_bits import TABLE
 from appswitch.linux.arch import AUDIT_ARCH, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, ERRNO, NOTIFY
+from support.needs import need
 from system.security.filters import run
 
 FOREIGN_ARCHES = (0x40000003, 0x40000028, 0xC000003E ^ 0xC00000B7 ^ AUDIT_ARCH, 0)
@@ -26,7 +27,7 @@ def test_a_foreign_call_table_is_unavailable() -> None:
 
 @pytest.mark.x86_64
 def test_a_32_bit_program_has_none_of_the_calls_that_are_trapped_or_guarded() -> None:
-    header = Path("/usr/include/x86_64-linux-gnu/asm/unistd_32.h").read_text()
+    header = subprocess.check_output([need("gcc"), "-E", "-dM", "-"], input="#include <asm/unistd_32.h>", text=True)
     numbers = {name: int(number) for name, number in re.findall(r"__NR_(\w+) (\d+)", header)}
     refused = {*filter.TRAPPED, "getsockopt", "setsockopt", "sendto", "sendmsg", "sendmmsg", "setns", "socketcall"}
     for name, number in numbers.items():

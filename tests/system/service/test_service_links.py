@@ -8,6 +8,7 @@ import pytest
 
 from support import modes
 from support.client_hello import client_hello
+from support.needs import need
 from support.switch import Switch
 from system.service.acting import Actor, source
 from system.service.exposing import port
@@ -45,7 +46,7 @@ def site(
 
 def curl(caller: Actor, url: str) -> str:
     """Return who answers, or else curl's exit code. Its command line does not have the URL."""
-    run = f"subprocess.run(['curl', '-sK-'], input='url={url}', capture_output=True, text=True)"
+    run = f"subprocess.run([{need('curl')!r}, '-sK-'], input='url={url}', capture_output=True, text=True)"
     return str(caller(f"(lambda done: done.returncode or done.stdout.split()[0])({run})"))
 
 

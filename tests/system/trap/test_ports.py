@@ -2,7 +2,7 @@
 
 import pytest
 
-from support import modes
+from support import modes, needs
 from support.switch import Switch
 
 from .conftest import VIP
@@ -50,4 +50,5 @@ print(sorted(sock.getsockname()[1] for sock in socks) == list(range(50000, 50010
 @pytest.mark.skipif(modes.MYSELF.uid != 0, reason="only root's programs can set it")
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 def test_a_range_that_the_program_sets_holds(switch: Switch, python: str) -> None:
+    needs.writable_sysctls()
     assert switch.check(["sh", "-c", NARROW, python]).stdout == "True\n"
