@@ -15,6 +15,9 @@ enum { CALL_PIDFD_OPEN = 434, LANDLOCK_WITH_SIGNALS = 6, LANDLOCK_SCOPE_SIGNAL =
 
 _Noreturn static void cannot_build(void)
 {
+    if (errno == ENOSPC)
+        fail(FAILED, "the sandbox cannot be built, because a limit on namespaces is reached: raise "
+                     "user.max_ipc_namespaces as root, or stop some programs");
     fail(FAILED, "the sandbox cannot be built (%s): set APPSWITCH_WITHOUT=launcher", strerror(errno));
 }
 

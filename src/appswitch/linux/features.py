@@ -86,7 +86,7 @@ FEATURES = {
     UDP_OFFLOAD: Feature(
         "Linux 6.6, for root",
         "a datagram from one program to another takes some 40 µs more, through the relay",
-        fix="run the switch and its programs as root, on Linux 6.6 or later",
+        fix="run the switch and its programs as root with CAP_BPF and CAP_NET_ADMIN, on Linux 6.6 or later",
     ),
 }
 #: Features that can be disabled, but are reported separately or not at all.

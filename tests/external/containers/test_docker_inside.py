@@ -54,6 +54,13 @@ def test_the_listed_calls_suffice_with_dockers_own_profile(docker, inside):
     assert_works(*inside("-u www --security-opt seccomp=narrow.json", EXAMPLE))
 
 
+def test_the_advice_suffices_for_root_without_any_capability(inside):
+    command = "{appswitch} run -- true"
+    [options] = re.findall("start this container with `(.*?)`", inside("--cap-drop ALL", command)[1])
+    code, output = inside(f"--cap-drop ALL {options}", command)
+    assert code == 0, output
+
+
 def test_with_capabilities_alone_only_the_sandbox_is_refused(inside):
     code, output = inside(ROOT, EXAMPLE)
     assert (code, "hello" in output) == (125, True), output

@@ -16,14 +16,19 @@ APPARMOR = "--security-opt apparmor=unconfined"
         (Privileges(True, DOCKER, container=True), CAPS),
         (Privileges(True, DOCKER), CAPS),
         (Privileges(True, DOCKER, container=True, apparmor_profile="docker-default (enforce)"), f"{CAPS} {APPARMOR}"),
-        (Privileges(True, 0, container=True), f"{CAPS} --cap-add NET_RAW"),
-        (Privileges(True, 0, container=True, has_tun=True), CAPS),
+        (Privileges(True, 0, container=True), f"{CAPS} --cap-add NET_RAW --cap-add NET_BIND_SERVICE"),
+        (Privileges(True, 0, container=True, has_tun=True), f"{CAPS} --cap-add NET_BIND_SERVICE"),
         (Privileges(False, 0, container=True, seccomp=True), "--security-opt seccomp=unconfined"),
         (Privileges(False, 0, container=True, userns_restricted=True), f"--user 0 {CAPS} {APPARMOR}"),
     ],
 )
 def test_the_advice_names_all_missing_options(have: Privileges, options: str) -> None:
     assert f"`{options}`" in remedy(have)
+
+
+def test_under_a_seccomp_profile_root_is_not_told_to_become_a_user() -> None:
+    assert "ordinary user" in remedy(Privileges(True, DOCKER))
+    assert "ordinary user" not in remedy(Privileges(True, DOCKER, seccomp=True))
 
 
 @pytest.mark.parametrize("have", [Privileges(True, -1, container=True), Privileges(False, 0, seccomp=True)])

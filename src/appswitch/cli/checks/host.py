@@ -23,7 +23,7 @@ from appswitch.launch import namespace_setup, outer_listener, privileged_program
 from appswitch.linux import features, libc
 from appswitch.linux.bpf.epoll_reader import loading
 from appswitch.linux.host import probe
-from appswitch.linux.isolation import control_groups, namespace_calls, program_cgroup
+from appswitch.linux.isolation import control_groups, namespace, namespace_calls, program_cgroup
 from appswitch.linux.process import access
 from appswitch.model.identity import Refusal
 from appswitch.router import membership
@@ -66,6 +66,9 @@ def _refused_calls() -> Iterator[Finding]:
         if calls := [name for name in needed if name in refused]:
             text = f"{consequence}, because this system refuses {', '.join(calls)}"
             yield Finding(NOTE, text, namespace_calls.advice(calls))
+    for option, limit in (("--hostname", "user.max_uts_namespaces"), ("--sandbox", "user.max_ipc_namespaces")):
+        if namespace.sysctl(limit) == "0":
+            yield Finding(NOTE, f"{option} does not work, because {limit} is 0", f"`sudo sysctl -w {limit}=10000`")
 
 
 def epolls(facts: HostFacts) -> Iterator[Finding]:
@@ -94,6 +97,9 @@ def permissions(facts: HostFacts) -> Iterator[Finding]:
         yield Finding(PROBLEM, f"{folder} belongs to another user", "choose another directory with --run-dir")
     else:
         yield Finding(OK, f"you may use {folder}")
+    state = Path(paths.user_state(os.environ))
+    if not os.access(next(filter(os.path.exists, (state, *state.parents))), os.W_OK):
+        yield Finding(NOTE, f"applications cannot keep their logs in {state}", "set XDG_STATE_HOME to another folder")
     if denial := which_switch.access_denial(facts.uid):
         yield from_message(NOTE, denial)
     if warning := logout_warning(facts.run_dir.path):

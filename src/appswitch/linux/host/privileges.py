@@ -9,7 +9,7 @@ from appswitch.linux.isolation import namespace
 from appswitch.linux.process.procfs import read_text
 
 #: The capabilities that root needs, with their numbers. NET_RAW is for the veth pair that replaces a TUN device.
-_CAPABILITIES = {"SYS_ADMIN": 21, "NET_ADMIN": 12, "SYS_PTRACE": 19, "NET_RAW": 13}
+_CAPABILITIES = {"SYS_ADMIN": 21, "NET_ADMIN": 12, "SYS_PTRACE": 19, "NET_RAW": 13, "NET_BIND_SERVICE": 10}
 _CONTAINER_MARKERS = ("/.dockerenv", "/run/.containerenv")
 #: The engines' default AppArmor profiles, which deny mount(2).
 _ENGINE_PROFILES = ("docker-default", "containers-default", "cri-containerd")
@@ -55,7 +55,9 @@ def remedy(privileges: Privileges) -> str:
         options = [*(f"--cap-add {name}" for name in missing), *apparmor]
         if missing and not privileges.container:
             names = ", ".join(f"CAP_{name}" for name in missing)
-            return f"give root {names} (in Docker, `{' '.join(options)}`), or run appswitch as an ordinary user"
+            # A container's seccomp profile would refuse the user's namespace too.
+            alternative = "" if privileges.seccomp else ", or run appswitch as an ordinary user"
+            return f"give root {names} (in Docker, `{' '.join(options)}`){alternative}"
     elif privileges.container and privileges.userns_restricted:  # a container cannot load our AppArmor profile
         options = [_AS_ROOT, "--security-opt apparmor=unconfined"]
     elif privileges.container:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from appswitch.linux import features
+from appswitch.linux import features, libc
 from appswitch.linux.bpf import tcx
 from appswitch.linux.bpf.classic import ALLOW, FilterAssembler
 from appswitch.linux.features import FEATURES, left_out
@@ -67,9 +67,9 @@ def _probe_namespace_call(name: str) -> bool:
     try:
         namespace.enter(user=os.geteuid() != 0)
         if name in namespace_calls.FOR_HOSTNAME:
-            return _works(lambda: namespace.set_hostname("probe"))
-    except namespace.NamespaceError:
-        return _UNKNOWN
+            namespace.set_hostname("probe")  # only in a UTS namespace of its own does it have the capability
+    except OSError as error:
+        return libc.failed_call(error) != name
     return namespace_calls.is_allowed(name)
 
 

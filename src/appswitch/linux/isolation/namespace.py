@@ -170,7 +170,8 @@ def explain(error_number: int, user: bool, sysctls: dict[str, str], call: str = 
     if is_refused:
         return (
             f"cannot create a user namespace, because this system refuses {refused}: allow that in the container, "
-            "systemd unit or security profile around appswitch, leave any chroot, or run appswitch as root"
+            "systemd unit or security profile around appswitch (in Docker, `--security-opt seccomp=unconfined`), and "
+            "leave any chroot"
         )
     return f"cannot create a user namespace: {os.strerror(error_number)}{_limit_advice(error_number, sysctls)}"
 

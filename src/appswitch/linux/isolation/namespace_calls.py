@@ -40,6 +40,8 @@ def advice(calls: Sequence[str]) -> str:
 
 
 def advice_for(error: OSError) -> str:
-    """Return the remedy if the error is the refusal of one of these calls, or else ""."""
+    """Return the remedy if the error is a limit or the refusal of one of these calls, or else ""."""
     name = libc.failed_call(error)
+    if (name, error.errno) == ("unshare", errno.ENOSPC):
+        return "a limit on namespaces is reached, so raise it as root (see `sysctl user`), or stop some programs"
     return advice([name]) if name in ALL and error.errno in _REFUSALS else ""
