@@ -36,7 +36,7 @@ core = Extension(
     build_core.core.MODULE,
     [os.path.relpath(path) for path in build_core.SOURCES],
     depends=[os.path.relpath(path) for path in build_core.core.SOURCES.rglob("*.h")],
-    extra_compile_args=build_core.FLAGS,
+    extra_compile_args=[*build_core.FLAGS, "-Wno-error"],  # a new warning must not cost a user the core
     py_limited_api=True,
     optional=True,
 )

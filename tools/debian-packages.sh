@@ -35,6 +35,7 @@ wireguard-go    wireguard-go
 gcc             gcc
 libc6-dev       -
 python3-dev     -
+musl-tools      musl-gcc
 strace          strace
 gdb             gdb
 ruby            ruby

@@ -95,9 +95,9 @@ static bool exchange(int sock, const int *fds, size_t count, int seconds)
     struct msghdr message = {.msg_iov = &(struct iovec){buffer.data, buffer.size}, .msg_iovlen = 1};
     if (count) {
         message.msg_control = rights;
-        message.msg_controllen = CMSG_SPACE(count * sizeof *fds);
+        message.msg_controllen = (socklen_t)CMSG_SPACE(count * sizeof *fds);
         struct cmsghdr *header = CMSG_FIRSTHDR(&message);
-        header->cmsg_len = CMSG_LEN(count * sizeof *fds);
+        header->cmsg_len = (socklen_t)CMSG_LEN(count * sizeof *fds);
         header->cmsg_level = SOL_SOCKET;
         header->cmsg_type = SCM_RIGHTS;
         memcpy(CMSG_DATA(header), fds, count * sizeof *fds);

@@ -55,6 +55,7 @@ PACKAGES = {
     "ss": "iproute2",
     "gcc": "gcc",
     "cc": "gcc",
+    "musl-gcc": "musl-tools",
     "strace": "strace",
     "gdb": "gdb",
     "ruby": "ruby",

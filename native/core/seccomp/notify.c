@@ -2,22 +2,29 @@
 #include "seccomp.h"
 
 #include <sys/ioctl.h>
+#include <sys/syscall.h>
+
+/* Call ioctl(2) on the listener. The C libraries' functions disagree about the type of the request. */
+static int control(const struct call *call, unsigned long request, const void *argument)
+{
+    return (int)syscall(SYS_ioctl, call->listener, request, argument);
+}
 
 bool call_receive(struct call *call)
 {
     memset(&call->raw, 0, sizeof call->raw);
-    return ioctl(call->listener, SECCOMP_IOCTL_NOTIF_RECV, &call->raw) == 0;
+    return control(call, SECCOMP_IOCTL_NOTIF_RECV, &call->raw) == 0;
 }
 
 bool call_is_pending(const struct call *call)
 {
-    return ioctl(call->listener, SECCOMP_IOCTL_NOTIF_ID_VALID, &call->raw.id) == 0;
+    return control(call, SECCOMP_IOCTL_NOTIF_ID_VALID, &call->raw.id) == 0;
 }
 
 static bool respond(const struct call *call, int value, int error, uint32_t flags)
 {
     struct seccomp_notif_resp response = {.id = call->raw.id, .val = value, .error = -error, .flags = flags};
-    return ioctl(call->listener, SECCOMP_IOCTL_NOTIF_SEND, &response) == 0;
+    return control(call, SECCOMP_IOCTL_NOTIF_SEND, &response) == 0;
 }
 
 bool call_send(const struct call *call, int value, int error) { return respond(call, value, error, 0); }
@@ -32,7 +39,7 @@ static int add_descriptor(const struct call *call, uint32_t flags, int ours, int
         .newfd = (uint32_t)number,
         .newfd_flags = cloexec ? O_CLOEXEC : 0,
     };
-    return ioctl(call->listener, SECCOMP_IOCTL_NOTIF_ADDFD, &addition);
+    return control(call, SECCOMP_IOCTL_NOTIF_ADDFD, &addition);
 }
 
 /* Install our descriptor at the caller's number. The call still needs an answer. */

@@ -1,6 +1,10 @@
 /* Queries sockets, and converts addresses between the kernel's form and the service table's. */
 #include "worker.h"
 
+#ifndef SO_NETNS_COOKIE
+#define SO_NETNS_COOKIE 71
+#endif
+
 static const uint8_t MAPPED[12] = {[10] = 0xff, [11] = 0xff};
 
 /* Read a 64-bit option. Raises ENOTSOCK if `fd` is not a socket. */

@@ -6,7 +6,7 @@ import os
 import struct
 from contextlib import suppress
 
-from appswitch.linux.arch import MACHINE
+from appswitch.linux.arch import MACHINE, NR
 from appswitch.linux.libc import syscall
 
 #: About ten times the normal CPU share: enough for a process that many others wait for, without starving them.
@@ -27,11 +27,16 @@ def raise_priority() -> None:
         os.setpriority(os.PRIO_PROCESS, 0, _NICE)
     with suppress(OSError), open("/proc/self/autogroup", "w") as file:
         file.write(str(_NICE))
-    if MACHINE in _SCHED_SETATTR and os.sched_getscheduler(0) == os.SCHED_OTHER:
+    if MACHINE in _SCHED_SETATTR and _has_normal_policy():
         nice = os.getpriority(os.PRIO_PROCESS, 0)
         attributes = _SCHED_ATTR.pack(_SCHED_ATTR.size, os.SCHED_OTHER, 0, nice, 0, _TIME_SLICE_NS, 0, 0)
         with suppress(OSError):
             syscall(_SCHED_SETATTR[MACHINE], 0, attributes, 0)
+
+
+def _has_normal_policy() -> bool:
+    """Ask the kernel for the scheduling policy, because musl's sched_getscheduler() always fails."""
+    return syscall(NR.sched_getscheduler, 0) == os.SCHED_OTHER
 
 
 def reset_priority() -> None:

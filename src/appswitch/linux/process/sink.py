@@ -73,6 +73,8 @@ def _writer(fd: int) -> tuple[Write, Callable[[], None]]:
 def _write_to_pipe(fd: int, data: bytes) -> int:
     try:
         return os.pwritev(fd, [data], -1, _RWF_NOWAIT)
+    except NotImplementedError:  # this Python's C library lacks pwritev2(), as musl does before 1.2.5
+        pass
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:  # an older kernel, or a named pipe; a read end gives EBADF
             raise

@@ -17,6 +17,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.dns import resolv_conf
 from appswitch.linux import libc
+from appswitch.linux.arch import NR
 
 _SOCKET = "adopt.sock"
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2
@@ -79,7 +80,8 @@ class StandbyDirectory:
         aside = f"{self.run_dir}/aside"
         for name in os.listdir(switch.stats):
             os.link(f"{switch.stats}/{name}", f"{aside}/{name}")
-        libc.call("renameat2", _AT_FDCWD, os.fsencode(aside), _AT_FDCWD, os.fsencode(switch.stats), _RENAME_EXCHANGE)
+        old, new = os.fsencode(aside), os.fsencode(switch.stats)
+        libc.syscall(NR.renameat2, _AT_FDCWD, old, _AT_FDCWD, new, _RENAME_EXCHANGE)  # musl has no such function
 
     def remove(self) -> None:
         """Delete the directory, unless another one has replaced it at the same path."""
