@@ -80,5 +80,5 @@ bool connect_to_switch(struct connection *control, char **arguments)
     if (own == ABSENT)
         return connect_to(control, ROOT_RUN_DIR) == CONNECTED;
     return own == CONNECTED &&
-           access(ROOT_RUN_DIR "/control.sock", F_OK); /* if both run, Python warns that one hides the other */
+           access(ROOT_RUN_DIR "/control.sock", W_OK); /* if both are usable, Python warns that one hides the other */
 }

@@ -8,12 +8,13 @@ import time
 from dataclasses import replace
 
 from appswitch import assembly
+from appswitch.cli import which_switch
 from appswitch.cli.logout import logout_warning
 from appswitch.cli.main import disable_features, print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.settings import already_up, saved, startup
 from appswitch.cli.settings.sources import CONFIG, OPTION_GROUPS, Config, collect
-from appswitch.control import client
+from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.launch import confine
@@ -87,6 +88,8 @@ def _up(values: Values, run_dir: RunDir, config: Config, uid: int) -> int:
         message += f" {remark}"
     if warning := logout_warning(run_dir.path):
         message += f" {warning}."
+    if run_dir == paths.user_run_dir(os.environ, uid) and (denial := which_switch.access_denial(uid)):
+        message += f" Note that {denial}."
     try:
         return _serve(settings, lock, merged.config, values.flag("--foreground"), message, unserved_count)
     except SwitchError:

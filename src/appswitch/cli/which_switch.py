@@ -18,6 +18,8 @@ def choose(command: str, values: Values) -> str:
     choice, uid = values.one(SWITCH.name), os.geteuid()
     if choice is None:
         is_explicit = values.flag(RUN_DIR.name) or os.environ.get(paths.RUN_DIR_VARIABLE)
+        if command == "run" and access_denial(uid):  # the user has no choice, and was told when the switch started
+            return ""
         return shadowing_notice(uid) if command in _COMMANDS_WITH_NOTICE and not is_explicit else ""
     if values.flag(RUN_DIR.name):
         raise UsageError("--switch and --run-dir are mutually exclusive: both choose the switch")

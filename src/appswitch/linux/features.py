@@ -21,8 +21,9 @@ CORE, LAUNCHER = "core", "launcher"
 class Feature:
     """A kernel feature. `since` says what provides it, and `without` what happens in its absence.
 
-    `needed` means that nothing works without it. `guard` means that it serves to contain hostile programs. `fix` is
-    the remedy, if that is not a newer kernel. This is no named tuple, because `typing` is slow to import.
+    `needed` means that nothing works without it. `guard` means that a hostile program can bypass the switch without
+    it, which `up` tells at once. `fix` is the remedy, if that is not a newer kernel. This is no named tuple, because
+    `typing` is slow to import.
     """
 
     def __init__(self, since: str, without: str, *, needed: bool = False, guard: bool = False, fix: str = "") -> None:
@@ -74,7 +75,6 @@ FEATURES = {
     PASS_RIGHTS: Feature(
         "Linux 6.16",
         "programs may pass descriptors to each other over their connections, unless these are --transport tcp",
-        guard=True,
     ),
     SYNC_WAKE_UP: Feature("Linux 6.6", "each trapped call takes some 50 µs more"),
     PIDFD_THREAD: Feature("Linux 6.9", "a program whose first thread has exited can no longer connect"),

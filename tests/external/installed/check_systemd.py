@@ -209,9 +209,17 @@ def test_the_switch_of_a_first_run_outlives_that_service_and_the_unit_takes_it_o
     system("systemctl stop appswitch; test ! -e /run/appswitch")
 
 
+def test_a_program_of_a_login_keeps_its_network_and_gets_no_warning(system: System) -> None:
+    system("useradd -m joe")
+    assert session(system, "joe", f"appswitch run true; nohup {WEB} >/dev/null 2>&1 &") == ""
+    system.until("loginctl show-user joe -p State --value", "closing")
+    assert session(system, "joe", f"appswitch run {CURL}") == "200"
+
+
 def test_the_first_run_warns_about_logout_and_its_advice_works(system: System) -> None:
+    """A desktop's terminal runs in a scope of the user's manager, which does not keep the session open."""
     system("useradd -m -u 2000 ann")
-    [line] = session(system, "ann", "appswitch run true").splitlines()
+    [line] = session(system, "ann", "systemd-run --user --scope --quiet appswitch run true").splitlines()
     assert "`loginctl enable-linger`" in line
     system.until("test -e /run/user/2000 || echo removed", "removed")
     system("loginctl enable-linger ann")

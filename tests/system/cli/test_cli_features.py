@@ -69,7 +69,7 @@ def told(switch: Switch) -> dict[str, str]:
 def test_each_optional_feature_has_a_fallback(new_switch: NewSwitch, python: str, name: str) -> None:
     switch = new_switch(env={features.ENVIRONMENT: name})
     said = switch.control("up", *switch.mode.up_options, status=0).stdout
-    assert (name in said) == FEATURES[name].guard, "what holds hostile programs is told at once"
+    assert (name in said) == (name == features.LANDLOCK), "only a way past the switch is told at once"
     works(switch, python)
     assert told(switch)[name] == FEATURES[name].without
 

@@ -20,6 +20,7 @@ user down run --switch system true
 "$0" up --socket-mode 600
 user none status
 user own up
+user quiet run true
 user barred resolve web
 user refused run --switch system true
 chmod 666 /run/appswitch/control.sock
@@ -40,11 +41,11 @@ def test_a_user_is_notified_of_the_other_switch_and_can_move(appswitch_command: 
     said = dict(part.split("\n", 1) for part in os.fsdecode(done.stdout).split("== ")[1:])
     assert "root's switch is not up" in said["down"]
     assert "`loginctl enable-linger`" in said["own"]
-    for step in ("none", "barred", "refused"):
+    for step in ("none", "own", "barred", "refused"):
         assert "you have no access to root's switch in /run/appswitch" in said[step]
     for step in ("barred", "both"):
         assert "your own switch in /run/user/appswitch" in said[step]
     assert "--switch system" in said["both"]
-    assert said["chosen"] == ""
+    assert said["quiet"] == said["chosen"] == ""
     assert " /run/appswitch\n" in said["moved"]
     assert "mutually exclusive" in said["twice"]
