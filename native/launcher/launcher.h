@@ -122,6 +122,9 @@ bool prepare_namespaces(struct launch *launch);
 bool enter_namespaces(struct launch *launch);
 void confine(struct launch *launch);
 
+/* apparmor.c */
+void leave_own_profile(void);
+
 /* sandbox.c */
 bool start_builder(struct launch *launch, char **argv, const char *path);
 void stop_builder(const struct launch *launch);

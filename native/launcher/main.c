@@ -62,6 +62,7 @@ static void run(char **argv)
         withdraw(&launch);
         return;
     }
+    leave_own_profile(); /* not earlier, because Python would need it to create the namespaces */
     if (launch.recipe.warnings.size)
         dprintf(STDERR_FILENO, "%.*s", (int)launch.recipe.warnings.size, launch.recipe.warnings.data);
     if (is_sandbox)

@@ -14,7 +14,7 @@ from appswitch.cli.subcommands import ParentCommand, Subcommand
 from appswitch.control.errors import SwitchError
 from appswitch.linux.isolation import apparmor
 
-_PROFILE_DIR = Path("/etc/apparmor.d")
+_PROFILE_DIR = Path(apparmor.PROFILE_DIR)
 
 
 def _perform(action: str, values: Values, args: list[str]) -> int:
@@ -36,8 +36,8 @@ def _perform(action: str, values: Values, args: list[str]) -> int:
 
 
 def _install(file: Path, text: str, command: str) -> int:
-    if not os.path.isfile(command):
-        raise SwitchError(f"there is no command {command} to attach a profile to: run this through `appswitch` itself")
+    if not apparmor.is_script(command):
+        raise SwitchError(f"there is no script {command} to attach a profile to: run this through `appswitch` itself")
     if not (_PROFILE_DIR / "abi/4.0").exists():
         raise SwitchError("AppArmor 4 is not installed, and older versions need no profile: run `appswitch doctor`")
     # Load it first: a file that the parser rejects would make apparmor.service fail at the next boot.
@@ -90,5 +90,5 @@ COMMAND = ParentCommand(
     (_INSTALL, _REMOVE, _SHOW),
     details="""
 Ubuntu lets a program use user namespaces only if its profile allows them. This profile applies to the `appswitch`
-command that you run it with, and to what that command starts. Other Python programs stay restricted.""",
+command that you run it with. Other Python programs stay restricted, and so do the programs of `appswitch run`.""",
 )

@@ -23,6 +23,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
 from appswitch.launch import confine, execution, privileged_programs
 from appswitch.launch.namespace_setup import NamespacePlan, source4
+from appswitch.linux.isolation import apparmor_label
 from appswitch.model.capabilities import EGRESS_REPORT
 from appswitch.model.options import run_arguments
 from appswitch.model.options.program_spec import ProgramSpec
@@ -239,6 +240,7 @@ def _confine_and_attach(
     trace_fds = _open_trace(values.one("--trace"), switch.uid)
     report_fds = [_start_reporter()] if values.flag(_REPORT.name) else []
     handover = confine_process(plan)
+    apparmor_label.leave_own_profile()
     further = {  # in the order in which the switch expects them
         "trace": trace_fds,
         "report": report_fds,

@@ -8,6 +8,7 @@ from appswitch.cli import draining
 from appswitch.cli.draining import Selection
 from appswitch.cli.options import Command, Option, Values
 from appswitch.cli.output import Row
+from appswitch.linux.process import signalling
 from appswitch.model.apps import app_tags
 from appswitch.model.marks import DEFAULT_GRACE
 from appswitch.model.serving.draining import MAX_DRAIN_TIME, SHOW, STOP, DrainRequest
@@ -25,10 +26,17 @@ def main(values: Values) -> int:
         outcome += _wait_for_exit(selection, [row for row in rows if row["host"] == host], deadline)
     for row in outcome:
         if row["state"] != "ended":
-            advice = "give it time, or kill it" if row["state"] == STOPPING else "it was undrained"
             label = app_tags.row_label(row)
-            selection.add_problem(row["host"], f"{label} (program {row['program']}) has not exited: {advice}")
+            selection.add_problem(row["host"], f"{label} (program {row['program']}) has not exited: {_advice(row)}")
     return selection.report(outcome)
+
+
+def _advice(row: Row) -> str:
+    """Return why a program has not exited, or what to do about it."""
+    if row["state"] != STOPPING:
+        return "it was undrained"
+    reason: str = row["reason"] or ""
+    return reason if signalling.is_denial(reason) else "give it time, or kill it"
 
 
 def _wait_for_exit(selection: Selection, rows: list[Row], deadline: float) -> list[Row]:

@@ -27,7 +27,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.installation import contents, pinning
 from appswitch.linux.host import allocator
-from appswitch.linux.isolation import control_groups
+from appswitch.linux.isolation import apparmor_label, control_groups
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
 from appswitch.switch.fd_store import (
     LAST_EXIT_KEY,
@@ -84,6 +84,7 @@ class Keeper:
 
     def _prepare(self) -> None:
         set_process_name(NAME)
+        apparmor_label.leave_own_profile()
         core.unavailable_reason()  # loads the core, and compares it with its sources before those can change
         pinning.pin(contents.SWITCH_MODULES, contents.SWITCH_DATA)
         allocator.map_large_blocks()

@@ -24,7 +24,7 @@ from appswitch.features.apps import readiness
 from appswitch.features.apps.process_tree import STEP_INTERVAL, ProcessTree
 from appswitch.features.apps.readiness import ObservedProgram
 from appswitch.linux.isolation.program_cgroup import namespace_of
-from appswitch.linux.process import program_processes
+from appswitch.linux.process import program_processes, signalling
 from appswitch.testing.manager_client import ManagerClient
 from appswitch.testing.options import appswitch_command
 
@@ -96,7 +96,7 @@ class NetworkManager:
             try:
                 self._check_peer(sock)
                 reply = {"result": self._handler(message["op"], fds)(**message["arguments"])}
-            except (SwitchError, OSError, TypeError, ValueError) as error:
+            except (SwitchError, signalling.SignalDenied, OSError, TypeError, ValueError) as error:
                 reply = {"error": str(error)}
             finally:
                 for fd in fds:
@@ -114,7 +114,7 @@ class NetworkManager:
         handlers: dict[str, Callable[..., object]] = {
             "spawn": lambda **arguments: self._spawn(fds, **arguments),
             "wait": self._wait,
-            "signal": lambda child, number: self._children[child].process.send_signal(number),
+            "signal": self._signal,
             "stop": self._stop,
             "request": self._request,
             "wall_time": lambda monotonic: time.time() - time.monotonic() + monotonic,  # tests may fake their clock
@@ -146,8 +146,12 @@ class NetworkManager:
         self._children[child].exited.wait(timeout)
         return self._children[child].process.returncode
 
+    def _signal(self, child: int, number: int) -> None:
+        process = self._children[child].process
+        signalling.send(process.send_signal, process.pid, number)
+
     def _stop(self, child: int, number: int, timeout: float) -> None:
-        """Send the signal `number` to all processes of a command, and SIGKILL after the timeout."""
+        """Send the signal `number` to all processes of a command, and SIGKILL after the timeout. Raises SwitchError."""
         target = self._children[child]
         tree = ProcessTree(target.process.pid, is_child=not target.exited.is_set())
         with suppress(SwitchError):  # without the switch, only the program's daemons are missed
@@ -155,6 +159,8 @@ class NetworkManager:
                 if program.pid == target.process.pid:
                     _pin(tree, program)
         _stop_trees([tree], number, timeout)
+        if tree.survivors:
+            raise SwitchError(tree.failure)
 
     def _request(self, message: Mapping[str, Any]) -> object:
         return client.request(self._paths.run_dir, ControlRequest(**message)).get("result")

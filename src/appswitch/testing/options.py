@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
-import sysconfig
 from collections.abc import Mapping, Sequence
 from typing import Literal, TypedDict
 
+from appswitch.installation import script
 from appswitch.text.similar import similar_names
 
 StrPath = str | os.PathLike[str]
@@ -94,8 +94,7 @@ def flags(options: Mapping[str, object]) -> list[str]:
 
 
 def appswitch_command() -> list[str]:
-    """Return this installation's `appswitch`. Its script is preferred, because that may use the compiled launcher."""
-    script = os.path.join(sysconfig.get_path("scripts"), "appswitch")
-    if sys.prefix != sys.base_prefix and os.access(script, os.X_OK):
-        return [script]
+    """Return this installation's `appswitch`. Its script is preferred, for the launcher and the AppArmor profile."""
+    if path := script.find():
+        return [path]
     return [sys.executable, "-P", "-m", "appswitch"]

@@ -16,9 +16,10 @@ import sys
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 
 from appswitch.linux import libc
-from appswitch.linux.process import procfs, subreaper
+from appswitch.linux.process import procfs, signalling, subreaper
 from appswitch.testing.manager import NetworkManager
 
 #: A longer temporary folder would leave no room for the paths of sockets (unix(7)).
@@ -71,14 +72,23 @@ def _close_output() -> None:
 
 
 def _kill_descendants() -> None:
-    """Kill the children until none is left. Their own children become this process's."""
+    """Kill the children until none is left that may be killed. Their own children become this process's."""
     with suppress(ChildProcessError):
         while True:
-            for pid in procfs.processes():
-                if procfs.parent(pid) == os.getpid():
-                    with suppress(OSError):
-                        os.kill(pid, signal.SIGKILL)
+            permitted = [_kill(pid) for pid in procfs.processes() if procfs.parent(pid) == os.getpid()]
+            if permitted and not any(permitted):
+                return
             os.waitpid(-1, 0)
+
+
+def _kill(pid: int) -> bool:
+    """Send SIGKILL, and return False if that is denied."""
+    try:
+        with suppress(OSError):
+            signalling.send(partial(os.kill, pid), pid, signal.SIGKILL)
+    except signalling.SignalDenied:
+        return False
+    return True
 
 
 if __name__ == "__main__":

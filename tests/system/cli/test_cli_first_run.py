@@ -86,6 +86,9 @@ def test_the_apparmor_profile_is_installed_and_removed(machine: Machine) -> None
     assert "AppArmor 4 is not installed" in machine.sh(f"{command} install", 1)
     machine.sh("mkdir /etc/apparmor.d/abi; touch /etc/apparmor.d/abi/4.0")
     assert "did not load" in machine.sh(f"FAIL=1 {command} install", 1)
+    machine.sh(f"mkdir other; ln -s {sys.executable} other/appswitch")
+    as_interpreter = "import sys; sys.argv[0] = 'other/appswitch'; from appswitch.__main__ import main; exit(main())"
+    assert "there is no script" in machine.sh(f'{sys.executable} -c "{as_interpreter}" apparmor install', 1)
     assert machine.sh("ls /etc/apparmor.d") == "abi"
     profile = machine.sh(f"{command} install >/dev/null; cmp given /etc/apparmor.d/appswitch-*; cat given")
     script = machine.sh(f"realpath {APPSWITCH}")

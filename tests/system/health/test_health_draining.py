@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from appswitch.linux.process import procfs, program_processes
+from appswitch.linux.process.signalling import SignalDenied
 from support import modes
 from support.ports import quiet_ports
 from support.program import DEADLINE, wait_until
@@ -74,7 +75,8 @@ def test_a_user_cannot_drain_or_stop_others_programs_or_the_host(switch: Switch,
     ):
         assert why in switch.control(*words, user=modes.ORDINARY, status=1).stderr
     [process] = program_processes.select(program_processes.scan(), [procfs.network_namespace(roots.pid)])
-    assert not program_processes.terminate(process, modes.ORDINARY.uid)
+    with pytest.raises(SignalDenied, match="another user's"):
+        program_processes.terminate(process, modes.ORDINARY.uid)
     assert roots("labels('roots', 1)") == "a"
     await_states(switch, "roots", "up")
 

@@ -23,6 +23,8 @@ from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.session import Session, connect_or_lock
 from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.linux.isolation import apparmor_label
+from appswitch.linux.process import procfs
 
 _MAX_TIMEOUT = 86400.0
 
@@ -97,6 +99,9 @@ def stop_copy(copy: StateDir, record: CopyRecord, keys: list[str] | None, timeou
         survivors = stop_leftovers(copy, record, keys, timeout)
     elif (answer := _ask_runner(copy, record, keys, timeout)) is not None:
         survivors = answer
+        if any(map(apparmor_label.enforced_profile, survivors)):  # runners up to 0.5.0 cannot signal these
+            stop_leftovers(copy, record, keys, timeout)
+            survivors = [pid for pid in survivors if not procfs.is_exiting(pid)]
     else:
         survivors = stop_without_runner(copy, keys, timeout, record)
     with suppress(SwitchError):
@@ -158,8 +163,8 @@ def stop_leftovers(copy: StateDir, record: CopyRecord, keys: Collection[str] | N
     """Stop the processes that a runner has left behind, printing each part. Return the PIDs that survived."""
     printer = Printer((row.name for row in record.parts), 2)
 
-    def on_stopped(name: str) -> None:
-        printer.lines([LogLine(time.time(), name, "stopped", is_note=True)])
+    def on_stopped(name: str, outcome: str) -> None:
+        printer.lines([LogLine(time.time(), name, outcome, is_note=True)])
 
     return leftovers.stop(copy.run_dir, record, keys, timeout, on_stopped)
 
@@ -170,4 +175,4 @@ def report_survivors(pids: Sequence[int]) -> int:
 
 
 def survivors_message(pids: Sequence[int]) -> str:
-    return f"cannot end the processes {', '.join(map(str, pids))}: they are stuck, or another user's"
+    return f"cannot end the processes {', '.join(map(str, pids))}: they are stuck, or the signal was denied"

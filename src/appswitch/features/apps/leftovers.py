@@ -75,11 +75,15 @@ def _stop_unreachable_runner(run_dir: RunDir, copy_digest: str, timeout: float) 
 
 
 def stop(
-    run_dir: RunDir, record: CopyRecord, keys: Collection[str] | None, timeout: float, report: Callable[[str], None]
+    run_dir: RunDir,
+    record: CopyRecord,
+    keys: Collection[str] | None,
+    timeout: float,
+    report: Callable[[str, str], None],
 ) -> list[int]:
     """Stop the parts in `keys` (all if None) in reverse order of dependency. Return the pids that could not be killed.
 
-    `report` is called with the name of each instance that has stopped.
+    `report` is called with the name of each instance and the outcome of its stop.
     """
     if keys is None:
         _stop_unreachable_runner(run_dir, record.digest, timeout)
@@ -94,7 +98,7 @@ def stop(
                 remaining.remove((row, tree))
                 survivors += tree.survivors
                 tree.close()
-                report(row.name)
+                report(row.name, tree.failure or "stopped")
         time.sleep(STEP_INTERVAL)
     wait_until_removed(run_dir, record.digest, pids)
     return survivors

@@ -13,6 +13,7 @@ from contextlib import suppress
 from appswitch.linux.isolation import program_cgroup
 from appswitch.linux.process import program_processes
 from appswitch.linux.process.program_processes import ProcessInfo
+from appswitch.linux.process.signalling import SignalDenied
 from appswitch.switch.supervisor.programs.stop_order import next_targets
 
 #: Seconds from SIGTERM to SIGKILL (the default), and from SIGKILL to giving up.
@@ -36,6 +37,15 @@ class ProcessTree:
         self._stop_started_at, self._timeout = 0.0, STOP_TIMEOUT
         self.was_killed = False
         self.survivors: list[int] = []
+        self.denial = ""  # the message for the last signal that was denied
+
+    @property
+    def failure(self) -> str:
+        """The message for a stop that has left processes running, or else ""."""
+        if not self.survivors:
+            return ""
+        message = f"cannot end the processes {', '.join(map(str, self.survivors))}"
+        return f"{message}: {self.denial}" if self.denial else message
 
     def pin(self, namespace: int, pids: Iterable[int]) -> bool:
         """Open the namespace through one of `pids` and keep it open. Return False if none of them is in it."""
@@ -75,9 +85,8 @@ class ProcessTree:
         self._timeout = min(self._timeout, max(timeout, elapsed))  # a later call may shorten it, but not into the past
         if tree and elapsed >= self._timeout:
             self.was_killed = True
-            for process in tree:
-                program_processes.terminate(process, os.geteuid(), signal.SIGKILL)
-            if elapsed >= self._timeout + _KILL_TIMEOUT:
+            permitted = [process for process in tree if self._signal(process, signal.SIGKILL)]
+            if not permitted or elapsed >= self._timeout + _KILL_TIMEOUT:
                 self.survivors = [process.pid for process in tree]
                 return True
             return False
@@ -85,8 +94,17 @@ class ProcessTree:
         overdue = elapsed >= self._timeout / 2 or signum != signal.SIGTERM
         for process in next_targets(tree, self.root_pid, self._initial_keys, self._signalled, overdue=overdue):
             self._signalled.add(process.key)
-            program_processes.terminate(process, os.geteuid(), signum)
+            self._signal(process, signum)
         return not tree
+
+    def _signal(self, process: ProcessInfo, signum: int) -> bool:
+        """Send a signal, and return False if that is denied."""
+        try:
+            program_processes.terminate(process, os.geteuid(), signum)
+        except SignalDenied as denial:
+            self.denial = str(denial)
+            return False
+        return True
 
 
 def _session_id(pid: int) -> int:

@@ -7,6 +7,9 @@ import os
 import shlex
 import sys
 
+from appswitch.installation import script
+
+PROFILE_DIR = "/etc/apparmor.d"
 _PACKAGED_PATH = "/usr/bin/appswitch"
 #: In a profile, these characters would act as wildcards or end the path.
 _SPECIAL = frozenset('"\\*?[]{}^')
@@ -24,8 +27,29 @@ profile {name} "{command}" flags=(unconfined) {{
 
 def command_path() -> str:
     """Return the real path of this installation's `appswitch` script. AppArmor matches that, not the interpreter."""
-    started_by_script = os.path.basename(sys.argv[0]) == "appswitch"
-    return os.path.realpath(sys.argv[0] if started_by_script else f"{os.path.dirname(sys.executable)}/appswitch")
+    path = sys.argv[0] if _is_started_by_script() else script.find()
+    return os.path.realpath(path or f"{os.path.dirname(sys.executable)}/appswitch")
+
+
+def _is_started_by_script() -> bool:
+    return os.path.basename(sys.argv[0]) == "appswitch"
+
+
+def is_script(path: str) -> bool:
+    """Return whether a file is a script. A profile for an interpreter would exempt every program that it runs."""
+    try:
+        with open(path, "rb") as file:
+            return file.read(2) == b"#!"
+    except OSError:
+        return False
+
+
+def remedy() -> str:
+    """Return what an ordinary user must do to get the profile, as one clause."""
+    command = command_path()
+    if not _is_started_by_script() and os.path.exists(f"{PROFILE_DIR}/{profile_name(command)}"):
+        return f"start {command}, which has an AppArmor profile that allows it, instead of `python -m appswitch`"
+    return f"run `{install_command()}` to allow it for the `appswitch` command alone"
 
 
 def install_command() -> str:

@@ -164,8 +164,8 @@ def explain(error_number: int, user: bool, sysctls: dict[str, str], call: str = 
         from appswitch.linux.isolation import apparmor  # imported late, so that a successful start does not wait for it
 
         return (
-            f"cannot create a user namespace, because {APPARMOR_RESTRICTION} is 1 on this system: run "
-            f"`{apparmor.install_command()}` to allow it for the `appswitch` command alone, or run appswitch as root"
+            f"cannot create a user namespace, because {APPARMOR_RESTRICTION} is 1 on this system: "
+            f"{apparmor.remedy()}, or run appswitch as root"
         )
     if is_refused:
         return (

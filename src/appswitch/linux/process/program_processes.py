@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from appswitch.linux import libc
 from appswitch.linux.isolation.program_cgroup import namespace_of
-from appswitch.linux.process import procfs
+from appswitch.linux.process import procfs, signalling
 from appswitch.linux.process.procfs import STAT_CPU_TIMES, STAT_FLAGS, STAT_PARENT, STAT_SIGIGNORE, STAT_START_TIME
 
 _PF_FORKNOEXEC = 0x40
@@ -89,18 +91,23 @@ def sockets_in(namespaces: Collection[int]) -> Iterator[tuple[int, int, int, int
 
 
 def terminate(process: ProcessInfo, uid: int, signal_number: int = signal.SIGTERM) -> bool:
-    """Send a signal, then SIGCONT in case the process is stopped. Return whether the signal was sent.
+    """Send a signal, then SIGCONT in case the process is stopped. Return False if the process has exited.
 
     It is sent only if the user `uid` could send it too, because that user's client reported the program's namespace.
+    Raises SignalDenied if that user could not, or if the kernel refuses.
     """
     sent = False
     with suppress(OSError), libc.closing_fd(os.pidfd_open(process.pid)) as pidfd:
         real_and_saved = status_numbers(process.pid, b"Uid:")[::2]
         current = find(process.pid)
-        if current and current.key == process.key and uid in (0, *real_and_saved):
-            signal.pidfd_send_signal(pidfd, signal_number)
+        if current and current.key == process.key:
+            if uid not in (0, *real_and_saved):
+                raise signalling.SignalDenied(process.pid, signal_number, errno.EPERM)
+            deliver = partial(signal.pidfd_send_signal, pidfd)
+            signalling.send(deliver, process.pid, signal_number)
             sent = True
-            signal.pidfd_send_signal(pidfd, signal.SIGCONT)
+            with suppress(signalling.SignalDenied):
+                signalling.send(deliver, process.pid, signal.SIGCONT)
     return sent
 
 

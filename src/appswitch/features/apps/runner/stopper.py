@@ -76,7 +76,9 @@ class Stopper:
         if stop.name is None:
             return
         if tree.survivors:
-            self._report(stop.key, stop.name, f"cannot end the processes {', '.join(map(str, tree.survivors))}")
+            self._report(stop.key, stop.name, tree.failure)
+        elif tree.denial and tree.was_killed:
+            self._report(stop.key, stop.name, f"stopped by SIGKILL, after {tree.denial}")
         elif not stop.is_cleanup:
             how = f" by SIGKILL{_SIGKILL_HINT if stop.timeout else ''}" if tree.was_killed else ""
             self._report(stop.key, stop.name, f"stopped{how}")

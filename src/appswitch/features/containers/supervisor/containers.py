@@ -12,6 +12,7 @@ from appswitch.control.requests import ServeContainer
 from appswitch.features.containers.supervisor.engine_namespaces import NamespaceTracker
 from appswitch.linux.isolation import socket_guard
 from appswitch.linux.process import program_processes
+from appswitch.linux.process.signalling import SignalDenied
 from appswitch.switch import published_ports
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -88,4 +89,7 @@ def resume_guard(run_dir: RunDir, entries: list[ProgramEntry]) -> None:
         for entry in guarded:
             log.error("%s is ended, because this switch cannot confine it: start it again", entry.identity.label)
         for process in program_processes.select(program_processes.scan(), {entry.namespace for entry in guarded}):
-            program_processes.terminate(process, 0, signal.SIGKILL)
+            try:
+                program_processes.terminate(process, 0, signal.SIGKILL)
+            except SignalDenied as denial:
+                log.error("%s", denial)

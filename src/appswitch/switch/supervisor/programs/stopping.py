@@ -21,7 +21,7 @@ from contextlib import closing, suppress
 from functools import cache
 
 from appswitch.linux.isolation import namespace
-from appswitch.linux.process import program_processes
+from appswitch.linux.process import program_processes, signalling
 from appswitch.linux.process.program_processes import ProcessInfo
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.marks import DRAIN, Mark, StopState
@@ -127,7 +127,16 @@ def _signal(entry: ProgramEntry, mark: Mark, processes: list[ProcessInfo], now: 
     targets = next_targets(tree, entry.pid, set(mark.original), set(mark.signalled), overdue=now >= overdue_at)
     if not targets:
         return mark
-    pids = [process.pid for process in targets if program_processes.terminate(process, entry.identity.uid)]
+    pids, detail = [], mark.detail
+    for process in targets:
+        try:
+            if program_processes.terminate(process, entry.identity.uid):
+                pids.append(process.pid)
+        except signalling.SignalDenied as denial:
+            log.warning("%s (program %d): %s", entry.identity.label, entry.number, denial)
+            detail = str(denial)
+    if pids and not signalling.is_denial(detail):
+        detail = "it got SIGTERM"
     log.info("%s (program %d) is stopped: SIGTERM to %s", entry.identity.label, entry.number, pids or "no process")
     signalled = [*alive.intersection(mark.signalled), *(process.key for process in targets)]
-    return mark._replace(detail="it got SIGTERM" if pids else mark.detail, signalled=signalled)
+    return mark._replace(detail=detail, signalled=signalled)
