@@ -46,7 +46,10 @@ def _leave_installation_to_its_owner() -> None:
     import os
     import sys
 
-    if os.geteuid() != 0 or (installed := os.stat(__file__)).st_uid == 0:
+    try:
+        if os.geteuid() != 0 or (installed := os.stat(__file__)).st_uid == 0:
+            return
+    except OSError:  # an application's runner has outlived its installation, and starts a part
         return
     sys.dont_write_bytecode = True
     cache = f"{os.path.dirname(__file__)}/__pycache__"  # the import of this module may have created it

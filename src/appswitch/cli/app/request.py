@@ -21,7 +21,7 @@ from appswitch.cli.app.output import Printer
 from appswitch.cli.app.placement import CopyPlacement, name_in_use_error, pass_on_focus
 from appswitch.cli.main import print_stderr, warn
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import diagnosis, readiness, state, status
+from appswitch.features.apps import diagnosis, old_runners, readiness, state, status
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
@@ -188,12 +188,11 @@ class StartRequest:
         if session.file != self.plan.file:
             raise name_in_use_error(self.plan.name, session.file)
         if not self._for_command and session.sandbox_digest != self.plan.sandbox_digest:
-            print_stderr(f"stopping {self.plan.name} first, because its sandbox has changed")
-            if self._env_files is None:  # the plan was loaded with these
-                self._env_files = self.state.read_env_files()
-            pass_on_focus(self.state.run_dir, self.plan.digest, self.plan.digest)
-            session.send("down", keys=None, timeout=STOP_TIMEOUT)
+            self._stop_runner("its sandbox has changed")
             return Phase.WAITING
+        if not self._for_command and self.needs_new_runner():
+            self.stop_old_runner()
+            return Phase.CONNECTING
         if not self._for_command:
             observed = self._ask_switch()
             self._check_conflicts(observed, distributed=self._distributed or not session.is_distributed)
@@ -205,6 +204,25 @@ class StartRequest:
                 print_stderr(f"restarting the parts whose folder was removed and made again: {', '.join(stale)}")
                 self._restart += stale
         return Phase.SENDING
+
+    def needs_new_runner(self) -> bool:
+        """Return whether the runner that was already up has turned out to be unable to start parts."""
+        return self.has_joined and old_runners.has_lost_installation(self.session.rows)
+
+    def stop_old_runner(self) -> None:
+        """Stop such a runner, and add its parts to this request, so that the next runner starts them again."""
+        running = {row.key for row in self.session.rows if row.state != status.STOPPED}
+        self.keys = [key for key in self.plan.parts if key in self.keys or key in running]
+        self._stop_runner("the installation of AppSwitch that started it is gone")
+        self._wait_for_exit()
+
+    def _stop_runner(self, reason: str) -> None:
+        """Tell the runner to stop, and keep its focus and its files of variables for the next one."""
+        print_stderr(f"stopping {self.plan.name} first, because {reason}")
+        if self._env_files is None:  # the plan was loaded with these
+            self._env_files = self.state.read_env_files()
+        pass_on_focus(self.state.run_dir, self.plan.digest, self.plan.digest)
+        self.session.send("down", keys=None, timeout=STOP_TIMEOUT)
 
     def _parts_without_folder(self) -> list[str]:
         """Return the keys of the requested parts that run in an earlier folder at the path of their own."""

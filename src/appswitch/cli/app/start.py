@@ -28,6 +28,7 @@ from appswitch.features.apps.keyboard import Keyboard
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import APP_VARIABLE, Plan
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
+from appswitch.linux.process import signalling
 from appswitch.model.apps.link_names import link_url
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
@@ -170,6 +171,9 @@ def _start_detached(request: StartRequest, timeout: float, *, outlive_foreground
         if signum := request.wait_until_settled(timeout):
             request.release()
             return 128 + signum
+        if request.needs_new_runner():
+            request.stop_old_runner()
+            return _start_detached(request, timeout)
         if outlive_foreground or not request.has_joined:
             session.send("keep")  # the runner continues after this command has exited
         session.send("watch")  # requests the current states
@@ -265,10 +269,16 @@ def _run_and_wait(argv: list[str], env: dict[str, str]) -> int:
     def unless_ignored(*signums: int) -> list[int]:
         return [signum for signum in signums if signal.getsignal(signum) != signal.SIG_IGN]
 
+    def forward(signum: int, _: object) -> None:
+        try:
+            signalling.send(child.send_signal, child.pid, signum)
+        except signalling.SignalDenied as denial:
+            warn(str(denial))
+
     with handling_signals(lambda *_: None, unless_ignored(signal.SIGINT, signal.SIGQUIT)):
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         child = subprocess.Popen(argv, env=env, close_fds=False)
         forwarded = unless_ignored(signal.SIGTERM, signal.SIGHUP)
-        with handling_signals(lambda signum, _: child.send_signal(signum), forwarded):
+        with handling_signals(forward, forwarded):
             code = child.wait()
     return code if code >= 0 else 128 - code
