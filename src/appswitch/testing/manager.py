@@ -24,7 +24,7 @@ from appswitch.features.apps import readiness
 from appswitch.features.apps.process_tree import STEP_INTERVAL, ProcessTree
 from appswitch.features.apps.readiness import ObservedProgram
 from appswitch.linux.isolation.program_cgroup import namespace_of
-from appswitch.linux.process import program_processes, signalling
+from appswitch.linux.process import procfs, program_processes, signalling
 from appswitch.testing.manager_client import ManagerClient
 from appswitch.testing.options import appswitch_command
 
@@ -151,7 +151,7 @@ class NetworkManager:
         signalling.send(process.send_signal, process.pid, number)
 
     def _stop(self, child: int, number: int, timeout: float) -> None:
-        """Send the signal `number` to all processes of a command, and SIGKILL after the timeout. Raises SwitchError."""
+        """Send the signal `number` to all processes of a command, and SIGKILL after the timeout. Raises if any remain."""
         target = self._children[child]
         tree = ProcessTree(target.process.pid, is_child=not target.exited.is_set())
         with suppress(SwitchError):  # without the switch, only the program's daemons are missed
@@ -161,6 +161,8 @@ class NetworkManager:
         _stop_trees([tree], number, timeout)
         if tree.survivors:
             raise SwitchError(tree.failure)
+        if not target.exited.is_set() and not procfs.is_exiting(target.process.pid):
+            self._signal(child, signal.SIGKILL)  # its AppArmor profile hides it from the scan
 
     def _request(self, message: Mapping[str, Any]) -> object:
         return client.request(self._paths.run_dir, ControlRequest(**message)).get("result")
