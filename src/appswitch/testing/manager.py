@@ -151,7 +151,7 @@ class NetworkManager:
         signalling.send(process.send_signal, process.pid, number)
 
     def _stop(self, child: int, number: int, timeout: float) -> None:
-        """Send the signal `number` to all processes of a command, and SIGKILL after the timeout. Raises if any remain."""
+        """Send a signal to all processes of a command, and SIGKILL after the timeout. It is an error if any remain."""
         target = self._children[child]
         tree = ProcessTree(target.process.pid, is_child=not target.exited.is_set())
         with suppress(SwitchError):  # without the switch, only the program's daemons are missed
