@@ -5,7 +5,7 @@ SHELL := /bin/bash
 .NOTPARALLEL:
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-all \
   test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
-  image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
+  image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
   bench-all bench-testing test-example bench-detection bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
@@ -67,6 +67,7 @@ Measure    make bench               Run host and, as root, workloads (gunicorn, 
            make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
 Release    make packages            Build a deb, an rpm, a wheel and an sdist into dist/
            make test-packages       Install them on bare Debian 12 and 13 (root)
+           make test-distro         Try them on an emulated Debian 13 with systemd and AppArmor (root)
            make image               Build the DaemonSet's image and manifest (IMAGE=NAME:TAG)
 The Makefile describes each target and its variables.
 endef
@@ -244,6 +245,12 @@ packages: bpf
 test-packages: packages
 	@tools/debian-packages.sh debootstrap >/dev/null
 	@$(VENV_PYTHON) -m pytest tests/external/installed/check_*.py -o timeout=3600 -o faulthandler_timeout=0 $(PYTEST_ARGS)
+
+# Try the deb and the wheel on an emulated Debian 13 with systemd, AppArmor, Yama and lockdown (as root, on x86-64).
+test-distro: packages
+	@left_out="$$(tools/debian-packages.sh mmdebstrap e2fsprogs qemu-system-x86 openssh-client socat dnsmasq-base iproute2)" && \
+	  test -z "$$left_out"
+	@$(VENV_PYTHON) -m pytest tests/external/distro/check_*.py -v -o timeout=3600 -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
 # The demo and tests of trapped calls on Debian's kernels and on Arm, emulated (as root; KERNELS_ARGS=-h).
 kernels: bpf

@@ -3,6 +3,7 @@
 #
 #   debian-root.sh FOLDER RELEASE                          a bare system, by debootstrap
 #   debian-root.sh FOLDER RELEASE ARCHITECTURE PACKAGE...  these packages, only unpacked: that works for any processor
+#   debian-root.sh FOLDER RELEASE --install PACKAGE...     a bare system with these packages installed
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 folder=$1 release=$2
@@ -20,6 +21,8 @@ if [[ $# -eq 2 ]]; then
   # debootstrap does not read apt's settings.
   eval "$(apt-config shell proxy "Acquire::${mirror%%:*}::Proxy")"
   [[ ${proxy:-} != *://* ]] || export "${mirror%%:*}_proxy=$proxy"
+elif [[ $3 == --install ]]; then
+  command=(mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io --include="${*:4}")
 else
   command=(mmdebstrap --variant=extract --skip=check/qemu --architectures="$3" --include="${*:4}")
 fi
