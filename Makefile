@@ -248,8 +248,8 @@ test-packages: packages
 
 # Try the deb and the wheel on an emulated Debian 13 with systemd, AppArmor, Yama and lockdown (as root, on x86-64).
 test-distro: packages
-	@left_out="$$(tools/debian-packages.sh mmdebstrap e2fsprogs qemu-system-x86 openssh-client socat dnsmasq-base iproute2)" && \
-	  test -z "$$left_out"
+	@left_out="$$(tools/debian-packages.sh mmdebstrap e2fsprogs qemu-system-x86 openssh-client socat dnsmasq-base \
+	  iproute2 git)" && test -z "$$left_out"
 	@$(VENV_PYTHON) -m pytest tests/external/distro/check_*.py -v -o timeout=3600 -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
 # The demo and tests of trapped calls on Debian's kernels and on Arm, emulated (as root; KERNELS_ARGS=-h).

@@ -40,6 +40,14 @@ def commands(page: str) -> Iterator[str]:
             yield from filter(None, block.splitlines())
 
 
+def is_as_documented(line: str, status: int, output: str) -> bool:
+    """Return whether a command's exit status and output agree with its comment."""
+    comment = line.partition("#")[2].strip()
+    if comment.startswith("prints ") and comment.removeprefix("prints ") not in output:
+        return False
+    return (status != 0) == (comment == "fails")
+
+
 class Shell:
     """A shell that takes one line at a time and tells its exit status, each through a pipe of its own.
 
@@ -93,11 +101,10 @@ def follow(
         address = f"127.0.0.1:{resolver.getsockname()[1]}"
         shell = Shell(switch, {"PATH": path, "APPSWITCH_RESOLVER": address} | _GIT_USER)
         for line in lines:
-            comment, start = line.partition("#")[2].strip(), len(shell.program.output())
+            start = len(shell.program.output())
             status = shell.run(line.replace("8000", port))
-            assert (status != 0) == (comment == "fails"), f"exit status {status} of {line!r}: {shell.program}"
-            if comment.startswith("prints "):
-                assert comment.removeprefix("prints ") in shell.program.output()[start:], f"{line!r}: {shell.program}"
+            output = shell.program.output()[start:]
+            assert is_as_documented(line, status, output), f"exit status {status} of {line!r}: {shell.program}"
         shell.close()
         assert not switch.run_dir.exists()
         assert not select.select([resolver], [], [], 0)[0], "a DNS query has left the switch"
