@@ -54,7 +54,8 @@ class Machine:
 
     def log_out(self, user: str) -> None:
         """End the user's login, if there is one."""
-        _run([*self._ssh(user), "-O", "exit"])
+        if _run([*self._ssh(user), "-O", "exit"]).returncode != 0:
+            self._login_socket(user).unlink(missing_ok=True)  # an ssh that was killed leaves its socket
         wait_until(lambda: not self._login_socket(user).exists(), lambda: f"the logout of {user}")
 
     def accepts_logins(self) -> bool:
