@@ -62,6 +62,7 @@ Between hosts:
     checksum in an ack       0.5.0                       gossip/checksums.py
     connection header        0.1.0                       header/connection.py
     datagram header          0.1.0   DATAGRAM            header/datagram.py
+    query for open sockets   0.6.0                       relay/other_hosts/socket_queries.py
     egress handshake         0.2.0                       header/egress.py
     signed statements        0.3.0   STATEMENT_LEVEL     features/secure/trust/statements.py
 

@@ -28,6 +28,8 @@ _MAX_COUNTERS, _MAX_PROGRAMS = 6, 3
 _TRAFFIC_COUNTERS = {
     *("unix", "tcp", "remote", "egress", "arrived", "exposed", "gateway_in", "gateway_out", "conversations"),
 }
+#: These counters are listed first, however small they are, because they count state that was lost at a limit.
+_LOSS_COUNTERS = {"udp_evicted", "udp_evicted_unconfirmed"}
 #: These counters appear only with --all.
 _DETAIL_COUNTERS = {
     *("traps", "accepted", "core_calls", "core_arrivals", "dns_answered", "dns_forwarded", "dns_cached"),
@@ -170,7 +172,7 @@ def _counter_rows(counts: dict[str, int], show_all: bool) -> list[tuple[str, str
     """Return the table rows of the most important nonzero counters, or of all counters."""
     nonzero = [name for name in counters.DESCRIPTIONS if counts.get(name)]
     ranked = [name for name in nonzero if name not in _DETAIL_COUNTERS]
-    ranked.sort(key=lambda name: (name in _TRAFFIC_COUNTERS, -counts[name]))
+    ranked.sort(key=lambda name: (name not in _LOSS_COUNTERS, name in _TRAFFIC_COUNTERS, -counts[name]))
     shown = list(counters.DESCRIPTIONS) if show_all else ranked[:_MAX_COUNTERS]
     rows = [(name, f"{counts.get(name, 0)} {counters.DESCRIPTIONS[name]}") for name in shown]
     if len(nonzero) > len(shown):

@@ -3,7 +3,7 @@
 It works like a NAT. Each conversation (one pair of addresses and ports) gets a connected UDP socket on this host. The
 datagrams come from the relay (the UDP forwarding process) of the program's host. That gets back an ANSWER, or an error:
 DENIED by policy, or NOBODY for an unreachable port. The next gateway process reopens the conversations, at the same
-ports.
+ports. Once half of the limit is in use, the relays are asked which conversations belong to closed sockets.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections import OrderedDict
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 
 from appswitch.dns import message
 from appswitch.dns.forward import Forwarder
@@ -26,6 +27,7 @@ from appswitch.model.address import unpack
 from appswitch.model.cluster.gateway import RESOLVER
 from appswitch.model.service import UDP
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
+from appswitch.relay.other_hosts.socket_queries import SocketQueries
 from appswitch.relay.recovery.journal import Journal, first_datagram, header_fields
 from appswitch.relay.recovery.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
 
@@ -48,6 +50,7 @@ class _Conversation:
     kept_as: str  # the key under which the supervisor may hold the socket for the next gateway process
     last_used: float = 0.0
     received: int = 0  # datagrams from outside
+    is_confirmed: bool = False  # its host has said that its socket is open, when it was last asked
 
 
 class EgressDatagrams:
@@ -62,6 +65,10 @@ class EgressDatagrams:
         #: Ordered by last use, the least recently used first.
         self._conversations: OrderedDict[_Key, _Conversation] = OrderedDict()
         self._idle_timer = 0
+        self._limit = min(MAX_CONVERSATIONS, context.egress.limits.connections)
+        self.queries = SocketQueries(context.loop, relays, self._on_query_result)
+        #: How many conversations may start before the relays are asked again. It is infinite while they are asked.
+        self._starts_until_sweep: float = 0
 
     def resume(self) -> None:
         """Reopen the previous process's conversations that policy still allows."""
@@ -101,12 +108,8 @@ class EgressDatagrams:
         return first.party is not None and not self._policy.denial(first.party, first.destination, first.port, UDP)
 
     def _start_conversation(self, first: Datagram, address: tuple[str, int], port: int = 0) -> _Conversation | None:
-        """Open a conversation's socket, at `port` if that is free. Return None on failure.
-
-        At the limit, the least recently used conversation is closed.
-        """
-        if len(self._conversations) >= min(MAX_CONVERSATIONS, self._context.egress.limits.connections):
-            self._close(next(iter(self._conversations)))
+        """Open a conversation's socket, at `port` if that is free. Return None on failure."""
+        self._make_room()
         key, reply_path = _key_and_reply_path(first, address)
         packed_key = _PACKED_KEY.pack(*key)
         kept_as = f"{PREFIX}egress/{packed_key.hex()}"
@@ -122,6 +125,27 @@ class EgressDatagrams:
         self._context.counters.add("gateway_out")
         self._idle_timer = self._idle_timer or self._context.loop.call_later(IDLE_TIMEOUT, self._close_idle)
         return conversation
+
+    def _make_room(self) -> None:
+        """Look for closed sockets before the limit is reached. At the limit, close the least recently used."""
+        self._starts_until_sweep -= 1
+        if self._starts_until_sweep <= 0 and len(self._conversations) >= self._limit // 2:
+            self._starts_until_sweep = inf
+            conversations = sorted(self._conversations.values(), key=lambda each: each.is_confirmed)
+            self.queries.ask(((each, each.reply_path) for each in conversations), self._plan_sweep)
+        if len(self._conversations) >= self._limit:
+            oldest = next(iter(self._conversations.values()))
+            self._context.counters.add("udp_evicted" if oldest.is_confirmed else "udp_evicted_unconfirmed")
+            self._close(oldest.key)
+
+    def _plan_sweep(self) -> None:
+        self._starts_until_sweep = max((self._limit - len(self._conversations)) // 2, self._limit // 32)
+
+    def _on_query_result(self, conversation: _Conversation, is_open: bool | None, asked_at: float) -> None:
+        conversation.is_confirmed = bool(is_open)
+        is_unchanged = self._conversations.get(conversation.key) is conversation and conversation.last_used <= asked_at
+        if is_open is False and is_unchanged:
+            self._close(conversation.key)
 
     def _on_readable(self, conversation: _Conversation) -> None:
         for _ in range(_READS_PER_EVENT):

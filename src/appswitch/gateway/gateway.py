@@ -24,7 +24,7 @@ from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.gateway.ingress import Ingress
 from appswitch.gateway.ingress_datagrams import IngressDatagrams
 from appswitch.gateway.stored_sockets import StoredSockets
-from appswitch.header.datagram import DATA, Datagram
+from appswitch.header.datagram import DATA, TELL, Datagram
 from appswitch.linux.events import signalfd
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.network import addresses
@@ -206,7 +206,9 @@ class GatewayProcess:
 
     def _on_datagram(self, datagram: Datagram, address: tuple[str, int]) -> None:
         """Dispatch a datagram from a relay: replies belong to ingress, and a program's own datagrams to egress."""
-        if datagram.kind != DATA:
+        if datagram.kind == TELL:
+            self._datagrams_out.queries.on_answer(datagram)
+        elif datagram.kind != DATA:
             self._datagrams_in.on_reply(datagram)
         elif self._context.settings.egress:
             self._datagrams_out.on_datagram(datagram, address)

@@ -32,7 +32,8 @@ from appswitch.model.service import Service
 from appswitch.model.states import OPEN
 from appswitch.model.telemetry.flow import to_instance
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
-from appswitch.relay.udp.conntrack import free_port
+from appswitch.relay.packets.packets import FourTuple
+from appswitch.relay.udp.source_ports import NO_PORT, Pool, SourcePorts
 from appswitch.table.codec import host_id
 
 _READS_PER_EVENT = 64
@@ -40,9 +41,6 @@ _READS_PER_EVENT = 64
 _REFUSAL_TTL = 1.0
 #: The largest first datagram, in bytes, that is saved for a failover.
 _MAX_SAVED_PAYLOAD = 1500
-
-#: The fields of a reply: the relay's epoch, the server's address and port, and the client's address and port.
-_ReplyKey = tuple[bytes, bytes, int, bytes, int]
 
 
 @dataclass(slots=True)
@@ -65,8 +63,8 @@ class IngressDatagrams:
         self._context = context
         self._relays = relays
         self._by_client: OrderedDict[tuple[socket.socket, Any], _Conversation] = OrderedDict()
-        self._by_reply_key: dict[_ReplyKey, _Conversation] = {}
-        self._random = Random()
+        self._by_reply_key: dict[bytes, _Conversation] = {}
+        self._ports = SourcePorts(Random())
         self._saved = SavedClients(context.settings.connections)
 
     def serve(self, sock: socket.socket, target: Target) -> None:
@@ -96,9 +94,8 @@ class IngressDatagrams:
 
     def on_reply(self, datagram: Datagram) -> None:
         """Handle a relay's reply: forward it to the client, or fail over if the instance's port is closed."""
-        conversation = self._by_reply_key.get(
-            (datagram.sender, datagram.source, datagram.source_port, datagram.destination, datagram.port)
-        )
+        reply = FourTuple(datagram.source, datagram.source_port, datagram.destination, datagram.port)
+        conversation = self._by_reply_key.get(datagram.sender + reply.key())
         if conversation is None:
             return
         if datagram.kind == ANSWER:
@@ -119,7 +116,7 @@ class IngressDatagrams:
         context = self._context
         client = pack(address[0])
         if len(self._by_client) >= context.settings.connections:
-            self._forget(next(iter(self._by_client.values())))
+            self._evict(next(iter(self._by_client.values())))
         conversation = _Conversation(sock, address, [], [], time.monotonic(), None, pin_key(sock, address), address[1])
         # Source addresses can be forged, and the server would mistake a local or virtual one for a program's.
         if is_local(client) or context.table.names_of(vip_behind(client)) is not None:
@@ -146,23 +143,34 @@ class IngressDatagrams:
         client = pack(conversation.address[0])
         server = server_address(row, client)
         self._context.outcomes.add(to_instance(unpack(client), row, "ingress"))
-
-        def is_taken(visible_port: int) -> bool:
-            other = self._by_reply_key.get((row.epoch, server, row.port, client, visible_port))
-            if other is not None and other.sock.fileno() < 0:  # its published port has been closed
-                self._forget(other)
-                return False
-            # The relay would treat a program's reply to the DNS port as a query.
-            return visible_port == DNS_PORT or other is not None
-
-        visible_port = conversation.visible_port = free_port(conversation.visible_port, is_taken, self._random)
-        if not is_taken(visible_port):
+        reply_key = row.epoch + FourTuple(server, row.port, client, conversation.visible_port).key()
+        visible_port = conversation.visible_port = self._source_port(conversation, reply_key)
+        if visible_port != NO_PORT:
             endpoints = client, visible_port, server, row.port
             peer = conversation.peer = RemotePeer(row.real, row.epoch, DATA, row.instance, *endpoints, row.tags)
             # Hosts up to 0.3.0 know only groups, and must not be sent the client's identity.
             peer.party = None if self._context.table.policy.access().groups_only(row.host) else outsider(client)
             self._by_reply_key[_reply_key(peer)] = conversation
             self._saved.save(conversation.pin, conversation.sock, conversation.address, _instance_id(row), visible_port)
+
+    def _source_port(self, conversation: _Conversation, reply_key: bytes) -> int:
+        """Return the port that the server is to see: if possible its `visible_port`, to which `reply_key` leads."""
+        other = self._by_reply_key.get(reply_key)
+        if other is not None and other.sock.fileno() < 0:  # its published port has been closed
+            self._forget(other)
+        if (
+            reply_key in self._by_reply_key
+            or conversation.visible_port == DNS_PORT  # the relay would treat a program's reply as a query
+            or self._ports.is_resting(None, reply_key, time.monotonic(), conversation.pin)
+        ):
+            return self._ports.choose(Pool(None, reply_key[:-2]), self._by_reply_key, lambda _: False)
+        return conversation.visible_port
+
+    def _evict(self, conversation: _Conversation) -> None:
+        if conversation.peer is not None:
+            self._context.counters.add("udp_evicted_unconfirmed")
+            self._ports.release(None, _reply_key(conversation.peer), conversation.pin, time.monotonic())
+        self._forget(conversation)
 
     def _forget(self, conversation: _Conversation) -> None:
         del self._by_client[conversation.sock, conversation.address]
@@ -244,5 +252,6 @@ def _instance_id(row: Service) -> bytes:
     return host_id(row.host) + row.instance.to_bytes(8)
 
 
-def _reply_key(peer: RemotePeer) -> _ReplyKey:
-    return peer.epoch, peer.destination, peer.port, peer.source, peer.source_port
+def _reply_key(peer: RemotePeer) -> bytes:
+    """Return the epoch of the peer's relay, followed by the addresses and ports of its replies."""
+    return peer.epoch + FourTuple(peer.destination, peer.port, peer.source, peer.source_port).key()

@@ -15,7 +15,7 @@
 ASK asks a host which of its programs would receive such datagrams; its payload is an 8-byte number. TELL repeats that
 payload and adds one byte: DATA (with the receiver in `instance`), NOBODY or DENIED. A DATA or ANSWER datagram that is
 too long is sent in two parts, with FIRST or REST set in the kind (parts.py). NOBODY may carry the refused payload
-(relay/other_hosts/returned_datagrams.py).
+(relay/other_hosts/returned_datagrams.py). ASK and TELL also find closed sockets (relay/other_hosts/socket_queries.py).
 
 Replays are detected without clocks. A relay chooses a random incarnation at its start, publishes it in its host's rows,
 and remembers the counters that it has seen since (window.py). Its successor may take over both, but never only the

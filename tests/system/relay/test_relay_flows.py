@@ -5,7 +5,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.relay.udp.conntrack import FlowTable
+from appswitch.relay.udp.conntrack import FlowTable, capacity
 
 
 def flows(most: int = 8, **more: Any) -> tuple[FlowTable, list[object]]:
@@ -16,7 +16,7 @@ def flows(most: int = 8, **more: Any) -> tuple[FlowTable, list[object]]:
 def joined(table: FlowTable, client: str, server: str, number: int, now: float) -> None:
     flow = table.create(client, now)
     table.add_hop(flow, client, b"there%d" % number, server)
-    table.add_hop(flow, server, b"back%d" % number, client)
+    table.add_reply_hop(flow, server, b"back%d" % number, client)
 
 
 def test_silence_ends_no_conversation() -> None:
@@ -32,13 +32,12 @@ def test_silence_ends_no_conversation() -> None:
 def test_closed_conversations_are_evicted_first_then_the_longest_idle() -> None:
     closed: set[bytes] = set()
     table, _ = flows(most=16, is_open=lambda owner, key: key not in closed)
-    for number in range(16):
+    for number in range(18):
         joined(table, "a", "b", number, float(number))
-    assert table.find("a", b"there0", 16.0) is not None  # not silent any more
-    closed.update((b"there9", b"there15"))
-    for number in range(16, 19):
-        joined(table, "a", "b", number, float(number))
-    # An eighth and one: 9, 15, and the longest silent one.
+    assert table.find("a", b"there0", 18.0) is not None  # not silent any more
+    closed.add(b"there9")
+    joined(table, "a", "b", 18, 18.0)
+    # Two exceed the limit: the closed one, and the one that has been silent longest.
     assert set(table.hops("a")) == {b"there%d" % number for number in range(19)} - closed - {b"there1"}
 
 
@@ -47,7 +46,7 @@ def test_the_total_limit_evicts_from_the_busiest_program() -> None:
     joined(table, "modest", "b", 0, 0.0)
     for number in range(1, 60):
         joined(table, "busy", "b", number, float(number))
-        assert len(table) <= 20
+        assert len(table) <= capacity(20)
     assert table.find("modest", b"there0", 60.0) is not None
 
 
@@ -120,7 +119,7 @@ def test_the_table_is_bounded_and_leaks_no_entries(steps: list[tuple[str, int]])
         assert table.find(client, b"there%d" % number, float(now)) is not None
         for owner in ("a", "b"):
             there, back = table.hops(owner), table.hops("server-of-" + owner)
-            assert len(there) <= 8
+            assert len(there) <= capacity(8)
             assert {key[5:] for key in there} == {key[4:] for key in back}
     for owner in ("a", "b"):
         table.remove_owner(owner)

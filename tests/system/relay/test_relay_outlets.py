@@ -14,6 +14,7 @@ import pytest
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.relay.egress.sockets import IDLE_TIMEOUT, MAX_PER_PROGRAM, EgressSocket, EgressSockets
 from appswitch.relay.recovery.kept_sockets import KeptSockets
+from appswitch.relay.udp.conntrack import capacity
 from support.manual_clock import ManualClock
 from support.modes import MYSELF
 from support.program import DEADLINE
@@ -28,8 +29,15 @@ class Bench:
         self.clock = ManualClock(EventLoop, time.monotonic())
         self.loop, self.closed = self.clock.timers, set[int]()
         kept = KeptSockets(self.loop, None)  # nothing is kept, so there is no supervisor
+        self.lost: list[EgressSocket] = []
         self.outlets = EgressSockets(
-            self.loop, kept, self._receive, self._unreachable, lambda one: one.port not in self.closed, self._expire
+            self.loop,
+            kept,
+            self._receive,
+            self._unreachable,
+            lambda one: one.port not in self.closed,
+            self._expire,
+            self.lost.append,
         )
         self.events: list[tuple[Any, ...]] = []
 
@@ -110,11 +118,12 @@ def test_idle_outlets_stay_while_the_program_keeps_its_socket(bench: Bench) -> N
 
 
 def test_closed_outlets_are_evicted_first(bench: Bench) -> None:
-    for port in range(MAX_PER_PROGRAM):
+    for port in range(capacity(MAX_PER_PROGRAM)):
         bench.open(port).last_used = float(port)
     bench.closed.update((377, 700))
     bench.open(5000)
-    assert bench.ports() == {*range(MAX_PER_PROGRAM // 8 - 2, MAX_PER_PROGRAM), 5000} - {377, 700}
+    assert bench.ports() == {*range(MAX_PER_PROGRAM // 8 - 2, capacity(MAX_PER_PROGRAM)), 5000} - {377, 700}
+    assert [outlet.port for outlet in bench.lost] == list(range(MAX_PER_PROGRAM // 8 - 2))
 
 
 def test_a_program_that_keeps_its_sockets_open_gets_more_outlets(bench: Bench) -> None:
@@ -127,11 +136,11 @@ def test_a_program_that_keeps_its_sockets_open_gets_more_outlets(bench: Bench) -
 def test_closed_sockets_do_not_raise_the_limit(bench: Bench) -> None:
     for port in range(500):
         bench.closed.add(bench.open(port).port)
-    assert len(bench.ports()) <= 256
+    assert len(bench.ports()) <= capacity(256)
 
 
 def test_the_limit_does_not_rise_if_descriptors_are_scarce(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (4096, 4096))
     for port in range(500):
         bench.open(port)
-    assert len(bench.ports()) <= 256
+    assert len(bench.ports()) <= capacity(256)

@@ -89,7 +89,7 @@ def test_an_offloaded_conversation_does_not_count_as_idle() -> None:
     flows = FlowTable(lambda _: None, max_per_owner=8, last_seen=lambda _: seen["at"], on_drop=gone.append)
 
     def fill(start: float) -> None:
-        for number in range(8):
+        for number in range(10):
             other = flows.create("1", start + number)
             flows.add_hop(other, "1", b"key%d" % (start + number), "there")
 

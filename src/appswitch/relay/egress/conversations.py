@@ -42,7 +42,7 @@ class EgressConversations:
     ) -> None:
         self._flows, self._stats, self._is_open = flows, stats, is_open
         self._egress_sockets = EgressSockets(
-            loop, kept, self._on_receive, self._on_unreachable, self._has_socket, self._drop_flows
+            loop, kept, self._on_receive, self._on_unreachable, self._has_socket, self._drop_flows, self._count_lost
         )
 
     def begin(self, program: RelayProgram, packet: Packet, now: float, to: bytes = b"") -> Hop | None:
@@ -137,6 +137,9 @@ class EgressConversations:
     def _has_socket(self, egress_socket: EgressSocket) -> bool:
         """Return whether the program still has the socket that this one stands for."""
         return any(self._is_open(*key) for flow in _flows(egress_socket) for key in flow.keys)
+
+    def _count_lost(self, egress_socket: EgressSocket) -> None:
+        self._stats.add("udp_evicted", len(_flows(egress_socket)))
 
     def _drop_flows(self, egress_socket: EgressSocket) -> None:
         """Drop all of the socket's conversations, which closes it."""

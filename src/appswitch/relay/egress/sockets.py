@@ -30,6 +30,7 @@ from appswitch.linux.sockets import sockopt, udp_offload
 from appswitch.relay.packets import batches
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
+from appswitch.relay.udp.conntrack import capacity
 
 #: Idle seconds after which the relay checks that the program's socket still exists, and the limit per program.
 IDLE_TIMEOUT, MAX_PER_PROGRAM = 180.0, 1024
@@ -90,7 +91,8 @@ class EgressSockets:
     """`_on_receive` gets the data from any sender, and the size of its datagrams if it is a batch, or else 0.
 
     `_on_unreachable` gets an address and an errno. `_is_open` returns whether the program still has its socket.
-    `_on_expire` must close an egress socket; it is called if the program has closed its own, or has too many.
+    `_on_expire` must close an egress socket; it is called if the program has closed its own, or has too many. In the
+    second case, `_on_lost` is called before it.
     """
 
     _loop: EventLoop
@@ -99,6 +101,7 @@ class EgressSockets:
     _on_unreachable: Callable[[EgressSocket, Address, int], None]
     _is_open: Callable[[EgressSocket], bool]
     _on_expire: Callable[[EgressSocket], None]
+    _on_lost: Callable[[EgressSocket], None] = lambda _: None
     #: Each socket with its idle timer. Packets only update `last_used`, which the timer reads when it fires.
     _open: dict[EgressSocket, int] = field(default_factory=dict)
     _by_program: dict[int, dict[tuple[bytes, int], EgressSocket]] = field(default_factory=lambda: defaultdict(dict))
@@ -113,8 +116,9 @@ class EgressSockets:
         sockets = self._by_program[program.id]
         if (source, port) in sockets:
             return sockets[source, port]
-        if len(sockets) >= self._raised_limits.get(program.id, _FIRST_LIMIT):
-            self._make_room(program.id)
+        limit = self._raised_limits.get(program.id, _FIRST_LIMIT)
+        if len(sockets) >= capacity(limit):
+            self._make_room(program.id, limit)
         key = f"{PREFIX}egress/{program.id}/{source.hex()}/{port}"
         if inherited := self._kept.take(key):
             sock = _socket.socket(fileno=inherited[0])
@@ -154,19 +158,21 @@ class EgressSockets:
         if egress.received >= STREAM_LENGTH:
             self._kept.keep(egress.key, egress.sock.fileno())
 
-    def _make_room(self, owner: int) -> None:
-        """Close an eighth of a program's sockets: first those that it has closed, then the least recently used.
+    def _make_room(self, owner: int, limit: int) -> None:
+        """Reduce a program's sockets to `limit`: first by those that it has closed, then by the least recently used.
 
         An open socket may be waiting for a reply, so the limit doubles instead if it can, up to a sixteenth of the
         relay's descriptors.
         """
         oldest_first = sorted(self._by_program[owner].values(), key=attrgetter("last_used"))
-        count, doubled = len(oldest_first) // 8, 2 * len(oldest_first)
+        count, doubled = len(oldest_first) - limit, 2 * limit
         closed = list(islice((egress for egress in oldest_first if not self._is_open(egress)), count))
         if len(closed) < count and doubled <= min(MAX_PER_PROGRAM, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 16):
             self._raised_limits[owner] = doubled
             return
         for egress in list(dict.fromkeys([*closed, *oldest_first]))[:count]:
+            if egress not in closed:
+                self._on_lost(egress)
             self._on_expire(egress)
 
     def send(self, egress: EgressSocket, to: Address, payloads: Sequence[bytes], tos: int, now: float) -> int:

@@ -8,4 +8,6 @@ receives its datagrams, each with a header.
 
 **A row is outdated.** A datagram that followed it comes back, and is routed again (`returned_datagrams.py`). For TCP,
 `trap/listeners/listen_barrier.py` instead delays `listen()` on a port that was used before.
+
+**A table fills up.** `socket_queries.py` asks the clients' hosts which of their sockets are closed.
 """

@@ -13,6 +13,7 @@ import struct
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import islice
+from math import inf
 from random import Random
 
 from appswitch.dns.forward import Stats
@@ -29,6 +30,7 @@ from appswitch.model.routing.resolve import may_deliver
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import UDP, PeerEndpoint, Service, instance_number, program_of
 from appswitch.model.states import FAILING
+from appswitch.relay.other_hosts import socket_queries
 from appswitch.relay.other_hosts.host_queries import QUERY_NUMBER, relays_for
 from appswitch.relay.other_hosts.listener_queries import ROW_QUERY_SIZE, TCP_QUERY_SIZE, find_listener, lacks_row
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
@@ -39,8 +41,9 @@ from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.journal import header_fields
 from appswitch.relay.recovery.resumption import BY_REMOTE, SavedFlows
 from appswitch.relay.udp.affinity import Affinity
-from appswitch.relay.udp.conntrack import EPHEMERAL_PORTS, FlowParties, FlowTable, Hop, Owner, free_port
+from appswitch.relay.udp.conntrack import FlowParties, FlowTable, Hop, Owner
 from appswitch.relay.udp.loopback import Loopback
+from appswitch.relay.udp.source_ports import EPHEMERAL_PORTS
 from appswitch.table.codec import service_key
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
@@ -95,15 +98,16 @@ class RemoteConversations:
         def reply_key(candidate: int) -> bytes:
             return peer.epoch + FourTuple(peer.destination, peer.port, peer.source, candidate).key()
 
-        preferred = self._flows.preferred_port(program.id, sent.key(), sent.source_port)
-        visible_port = free_port(
-            preferred, lambda port: self._flows.is_taken(REMOTE_OWNER, reply_key(port)), self._random
-        )
+        def is_taken(port: int) -> bool:
+            return self._flows.is_taken(REMOTE_OWNER, reply_key(port))
+
+        preferred = reply_key(self._flows.preferred_port(program.id, sent.key(), sent.source_port))
+        visible_port = self._flows.source_port((program.id, sent.key()), REMOTE_OWNER, preferred, is_taken, now)
         flow.peer = peer = replace(peer, source_port=visible_port)
         if peer.host and program.identity is not None:
             peer.party = self._table.policy.access().party_for(peer.host, program.identity)
         hop = self._flows.add_hop(flow, program.id, sent.key(), peer)
-        self._flows.add_hop(flow, REMOTE_OWNER, reply_key(visible_port), program, sent.reversed(), any_port=True)
+        self._flows.add_reply_hop(flow, REMOTE_OWNER, reply_key(visible_port), program, sent.reversed(), any_port=True)
         self._stats.add("conversations")
         return hop
 
@@ -135,6 +139,9 @@ class RemoteConversations:
 
     def on_datagram(self, received: Datagram, address: tuple[str, int], now: float) -> None:
         """Handle a verified datagram from another relay: a query, an error, or data for a program."""
+        if received.kind == datagram.ASK and received.payload.startswith(socket_queries.MARKER):
+            self._report_open_sockets(received, address)
+            return
         if received.kind == datagram.ASK:
             self._answer_query(received, address)
             return
@@ -146,6 +153,9 @@ class RemoteConversations:
         if hop is not None and (_has_failed_over(received, hop) or (hop.flow.within_vip and hop.has_lost_receiver())):
             self._flows.drop(hop.flow)
             hop = None
+        if hop is None and received.kind == datagram.ANSWER and self._flows.is_resting(REMOTE_OWNER, key, now):
+            self._stats.add("udp_late")
+            return
         if hop is None:
             hop = self._accept_new_port(received, address, key, now)
             if hop is None and received.kind == datagram.DATA:
@@ -238,8 +248,11 @@ class RemoteConversations:
             # After a restart, a reply sent before the client's next datagram was mistaken for a new conversation.
             return isinstance(hop.to, RelayProgram) or not self._affinity.replied_before(program, reply_key)
 
-        preferred = self._flows.preferred_port(program.id, key, received.source_port)
-        visible_port = free_port(preferred, lambda port: any(map(is_in_use, reply_keys(port))), self._random)
+        def is_taken(port: int) -> bool:
+            return any(map(is_in_use, reply_keys(port)))
+
+        preferred = reply_keys(self._flows.preferred_port(program.id, key, received.source_port))[0]
+        visible_port = self._flows.source_port((REMOTE_OWNER, key), program.id, preferred, is_taken, now)
         main_key = reply_keys(visible_port)[0]
         client.provisional = self._affinity.pinned(program, main_key) is not None
         if client.provisional and main_key in program_hops:
@@ -247,13 +260,15 @@ class RemoteConversations:
         flow = self._flows.create(REMOTE_OWNER + received.sender.hex(), now, limit=_MAX_FLOWS_PER_HOST)
         flow.peer, flow.parties = client, FlowParties(_sender(visible, program), program, received.port)
         flow.within_vip = within_vip
+        if _is_from_outside(received):
+            flow.unconfirmed_at = inf
         if within_vip and not client.provisional:  # so that the client's port is free again once its host has failed
             relays, _ = relays_for(self._table, program.caller.identity.vip)
             client.host = next((host for host, relay in relays.items() if relay == (client.address, client.epoch)), "")
         delivered = FourTuple(source, visible_port, local_address, received.port)
         hop = self._flows.add_hop(flow, REMOTE_OWNER, key, program, delivered)
         for reply_key in reply_keys(visible_port):
-            self._flows.add_hop(flow, program.id, reply_key, client, any_port=not client.provisional)
+            self._flows.add_reply_hop(flow, program.id, reply_key, client, any_port=not client.provisional)
         self._affinity.pin_replies(flow, program, main_key)
         self._saved.save(flow, BY_REMOTE, program.id, key, visible_port, (header_fields(received), client.address))
         return hop
@@ -278,12 +293,13 @@ class RemoteConversations:
         def is_taken(port: int) -> bool:
             return self._flows.is_taken(program.id, reply(port).key()) or program.keeps(reply(port))
 
-        visible_port = free_port(received.source_port, is_taken, self._random)
+        preferred = reply(received.source_port).key()
+        visible_port = self._flows.source_port((REMOTE_OWNER, key), program.id, preferred, is_taken, now)
         flow = self._flows.create(REMOTE_OWNER + received.sender.hex(), now, limit=_MAX_FLOWS_PER_HOST)
         flow.peer, flow.parties = peer, reply_hop.flow.parties
         flow.within_vip = reply_hop.flow.within_vip
         hop = self._flows.add_hop(flow, REMOTE_OWNER, key, program, rewrite._replace(source_port=visible_port))
-        self._flows.add_hop(flow, program.id, reply(visible_port).key(), peer)
+        self._flows.add_reply_hop(flow, program.id, reply(visible_port).key(), peer)
         return hop
 
     def _find_reply_hop(self, received: Datagram) -> Hop | None:
@@ -347,6 +363,20 @@ class RemoteConversations:
         visible = _as_seen_by(program, received) or received
         client = self._outcomes.named(_sender(visible, program), visible.source)
         self._outcomes.denied(client, program.identity.label, (visible.destination, received.port), rule)
+
+    def _report_open_sockets(self, query: Datagram, address: tuple[str, int]) -> None:
+        """Tell another host which of its own conversations with this one still lead to a socket."""
+        if self._flows.previous_ports:  # some are not reopened yet, and the query will be repeated
+            return
+
+        def is_open(endpoints: bytes) -> bool:
+            hop = self._flows.hops(REMOTE_OWNER).get(query.sender + endpoints)
+            return hop is not None and hop.rewrite is not None and hop.to.has_socket_for(*hop.rewrite)
+
+        if (payload := socket_queries.answer(query.payload, is_open)) is None:
+            self._stats.add("udp_malformed")
+        else:
+            self.relays.send(_reply_peer(query, address, datagram.TELL), payload)
 
     def _answer_query(self, received: Datagram, address: tuple[str, int]) -> None:
         """Answer another host's query for a UDP receiver or a TCP listener."""

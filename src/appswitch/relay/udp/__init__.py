@@ -23,5 +23,8 @@ IP. `receivers.py` finds the sockets, and `header/scoped_loopback.py` tells othe
 **A bound port** becomes a row by `bound_ports.py`. For a port that is not in the table yet, `unlisted_receivers.py`
 asks other hosts.
 
+**A closed socket** leaves its conversation behind, until `reclaiming.py` needs the room. `source_ports.py` then keeps
+late replies from reaching the next client.
+
 `stack.py` puts these parts together, and `attached.py` has the programs that they serve.
 """

@@ -9,7 +9,7 @@ from __future__ import annotations
 from appswitch.model.service import Service, program_of
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.pins import Pins, digest
-from appswitch.relay.udp.conntrack import MAX_FLOWS, Key, UdpFlow
+from appswitch.relay.udp.conntrack import MAX_FLOWS, Key, UdpFlow, capacity
 from appswitch.table.codec import OWN_HOST_ID, host_id
 
 _CLIENT, _SERVER = b"c", b"s"  # the role of the program that sends the datagrams with a pin's key
@@ -30,7 +30,7 @@ class Affinity:
     """The relay's pins. A pin lasts as long as its flow, unless it is released first."""
 
     def __init__(self, run_dir: str) -> None:
-        self._pins = Pins(f"{run_dir}/state/relay-pins", MAX_FLOWS)
+        self._pins = Pins(f"{run_dir}/state/relay-pins", capacity(MAX_FLOWS))
         self.close = self._pins.close
         self.has_idle_pins = self._pins.has_idle
 

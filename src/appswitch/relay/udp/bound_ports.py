@@ -33,7 +33,8 @@ from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.other_hosts.peer_relays import PeerRelays
 from appswitch.relay.packets.packets import table_form
 from appswitch.relay.program import RelayProgram, Socket
-from appswitch.relay.udp.conntrack import EPHEMERAL_PORTS, FlowTable
+from appswitch.relay.udp.conntrack import FlowTable
+from appswitch.relay.udp.source_ports import EPHEMERAL_PORTS
 from appswitch.table.store import Table
 
 #: The maximum number of rows for one program.

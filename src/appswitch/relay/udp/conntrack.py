@@ -2,13 +2,14 @@
 
 A flow is one conversation, and a hop one direction of it. One server must get a whole conversation, and its replies
 must find their way back, as in a NAT (RFC 4787, RFC 7857). There is no idle timeout, because a server may send
-something after hours. Instead the number of flows is limited. At the limit, those whose sockets are closed are evicted
-first, then the least recently used. This module does no I/O.
+something after hours. Instead the number of flows is limited for each *group*: those of one owner, those in one pool of
+source ports, and all of them. A limit counts open sockets. A group has room for an eighth more, so that closed sockets
+can be found in batches (`reclaiming.py`). This module does no I/O.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from itertools import islice
@@ -18,17 +19,24 @@ from random import Random
 from typing import Any, NamedTuple
 
 from appswitch.relay.packets.packets import FourTuple
+from appswitch.relay.udp.source_ports import Pool, SourcePorts
 
 #: The limits on conversations that one owner has started, and on all of them. Each takes 0.9 to 1.4 KB.
 MAX_FLOWS_PER_OWNER, MAX_FLOWS = 1024, 131072
-
-EPHEMERAL_PORTS = range(32768, 61000)  # the default ip_local_port_range
-_MAX_PORT_ATTEMPTS = 64
+#: The limit on conversations in one pool. With its `capacity`, some of the 28,232 ephemeral ports remain free to rest.
+MAX_FLOWS_PER_POOL = 24576
+#: The group of all flows. Other groups are named by their `Owner` or `Pool`.
+ALL_FLOWS = None
 
 #: A sender of datagrams: a program's id, or a label for another host or for the outside.
 Owner = Hashable
 #: A datagram's addresses, followed by its source and destination ports in two bytes each (`FourTuple.key`).
 Key = bytes
+
+
+def capacity(limit: int) -> int:
+    """Return how many entries a table may have, including those of closed sockets, if `limit` may be open."""
+    return limit + max(1, limit // 8)
 
 
 class FlowParties(NamedTuple):
@@ -56,6 +64,15 @@ class UdpFlow:
     checked_version: int = 0  # the service table's version when its route was last confirmed
     is_superseded: Callable[[], bool] | None = None  # whether the instance that its address names now has the port
     offload_countdown: int = 0  # datagrams until the kernel may take over (`offload/`); 0 means never
+    has_reply_hop: bool = False  # its keys after the first are the receiver's
+    is_contested: bool = False  # another socket with the same address and port talks to its receiver
+    was_open: bool = False  # the last search for closed sockets has found its client's open
+    unconfirmed_at: float = -inf  # when the client's host did not confirm its socket; inf if no host can be asked
+
+    @property
+    def is_doubtful(self) -> bool:
+        """Whether its client's host cannot be asked, or has not answered and the flow has been idle since."""
+        return self.last_seen <= self.unconfirmed_at
 
 
 @dataclass(slots=True, eq=False)
@@ -66,6 +83,7 @@ class Hop:
     to: Any
     rewrite: FourTuple | None
     any_port: bool = False
+    is_reply: bool = False  # it holds a source port of a pool
 
     def has_lost_receiver(self) -> bool:
         """Return whether it leads to a program of this host within one virtual IP, whose socket is closed."""
@@ -77,7 +95,8 @@ class FlowTable:
 
     `on_hop_removed` receives the `to` of each removed hop, and `on_drop` each dropped flow. `last_seen` returns when
     the kernel last forwarded a datagram of an offloaded flow. `is_open` returns whether the socket that sent datagrams
-    with a key still exists.
+    with a key still exists. `on_crowded` gets a group, its size and its limit whenever it grows beyond half of that.
+    `on_lost` gets each flow that is evicted although its sockets are not known to be closed.
     """
 
     def __init__(
@@ -89,7 +108,15 @@ class FlowTable:
         last_seen: Callable[[UdpFlow], float] = lambda _: 0.0,
         on_drop: Callable[[UdpFlow], None] = lambda _: None,
         is_open: Callable[[Owner, Key], bool] = lambda owner, key: True,
+        on_crowded: Callable[[Hashable, int, int], None] = lambda group, size, limit: None,
+        on_lost: Callable[[UdpFlow], None] = lambda _: None,
+        random: Random | None = None,
     ) -> None:
+        self._on_crowded = on_crowded
+        self._on_lost = on_lost
+        self._ports = SourcePorts(random or Random())
+        self.is_resting = self._ports.is_resting
+        self._pool_sizes = Counter[Pool]()
         self._on_hop_removed, self._max_per_owner, self._max_total = on_hop_removed, max_per_owner, max_total
         self._last_seen, self._on_drop, self._is_open = last_seen, on_drop, is_open
         self._hops: defaultdict[Owner, dict[Key, Hop]] = defaultdict(dict)
@@ -113,6 +140,27 @@ class FlowTable:
     def flows_of(self, owner: Owner) -> set[UdpFlow]:
         """Return the flows in which the owner has a hop."""
         return {hop.flow for hop in self._hops[owner].values()}
+
+    def members(self, group: Hashable) -> list[UdpFlow]:
+        """Return the flows of a group."""
+        if isinstance(group, Pool):
+            hops = self._hops.get(group.receiver, {})
+            return [hop.flow for key, hop in hops.items() if hop.is_reply and key[:-2] == group.prefix]
+        return self.all() if group is ALL_FLOWS else list(self._started_by.get(group, ()))
+
+    def source_port(
+        self, client: tuple[Owner, Key], receiver: Owner, reply_key: Key, is_taken: Callable[[int], bool], now: float
+    ) -> int:
+        """Return the source port that `receiver` is to see: if possible, the one to which `reply_key` leads.
+
+        `client` has the owner and the key of the conversation's first hop.
+        """
+        preferred = int.from_bytes(reply_key[-2:])
+        if not (is_taken(preferred) or self.is_resting(receiver, reply_key, now, client)):
+            return preferred
+        if (holder := self._hops[receiver].get(reply_key)) is not None:
+            holder.flow.is_contested = True
+        return self._ports.choose(Pool(receiver, reply_key[:-2]), self._hops[receiver], is_taken)
 
     def preferred_port(self, program: int, key: Key, default: int) -> int:
         """Return the source port that the receiver of a new conversation should see: the same as before a restart."""
@@ -139,28 +187,55 @@ class FlowTable:
         return hops[-1] if hops else None
 
     def create(self, owner: Owner, now: float, lifetime: float = inf, limit: int | None = None) -> UdpFlow:
-        """Create a flow that lasts `lifetime` seconds, evicting others at a limit. `limit` replaces the owner's."""
-        if len(self._started_by[owner]) >= (limit or self._max_per_owner):
-            self._evict(owner, now)
-        elif self._count >= self._max_total:
-            self._evict(max(self._started_by, key=lambda each: len(self._started_by[each])), now)
+        """Create a flow that lasts `lifetime` seconds, evicting others at a limit. Another host has its own `limit`."""
+        size = len(self._started_by[owner])
+        if limit is not None:
+            self._before_growth(owner, size, limit, now)
+        elif size >= capacity(self._max_per_owner):  # a program's sockets are few enough to be checked at once
+            self._make_room(owner, self._max_per_owner, now)
+        self._before_growth(ALL_FLOWS, self._count, self._max_total, now)
         flow = UdpFlow(owner, now, now + lifetime)
         self._started_by[owner][flow] = None
         self._count += 1
         return flow
 
-    def _evict(self, owner: Owner, now: float) -> None:
-        """Evict an eighth of the owner's flows: expired and closed ones first, then the least recently used."""
-        flows = self._started_by[owner]
+    def _before_growth(self, group: Hashable, size: int, limit: int, now: float) -> None:
+        if size >= limit // 2:
+            self._on_crowded(group, size, limit)
+            if size >= capacity(limit):
+                self._make_room(group, limit, now)
+
+    def _make_room(self, group: Hashable, limit: int, now: float) -> None:
+        """Reduce a group to its limit without waiting for other hosts. The flows of closed sockets go first."""
+        flows = sorted(self.members(group), key=attrgetter("last_seen"))
+        # Checking a socket takes two system calls, so no more are checked than necessary.
+        for flow in islice(filter(self.is_closed, flows), len(flows) - limit):
+            self.drop(flow, evicted_at=now)
+        remaining = [flow for flow in flows if flow.keys]
+        self.evict(group, remaining, len(remaining) - limit, now)
+
+    def is_closed(self, flow: UdpFlow) -> bool:
+        """Return whether a flow is only a cached denial, or one of its ends is a closed socket of this host."""
+        ends = (flow.keys[:1], flow.keys[1:]) if flow.has_reply_hop else (flow.keys,)
+        # A container has a key for each of its addresses, and its socket may be bound to only one.
+        return flow.expires_at != inf or not all(any(self._is_open(*key) for key in end) for end in ends)
+
+    def evict(self, group: Hashable, flows: list[UdpFlow], count: int, now: float) -> None:
+        """Evict `count` of these flows of a group: the doubtful ones first, then the least recently used.
+
+        The owners with the most flows pay for a full table, so that a flood does not end the others' conversations.
+        """
+        if count <= 0:
+            return
         for flow in flows:
             if flow.offload_countdown == 1:  # as for every flow that the kernel forwards
                 flow.last_seen = max(flow.last_seen, self._last_seen(flow))
-        oldest_first = sorted(flows, key=attrgetter("last_seen"))
-        closed = (flow for flow in oldest_first if flow.expires_at <= now or not self._is_open(*flow.keys[0]))
-        # Checking a socket takes two system calls, so no more are checked than necessary.
-        count = len(oldest_first) // 8 + 1
-        for flow in list(dict.fromkeys([*islice(closed, count), *oldest_first]))[:count]:
-            self.drop(flow)
+        ordered = sorted(flows, key=lambda flow: (not flow.is_doubtful, flow.last_seen))
+        if group is ALL_FLOWS:
+            ordered = _largest_owners_first(ordered)
+        for flow in ordered[:count]:
+            self._on_lost(flow)
+            self.drop(flow, evicted_at=now)
 
     def add_hop(
         self, flow: UdpFlow, owner: Owner, key: Key, to: Any, rewrite: FourTuple | None = None, any_port: bool = False
@@ -178,8 +253,23 @@ class FlowTable:
             self._any_port_hops[owner].setdefault(_without_source_port(key), []).append(hop)
         return hop
 
-    def drop(self, flow: UdpFlow) -> None:
-        """Remove a flow and its hops. The conversation's next datagram starts a new flow."""
+    def add_reply_hop(
+        self, flow: UdpFlow, owner: Owner, key: Key, to: Any, rewrite: FourTuple | None = None, any_port: bool = False
+    ) -> None:
+        """Add a hop for the replies of a new flow's receiver. It holds the source port to which `key` leads."""
+        pool = Pool(owner, key[:-2])
+        self._before_growth(pool, self._pool_sizes[pool], MAX_FLOWS_PER_POOL, flow.last_seen)
+        self.add_hop(flow, owner, key, to, rewrite, any_port).is_reply = True
+        self._pool_sizes[pool] += 1
+        flow.has_reply_hop = True
+
+    def drop(self, flow: UdpFlow, evicted_at: float | None = None) -> None:
+        """Remove a flow and its hops, so that its next datagram starts a new one.
+
+        Its source port rests if it is evicted, or if another socket is known that would get its late replies.
+        """
+        if evicted_at is None and flow.is_contested:
+            evicted_at = flow.last_seen
         flows = self._started_by[flow.owner]
         if flow in flows:
             del flows[flow]
@@ -191,8 +281,16 @@ class FlowTable:
             if (hop := self._hops[owner].pop(key, None)) is not None:
                 if hop.any_port:
                     self._remove_any_port_hop(owner, _without_source_port(key), hop)
+                if hop.is_reply:
+                    self._ports.release(owner, key, flow.keys[0], evicted_at)
+                    self._leave_pool(Pool(owner, key[:-2]))
                 self._on_hop_removed(hop.to)
         flow.keys = []
+
+    def _leave_pool(self, pool: Pool) -> None:
+        self._pool_sizes[pool] -= 1
+        if not self._pool_sizes[pool]:
+            del self._pool_sizes[pool]
 
     def _remove_any_port_hop(self, owner: Owner, key: Key, hop: Hop) -> None:
         by_key = self._any_port_hops.get(owner, {})
@@ -220,11 +318,11 @@ def _without_source_port(key: Key) -> Key:
     return key[:-4] + key[-2:]
 
 
-def free_port(preferred: int, is_taken: Callable[[int], bool], random: Random) -> int:
-    """Return the source port that a server sees: the client's own, or a random one if that is taken."""
-    port = preferred
-    for _ in range(_MAX_PORT_ATTEMPTS):
-        if not is_taken(port):
-            break
-        port = random.choice(EPHEMERAL_PORTS)
-    return port
+def _largest_owners_first(flows: list[UdpFlow]) -> list[UdpFlow]:
+    """Order flows so that each belongs to the owner that has the most left. Those of one owner keep their order."""
+    sizes = Counter(flow.owner for flow in flows)
+    remaining = {}
+    for flow in flows:
+        remaining[flow] = sizes[flow.owner]
+        sizes[flow.owner] -= 1
+    return sorted(flows, key=remaining.__getitem__, reverse=True)

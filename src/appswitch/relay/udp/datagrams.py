@@ -44,6 +44,9 @@ class Datagrams:
             self._affinity.release(hop.flow)
             self._flows.drop(hop.flow)
             hop = None
+        if hop is None and self._flows.is_resting(program.id, key, now):
+            self._stats.add("udp_late")  # if it were routed, it could reach another socket with that port
+            return False
         is_new = hop is None
         if hop is None:
             hop = self._first_datagrams.begin(program, packet, key, now)

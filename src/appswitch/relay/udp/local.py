@@ -7,15 +7,15 @@ them. The source port changes only if the receiver could not otherwise tell two 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
-from random import Random
 
 from appswitch.dns.forward import Stats
 from appswitch.model.routing.results import Reach
 from appswitch.relay.offload.offload import Offload
 from appswitch.relay.packets.packets import FourTuple, packed
 from appswitch.relay.program import RelayProgram
-from appswitch.relay.udp.conntrack import FlowParties, FlowTable, Hop, UdpFlow, free_port
+from appswitch.relay.udp.conntrack import FlowParties, FlowTable, Hop, UdpFlow
 from appswitch.relay.udp.loopback import Loopback
 
 
@@ -30,7 +30,6 @@ class LocalConversations:
     _loopback: Loopback
     _offload: Offload
     _stats: Stats
-    _random: Random
 
     def begin(self, client: RelayProgram, sent: FourTuple, server: RelayProgram, route: Reach, now: float) -> Hop:
         """Start a conversation with a server of this host."""
@@ -46,23 +45,18 @@ class LocalConversations:
             other_sources = [address for address in server.reply_sources(destination) if address != destination]
         flows, reply_key = self._flows, sent.reply_key()
         is_usual = not (other_sources or flows.previous_ports or server is client or reply_key in flows.hops(server.id))
-        if is_usual and source == sent.source and destination == sent.destination:  # nothing must be rewritten
+        keeps_addresses = source == sent.source and destination == sent.destination
+        if is_usual and keeps_addresses and not flows.is_resting(server.id, reply_key, now):  # nothing is rewritten
             hop = flows.add_hop(flow, client.id, sent.key(), server)
-            flows.add_hop(flow, server.id, reply_key, client, None, True)
+            flows.add_reply_hop(flow, server.id, reply_key, client, None, True)
             self._offload.consider(flow, client, server)
             return hop
-
-        def is_taken(port: int) -> bool:
-            replies = (FourTuple(address, sent.port, source, port) for address in (destination, *other_sources))
-            return any(self._is_in_use(server, reply, client, sent) for reply in replies)
-
-        preferred = self._flows.preferred_port(client.id, sent.key(), sent.source_port)
-        delivered = FourTuple(source, free_port(preferred, is_taken, self._random), destination, sent.port)
-        hop = self._add_hop(flow, client, sent, server, delivered)
-        self._add_hop(flow, server, delivered.reversed(), client, sent.reversed(), any_port=True)
+        delivered = sent._replace(source=source, destination=destination)
+        delivered = self._with_free_port(client, sent, server, delivered, now, other_sources)
+        hop = self._add_hops(flow, client, sent, server, delivered, any_port=True)
         for address in other_sources:
             reply = delivered.reversed()._replace(source=address)
-            self._flows.add_hop(flow, server.id, reply.key(), client, sent.reversed(), any_port=True)
+            self._flows.add_reply_hop(flow, server.id, reply.key(), client, sent.reversed(), any_port=True)
         if delivered == sent and not other_sources:  # the kernel can only forward packets unchanged
             self._offload.consider(flow, client, server)
         return hop
@@ -73,19 +67,11 @@ class LocalConversations:
         """Add the hops for a server that has the source address of `delivered` itself."""
         flow.within_vip = True
         if server is client and delivered == sent:  # the reply needs no help
-            return self._add_hop(flow, client, sent, server, delivered)
+            return self._flows.add_hop(flow, client.id, sent.key(), server, delivered)
         if server.has_address(delivered.source):
             self._loopback.divert(server, delivered.source)
-        reply = delivered.reversed()
-
-        def is_taken(port: int) -> bool:
-            return self._is_in_use(server, reply._replace(port=port), client, sent)
-
-        preferred = self._flows.preferred_port(client.id, sent.key(), sent.source_port)
-        delivered = delivered._replace(source_port=free_port(preferred, is_taken, self._random))
-        hop = self._add_hop(flow, client, sent, server, delivered)
-        self._add_hop(flow, server, delivered.reversed(), client, sent.reversed(), any_port=True)
-        return hop
+        delivered = self._with_free_port(client, sent, server, delivered, flow.last_seen)
+        return self._add_hops(flow, client, sent, server, delivered, any_port=True)
 
     def begin_reply(self, server: RelayProgram, sent: FourTuple, original: Hop, now: float) -> Hop:
         """Start a flow for a server that replies from a new port, as in TFTP. `original` is the hop of its old port."""
@@ -93,14 +79,8 @@ class LocalConversations:
         flow = self._create_flow(server, original.flow.parties, now)
         flow.at_engine_address = original.flow.at_engine_address
         flow.within_vip = original.flow.within_vip
-        visible = original.rewrite or sent
-
-        def is_taken(port: int) -> bool:
-            return self._is_in_use(client, visible._replace(source_port=port).reversed(), server, sent)
-
-        delivered = visible._replace(source_port=free_port(sent.source_port, is_taken, self._random))
-        hop = self._add_hop(flow, server, sent, client, delivered)
-        self._add_hop(flow, client, delivered.reversed(), server, sent.reversed())
+        delivered = self._with_free_port(server, sent, client, original.rewrite or sent, now)
+        hop = self._add_hops(flow, server, sent, client, delivered)
         if delivered == sent and not flow.within_vip:
             self._offload.consider(flow, server, client)
         return hop
@@ -111,13 +91,33 @@ class LocalConversations:
         self._stats.add("conversations")
         return flow
 
+    def _with_free_port(
+        self,
+        sender: RelayProgram,
+        sent: FourTuple,
+        receiver: RelayProgram,
+        delivered: FourTuple,
+        now: float,
+        other_sources: Sequence[bytes] = (),
+    ) -> FourTuple:
+        """Return `delivered` with a source port that is free, also for the receiver's replies from `other_sources`."""
+        preferred = self._flows.preferred_port(sender.id, sent.key(), sent.source_port)
+        reply = delivered.reversed()._replace(port=preferred)
+
+        def is_taken(port: int) -> bool:
+            replies = (reply._replace(source=address, port=port) for address in (reply.source, *other_sources))
+            return any(self._is_in_use(receiver, each, sender, sent) for each in replies)
+
+        port = self._flows.source_port((sender.id, sent.key()), receiver.id, reply.key(), is_taken, now)
+        return delivered._replace(source_port=port)
+
     def _is_in_use(self, server: RelayProgram, reply: FourTuple, client: RelayProgram, sent: FourTuple) -> bool:
         """Return whether such a reply would go to another socket, or look like the server's own request."""
         return (
             self._flows.is_taken(server.id, reply.key()) or server.keeps(reply) or (server is client and reply == sent)
         )
 
-    def _add_hop(
+    def _add_hops(
         self,
         flow: UdpFlow,
         sender: RelayProgram,
@@ -126,7 +126,10 @@ class LocalConversations:
         delivered: FourTuple,
         any_port: bool = False,
     ) -> Hop:
-        """Add one direction of a flow. With `any_port`, the sender may also use other source ports."""
+        """Add both directions of a flow, and return the first. With `any_port`, replies may come from any port."""
         # The fast path leaves a hop with a `rewrite` to the slow one, which checks that its receiver still exists.
-        rewrite = None if delivered == sent and not flow.within_vip else delivered
-        return self._flows.add_hop(flow, sender.id, sent.key(), receiver, rewrite, any_port)
+        is_unchanged = delivered == sent and not flow.within_vip
+        hop = self._flows.add_hop(flow, sender.id, sent.key(), receiver, None if is_unchanged else delivered)
+        reply = None if is_unchanged else sent.reversed()
+        self._flows.add_reply_hop(flow, receiver.id, delivered.reply_key(), sender, reply, any_port)
+        return hop

@@ -44,6 +44,8 @@ class Repeats:
             self.cache.refresh()
             or flows.previous_ports
             or reply_key in flows.hops(server.id)
+            or flows.is_resting(server.id, reply_key, now, (client.id, key))
+            or flows.is_resting(client.id, key, now)
             or flows.find_any_port(client.id, key)
             or self._queries.is_pending(client, key)
             or (affinity.has_idle_pins() and (affinity.pinned(client, key) or affinity.pinned(server, reply_key)))
@@ -53,7 +55,7 @@ class Repeats:
         flow, row = flows.create(client.id, now), reach.instances[0]
         flow.parties, flow.at_engine_address = parties, at_engine_address
         flows.add_hop(flow, client.id, key, server)
-        flows.add_hop(flow, server.id, reply_key, client, None, True)
+        flows.add_reply_hop(flow, server.id, reply_key, client, None, True)
         self._offload.consider(flow, client, server)
         self._stats.add("conversations")
         self._outcomes.reached(client.id, reach, row, "relay", started_at)

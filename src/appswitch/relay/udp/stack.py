@@ -27,6 +27,7 @@ from appswitch.relay.egress.conversations import EgressConversations
 from appswitch.relay.egress.gateways import DatagramGateways
 from appswitch.relay.extension import RelayContext, RelayExtension
 from appswitch.relay.offload.offload import Offload
+from appswitch.relay.other_hosts import socket_queries
 from appswitch.relay.other_hosts.host_queries import RelayQueries
 from appswitch.relay.other_hosts.listener_queries import ListenerQueries
 from appswitch.relay.other_hosts.peer_relays import PeerRelays
@@ -49,6 +50,7 @@ from appswitch.relay.udp.local import LocalConversations
 from appswitch.relay.udp.loopback import Loopback
 from appswitch.relay.udp.outside import Outside
 from appswitch.relay.udp.receivers import Receivers
+from appswitch.relay.udp.reclaiming import Reclaimer, loss_counter
 from appswitch.relay.udp.recording import ConversationRecorder
 from appswitch.relay.udp.repeats import Repeats
 from appswitch.relay.udp.route_cache import RouteCache
@@ -124,6 +126,8 @@ class UdpStack:
             last_seen=self.offload.last_seen,
             on_drop=self._on_flow_dropped,
             is_open=self._programs.is_open,
+            on_crowded=lambda group, size, limit: self._reclaimer.on_crowded(group, size, limit),
+            on_lost=lambda flow: self._stats.add(loss_counter(flow)),
         )
 
     def _create_transports(self, kept: KeptSockets) -> None:
@@ -132,8 +136,9 @@ class UdpStack:
         table = self._table
         stats = self._stats
         self._loopback: Loopback = Loopback(loop, table, self._programs.by_vip)
-        self._local = LocalConversations(self.flows, self._loopback, self.offload, stats, self._random)
+        self._local = LocalConversations(self.flows, self._loopback, self.offload, stats)
         self._relays = PeerRelays(loop, table, stats, kept, self._on_remote_datagram, self._publish_endpoint)
+        self._reclaimer: Reclaimer = Reclaimer(loop, self.flows, self._relays)
         last_query = time.monotonic_ns()  # above the previous process's, whose answers may still arrive
         self._host_queries = RelayQueries(loop, self._relays, table, stats, last_query)
         self._remote = RemoteConversations(
@@ -272,6 +277,8 @@ class UdpStack:
             self.gateways.on_dns_answer(received)
         elif received.kind != TELL:  # TELL is the answer to one of this relay's queries
             self._remote.on_datagram(received, address, time.monotonic())
+        elif received.payload.startswith(socket_queries.MARKER):
+            self._reclaimer.queries.on_answer(received)
         else:
             self._host_queries.on_answer(received)
 

@@ -96,6 +96,9 @@ DESCRIPTIONS = {
     "kernel": "connections that the kernel generator made directly",
     "fallback": "connections to or from the kernel generator that the switch passed on",
     "injected_faults": "hits of injected faults",
+    "udp_evicted": "UDP conversations of open sockets lost at a limit",
+    "udp_evicted_unconfirmed": "UDP conversations dropped at a limit, whose clients could not be checked",
+    "udp_late": "replies dropped: their conversation had been reclaimed",
 }
 INDEX = {name: index for index, name in enumerate(DESCRIPTIONS)}
 _FILE_SIZE = 4096

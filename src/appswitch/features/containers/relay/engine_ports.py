@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import Any, NamedTuple
 
 from appswitch.features.containers.relay.loopback_clients import LoopbackClients
@@ -300,6 +301,7 @@ class EnginePorts:
             return False
         # A separate owner, so that a flood from outside cannot evict the program's own conversations.
         flow = self._flows.create(("outside", program.id), now)
+        flow.unconfirmed_at = inf
         flow.parties = FlowParties(engine_namespace or party, program, port)
         flow.at_engine_address = True
         self._add_hops(flow, program, peer, key_tail, {peer.engine_address, *program.reply_sources(peer.local_address)})

@@ -1,0 +1,80 @@
+"""Reclaims the conversations of closed sockets in the background, before a table or a pool of source ports is full.
+
+Nothing tells the relay that a client has closed its socket. Once a group of conversations has reached half of its
+limit, the relay therefore *sweeps* it: it asks the kernel about the sockets of this host, and other hosts about theirs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from functools import partial
+from math import inf
+
+from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.linux.events.timers import Timers
+from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
+from appswitch.relay.other_hosts.remote_conversations import REMOTE_OWNER
+from appswitch.relay.other_hosts.socket_queries import SocketQueries
+from appswitch.relay.udp.conntrack import FlowTable, UdpFlow, capacity
+
+#: How many conversations of this host are checked in one turn of the event loop.
+_CHECKS_PER_TURN = 256
+_MAX_GROUPS = 1024
+
+
+class Reclaimer:
+    def __init__(self, timers: Timers, flows: FlowTable, relays: PeerRelays) -> None:
+        self._timers = timers
+        self._flows = flows
+        self.queries = SocketQueries(timers, relays, self._on_result)
+        #: The size at which each group is swept next. It is infinite during a sweep.
+        self._thresholds = BoundedDict[Hashable, float](_MAX_GROUPS)
+
+    def on_crowded(self, group: Hashable, size: int, limit: int) -> None:
+        """Start a sweep if a group of `FlowTable` has grown enough since its last one."""
+        if size >= self._thresholds.get(group, 0):
+            self._thresholds[group] = inf
+            self._timers.call_later(0, partial(self._sweep, group, limit))
+
+    def _sweep(self, group: Hashable, limit: int) -> None:
+        # Conversations that have outlasted a sweep are probably still open, so they are checked last.
+        flows = sorted(self._flows.members(group), key=lambda flow: (flow.was_open, flow.last_seen))
+        local = [flow for flow in reversed(flows) if not _has_remote_client(flow)]
+        remote = [(flow, flow.peer) for flow in flows if _has_remote_client(flow) and flow.unconfirmed_at != inf]
+
+        def check_local() -> None:
+            now = self._timers.now()
+            for _ in range(min(_CHECKS_PER_TURN, len(local))):
+                flow = local.pop()
+                flow.was_open = not self._flows.is_closed(flow)
+                if flow.keys and not flow.was_open:
+                    self._flows.drop(flow, evicted_at=now)
+            if local:
+                self._timers.call_later(0, check_local)
+            else:
+                self.queries.ask(remote, partial(self._finish, group, limit, flows))
+
+        check_local()
+
+    def _on_result(self, flow: UdpFlow, is_open: bool | None, asked_at: float) -> None:
+        flow.was_open = bool(is_open)
+        flow.unconfirmed_at = -inf if is_open else asked_at
+        if is_open is False and flow.keys and flow.last_seen <= asked_at:
+            self._flows.drop(flow, evicted_at=self._timers.now())
+
+    def _finish(self, group: Hashable, limit: int, swept: list[UdpFlow]) -> None:
+        """Evict the conversations that still exceed the limit, and plan the next sweep."""
+        remaining = [flow for flow in swept if flow.keys]
+        self._flows.evict(group, remaining, len(remaining) - limit, self._timers.now())
+        # The next sweep must have time to finish before the group reaches its capacity.
+        self._thresholds[group] = min(len(remaining) + limit // 4, (limit + capacity(limit)) // 2)
+
+
+def loss_counter(flow: UdpFlow) -> str:
+    """Return the name of the counter for a flow that is evicted although its sockets are not known to be closed."""
+    is_unconfirmed = flow.is_doubtful or (_has_remote_client(flow) and not flow.was_open)
+    return "udp_evicted_unconfirmed" if is_unconfirmed else "udp_evicted"
+
+
+def _has_remote_client(flow: UdpFlow) -> bool:
+    return isinstance(flow.peer, RemotePeer) and flow.keys[0][0] == REMOTE_OWNER and flow.expires_at == inf
