@@ -10,6 +10,7 @@ Each line has the format, the first release that wrote it, its version constant 
 Files that outlive a switch:
 
     cluster.json             0.1.0                       router/membership.py
+    its missing hosts        0.6.0                       router/membership.py
     policy.json              0.2.0   POLICY_FILE         switch/policy/history.py
     trust.json               0.3.0   TRUST_FILES         features/secure/files/trust_file.py
     reservations.json        0.4.0   RESERVATIONS_FILE   features/secure/files/reservation_file.py
@@ -59,6 +60,7 @@ Between hosts:
     gossip                   0.1.0   GOSSIP_ENCRYPTION   gossip/wire.py, gossip/seal.py
     Serf's messages          0.1.0   SERF_PROTOCOLS      gossip/serf.py
     replicated rows          0.1.0                       cluster/wire.py
+    forgotten hosts          0.6.0                       router/members.py
     checksum in an ack       0.5.0                       gossip/checksums.py
     connection header        0.1.0                       header/connection.py
     datagram header          0.1.0   DATAGRAM            header/datagram.py

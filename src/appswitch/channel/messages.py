@@ -426,6 +426,7 @@ class MembersChanged(Message, op="members_changed"):
 
     addresses: list[tuple[str, int]]
     peers: list[tuple[str, str, int]]
+    missing: list[tuple[str, str, int]]  # the former members that are still retried
 
 
 class RingChanged(Message, op="ring_changed"):

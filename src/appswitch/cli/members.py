@@ -1,4 +1,4 @@
-"""`appswitch members`: lists the hosts of the cluster, or removes one from a secure cluster."""
+"""`appswitch members`: lists the hosts of the cluster, or removes one."""
 
 from __future__ import annotations
 
@@ -19,8 +19,13 @@ _DROPPABLE = "KIND PROGRAMS TAGS SINCE SERVICES VERSION"
 def _remove(values: Values, args: list[str]) -> int:
     if keep_token := values.flag("--keep-token"):
         require_capability(values, "--keep-token", capabilities.FLEETS)
-    request = ManageTrust(action="remove", name=args[0], force=values.flag("--force"), keep_token=keep_token)
+    request = ManageTrust(
+        action="remove", name=args[0], force=values.flag("--force"), keep_token=keep_token, may_forget=True
+    )
     result = ask_own(values, request)
+    if result.get("forgotten"):
+        print_status(printable(f"Removed {result['name']}. It still has the cluster's key, and can rejoin by itself."))
+        return 0
     revoked = " The token that it joined with is revoked." if result["revoked"] else ""
     print_status(printable(f"Removed {result['name']}.{revoked}"))
     if result.get("admin"):
@@ -92,17 +97,20 @@ only to the Serf cluster of `up --serf`; their services and programs are null.""
 _REMOVE = Subcommand(
     "remove",
     "NAME",
-    "expel a host from a secure cluster",
+    "expel a host, or forget one that is gone",
     _remove,
-    "Expel a host from a secure cluster. Run this on an admin host.",
+    "Expel a host from a secure cluster, or make an unencrypted cluster forget a host that is gone.",
     (
         Option("--force", help="remove the host even if it is an admin"),
         Option("--keep-token", help="do not revoke the token that the host joined with"),
     ),
     examples=("web-3", "web-3 --keep-token"),
     details="""
-It revokes the token that the host joined with, and replaces the cluster's key. After removing an admin, run
-`appswitch trust rotate`.
+In a secure cluster, run this on an admin host. It revokes the token that the host joined with, and replaces the
+cluster's key. After removing an admin, run `appswitch trust rotate`.
+
+In an unencrypted cluster, run this on any member that lists the host as failed or missing. The members then stop
+looking for it. It keeps the cluster's key, so it rejoins if it is started again.
 
 Exit code 3: done, but the hosts that it names have not confirmed.""",
 )

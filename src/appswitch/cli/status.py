@@ -203,8 +203,8 @@ core: {compiled, reason} says whether the optional C extension is in use, or why
 epoll_reader: {in_use, reason} says the same of the BPF program that keeps connects fast in large servers.
 launched counts the programs that the optional C launcher has started since the supervisor process began.
 range is the network of the virtual IPs.
-cluster is null, or {label, name, address, key: {name, worn}, serf: {port, encrypted} or null}; worn is how much of its
-encryption limit the key has used, from 0 to 1.
+cluster is null, or {label, name, address, key: {name, worn}, serf: {port, encrypted} or null, missing: [name]}; worn is
+how much of its encryption limit the key has used, from 0 to 1, and missing has the hosts that failed over a day ago.
 trust_problems: [text] lists the problems of a secure cluster.
 missing: [{feature, since, without}] lists each feature that the kernel lacks, what provides it, and the consequence.
 unserved: [{pid, uid, name, command}] lists the programs that have outlived their switch and must be restarted.

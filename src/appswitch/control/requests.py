@@ -407,6 +407,7 @@ class ManageTrust(ControlRequest, op="trust"):
     name: str = ""  # remove
     absence: Annotated[int, (0, 10**9)] = 0  # token; in seconds, and 0 means that its hosts are not ephemeral
     keep_token: bool = False  # remove
+    may_forget: bool = False  # remove; the caller understands the result of a cluster that is not secure
     force: bool = False  # remove, rotate
     pem: str = ""  # import
     stage: int = 0  # advance

@@ -90,6 +90,10 @@ class Core:
         """Return all members, including the dead ones and this one."""
         return [record.snapshot() for record in self._roster.records.values()]
 
+    @property
+    def live_count(self) -> int:
+        return self._roster.live
+
     def departed(self) -> set[str]:
         return self._roster.departed
 

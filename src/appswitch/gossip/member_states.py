@@ -286,6 +286,7 @@ class Roster:
             message.node, message.raw_address, address, message.port, b"", message.versions, 0, MemberState.DEAD, now
         )
         self.records[message.node] = record
+        self.departed.discard(message.node)
         self.order.append(record)
         index = self._rng.randrange(len(self.order))
         self.order[index], self.order[-1] = self.order[-1], self.order[index]

@@ -20,7 +20,7 @@ from appswitch.gossip.refused import GossipRefused, NameTaken, Rejected, TooLarg
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.sockets import STREAM_ERRORS, Connections, StreamClosed, check_reachable, open_pair
 from appswitch.gossip.sync import VersionedState
-from appswitch.gossip.wire import Message, QueryStep
+from appswitch.gossip.wire import Message, Ping, QueryStep
 
 log = logging.getLogger("appswitch.gossip")
 
@@ -107,6 +107,11 @@ class Node:
         """Return all members in any state, including this one."""
         return self._core.members()
 
+    @property
+    def live_count(self) -> int:
+        """The number of members that are alive or only suspected, including this one."""
+        return self._core.live_count
+
     def departed(self) -> set[str]:
         """Return the members that had already left when this one first learned of them. `members` omits these."""
         return self._core.departed()
@@ -174,6 +179,11 @@ class Node:
     def send(self, member_name: str, payload: bytes) -> None:
         """Send one unreliable datagram to one member. Raises ValueError if the payload does not fit."""
         self._apply(self._core.send(member_name, payload, self._loop.time()))
+
+    async def ping(self, address: Address, timeout: float) -> bool:
+        """Return whether a member of this cluster, of any name, answers by TCP at this address."""
+        ping = Ping(self._rng.getrandbits(32), "")
+        return await self._try_exchange(self._core.streams.ping(address, ping, self._loop.time() + timeout))
 
     async def sync(self, member_name: str) -> bool:
         """Synchronize state with this member now. Return whether it answered."""

@@ -44,7 +44,7 @@ class Timings:
     reclaim_dead: float = 0.0
     #: The interval for retrying a failed member, with probability failed / live. This heals partitions.
     reconnect_interval: float = 10.0
-    #: How long dead members are remembered, and therefore how long a partition may last.
+    #: How long dead members are remembered. After a longer partition, the application must join them again.
     forget_dead: float = 24 * 3600.0
     #: The timeout of a whole TCP exchange: connect, request and response.
     stream_timeout: float = 10.0

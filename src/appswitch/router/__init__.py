@@ -15,6 +15,7 @@ When another host's row arrives by gossip, `replication.py` receives it. `cluste
 and `cluster/mirror.py` writes it into the table. This host's changes take the same way in reverse.
 
 When a host fails, `failover.py` resets the connections that wait for it, once their service runs elsewhere.
+`retries.py` keeps trying the host until it is back or is removed.
 
 Some addresses stand for a part of a virtual IP: for one instance, or for another host of an application.
 `switch/instance_addresses.py` and `native_ports.py` publish these addresses as records. When a program connects to one,

@@ -1,4 +1,4 @@
-"""The router's view of the cluster's members: those that gossip knows, and those missing since this host restarted.
+"""The router's view of the cluster's members: those that gossip knows, and those that it still looks for.
 
 It writes the member list into the service table, and has the supervisor save the addresses needed to rejoin.
 
@@ -12,13 +12,15 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from appswitch.channel import messages
+from appswitch.cluster.absent_hosts import MAX_MISSING, AbsentHosts
 from appswitch.cluster.member_list import MemberList
 from appswitch.cluster.mirror import Mirror
+from appswitch.control.errors import SwitchError
 from appswitch.gossip.member import Member, MemberState
 from appswitch.gossip.node import Node
 from appswitch.router.extension import ClusterNetwork
-from appswitch.router.membership import MAX_PEERS, Address, Membership
-from appswitch.table.cluster.records import STANDBY
+from appswitch.router.membership import MAX_PEERS, Address, Membership, Peer
+from appswitch.table.cluster.records import FORGOTTEN, STANDBY
 from appswitch.table.store import Table
 
 #: The maximum number of addresses that the supervisor saves for rejoining.
@@ -49,7 +51,9 @@ class Members:
         self.listing.tunnel_of = network.describe_tunnel
         self._saved_addresses: list[Address] = []
         self._saved_peers = list(settings.peers)
-        self._absent = [Member(*peer, MemberState.DEAD, incarnation=0) for peer in settings.peers]
+        self._saved_missing = list(settings.missing)
+        self._unseen = AbsentHosts(settings.peers, settings.missing)
+        self.expire_absent = self._unseen.expire
         #: Whether `all` includes the absent members yet. After a restart of only the router, they get time to answer.
         self.lists_absent = False
 
@@ -67,25 +71,40 @@ class Members:
         gossiped = self.node.members()
         return [member for member in gossiped + self._still_absent(gossiped) if not member.reachable]
 
+    def failed(self) -> list[Member]:
+        """Return the members that are gone without having left."""
+        return [member for member in self.gone() if member.state == MemberState.DEAD]
+
+    def missing(self) -> list[Member]:
+        """Return the hosts that have failed too long ago to count as members, as of the last `write`."""
+        return self._may_return(self._unseen.missing)
+
     def addresses(self, members: Iterable[Member]) -> list[Address]:
         """Return the addresses of these members outside any WireGuard tunnel."""
         return self._network.outer_addresses(members)
 
     def write(self, serf_members: Iterable[Member]) -> None:
         """Update the table. Save the live members' addresses, and all members but those that have left for good."""
+        gossiped = self.node.members()
+        self._unseen.observe(gossiped)
+        self._apply_removals(gossiped)
         self.listing.write(self.all(), self._mirror, serf_members)
         live = self.addresses(self.others())[:_MAX_SAVED_ADDRESSES]
-        gossiped = self.node.members()
         left = {member.name for member in gossiped if member.state == MemberState.LEFT}
         standby = {name for name in left if self._mirror.last_seen(name).standby}
         self._report_standby(standby - {self._own_name})
         omitted = (left - standby) | {self._own_name}
         kept = [member for member in gossiped + self._still_absent(gossiped) if member.name not in omitted]
-        peers = sorted((member.name, member.address, member.port) for member in kept)[:MAX_PEERS]
-        if (live and set(live) != set(self._saved_addresses)) or peers != self._saved_peers:
+        # In a large cluster, each host saves the names that follow its own, so that every member is saved somewhere.
+        kept.sort(key=lambda member: (member.name < self._own_name, member.name))
+        peers = sorted(map(_as_peer, kept[:MAX_PEERS]))
+        missing = list(map(_as_peer, self.missing()))
+        has_new_addresses = live and set(live) != set(self._saved_addresses)
+        if has_new_addresses or peers != self._saved_peers or missing != self._saved_missing:
             self._saved_addresses = live
             self._saved_peers = peers
-            self._save(messages.MembersChanged(live, peers))
+            self._saved_missing = missing
+            self._save(messages.MembersChanged(live, peers, missing))
 
     def _report_standby(self, names: Iterable[str]) -> None:
         """Publish which members are on standby, for the benefit of hosts that restart later."""
@@ -94,25 +113,52 @@ class Members:
             with suppress(OSError):  # the next call retries
                 self._records.put(STANDBY, _OTHERS_KEY, report)
 
-    def forget_absent(self) -> None:
-        self._absent = []
+    def forget(self, name: str) -> None:
+        """Have all members of an unencrypted cluster stop looking for a host. Raises SwitchError."""
+        if name == self._own_name or any(member.name == name for member in self.others()):
+            raise SwitchError(
+                f"{name} has not failed, and a cluster that is not secure cannot expel a running host: run "
+                "`appswitch leave` there"
+            )
+        earlier = _names(self._records.get(FORGOTTEN, ""))
+        if name not in earlier and all(member.name != name for member in (*self.gone(), *self.missing())):
+            raise SwitchError(f"no host is named {name[:80]}: see `appswitch members` and `appswitch status`")
+        try:
+            self._records.put(FORGOTTEN, "", [*(other for other in earlier if other != name), name][-MAX_MISSING:])
+        except OSError as error:
+            raise SwitchError(f"cannot record the removal ({error.strerror}): see `appswitch status`") from None
+        self.node.expel(name)
+
+    def _apply_removals(self, gossiped: list[Member]) -> None:
+        """Forget the hosts that any member has removed, and withdraw this host's removal of those that are back."""
+        if self._network.gossip_address() is not None:  # in a secure cluster, only an admin's signature counts
+            return
+        for author, _, value in self._records.of_kind(FORGOTTEN):
+            names = _names(value)
+            self._unseen.forget(names)
+            if not author and (back := {member.name for member in gossiped if member.reachable}.intersection(names)):
+                with suppress(OSError):  # the next call retries
+                    self._records.put(FORGOTTEN, "", [name for name in names if name not in back] or None)
 
     def _still_absent(self, known: list[Member]) -> list[Member]:
-        """Return the absent members that are not among `known`. One that has left counts only while on standby."""
-        if not self._absent:
+        """Return the absent members that are not among `known`."""
+        if self._unseen.absent:
+            self._unseen.observe(known)
+        return self._may_return(self._unseen.absent)
+
+    def _may_return(self, hosts: list[Member]) -> list[Member]:
+        """Return the hosts that have neither left nor been removed. One that is on standby has not left for good."""
+        if not hosts:
             return []
-        # A host that was renamed is recognized by its address.
-        names = {member.name for member in known}
-        addresses = {(member.address, member.port) for member in known}
-        self._absent = [
-            member
-            for member in self._absent
-            if member.name not in names and (member.address, member.port) not in addresses
-        ]
-        on_standby = [record.value for record in self._records.of_kind(STANDBY) if isinstance(record.value, list)]
-        absent = [
-            member
-            for member in self._absent
-            if member.name not in self.node.departed() or any(member.name in listed for listed in on_standby)
-        ]
-        return self._network.locate(absent)
+        on_standby = {name for record in self._records.of_kind(STANDBY) for name in _names(record.value)}
+        left = self.node.departed() - on_standby
+        return self._network.locate([host for host in hosts if host.name not in left])
+
+
+def _as_peer(member: Member) -> Peer:
+    return member.name, member.address, member.port
+
+
+def _names(value: object) -> list[str]:
+    """Return the names in a record's value, which may be malformed if it is another host's."""
+    return [name for name in value if isinstance(name, str)] if isinstance(value, list) else []

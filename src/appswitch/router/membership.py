@@ -4,6 +4,7 @@
 hosts have certificates, and a join token's `pin` is the hash of the authority's certificate.
 
 A host remembers up to 16 members as seeds. It keeps trying them for as long as it is alone, and otherwise for a day.
+Its `peers` and the `missing` hosts are tried without a time limit (retries.py).
 Versions up to 0.2.0 refuse a secure member's file, so that none of them runs that host without the tunnel.
 """
 
@@ -101,6 +102,8 @@ class Membership:
     tunnel_ports: str = ""
     #: The `machine_digest` of the machine that got that identity.
     machine: str = field(default="", compare=False)
+    #: The hosts that have failed over a day ago. Versions up to 0.5.0 neither read nor write them.
+    missing: tuple[Peer, ...] = field(default=(), compare=False)
     #: True if this was read from a secure member's file of 0.3.0, which 0.2.0 would accept. It is not saved.
     needs_migration: bool = field(default=False, compare=False)
 
@@ -146,14 +149,19 @@ class Membership:
             str(document.get("token_key", "")),
             bool(document.get("drained")),
             saved_options(document.get("options", {})),
-            tuple((str(name), str(address), int(port)) for name, address, port in document.get("peers", ())),
+            _peers(document.get("peers", ())),
             bool(document.get("secure")),
             str(document.get("enrollment", "")),
             join_token=str(document.get("join_token", "")),
             tunnel_mtu=int(document.get("tunnel_mtu", 0)),
             tunnel_ports=str(document.get("tunnel_ports", "")),
             machine=str(document.get("machine", "")),
+            missing=_peers(document.get("missing", ())),
         )
+
+
+def _peers(document: Any) -> tuple[Peer, ...]:
+    return tuple((str(name), str(address), int(port)) for name, address, port in document)
 
 
 class HostAddresses(NamedTuple):

@@ -46,6 +46,7 @@ from appswitch.router.membership import Membership
 from appswitch.router.own_address import OwnAddress
 from appswitch.router.policy_gate import PolicyGate
 from appswitch.router.replication import Replication
+from appswitch.router.retries import Retries
 from appswitch.router.serf import PORT_TAG, SerfMember
 from appswitch.router.supervisor_channel import SupervisorChannel
 from appswitch.table.cluster import poke
@@ -282,13 +283,14 @@ class Router:
             self.spawn(self._joiner.reconnect())
         else:
             self._gate.seeds_tried()
+        self.spawn(Retries(members, self.spawn, self._replication.announce).run(self._stopping))
         self.spawn(self._keys.keep_rotating(self._joiner.is_isolated))
         self._security.start_tasks()
         if self._serf is not None:
             self.spawn(self._serf.keep_joined(self._serf_addresses))
         loop.call_later(_STALE_ROW_TIMEOUT, self._replication.drop_stale_rows)
         loop.call_later(_STALE_ROW_TIMEOUT, self._members.listing.drop_inherited)
-        loop.call_later(_TIMINGS[self._settings.timings].forget_dead, members.forget_absent)
+        loop.call_later(_TIMINGS[self._settings.timings].forget_dead, members.expire_absent)
 
     def _on_poke(self, pokes: socket.socket) -> None:
         self._replication.on_poke(pokes)
@@ -366,11 +368,19 @@ class Router:
             self._supervisor.send(messages.KeyReply(message.number, reply))
 
     async def _answer_trust(self, message: messages.TrustRequest) -> None:
+        request = message.request
         names = [member.name for member in self._members.all() if member.state != MemberState.LEFT]
         reply: dict[str, Any] = {"ok": False, "error": "the router has failed: see `appswitch logs`"}
         try:
-            reply = await self._security.answer_trust(message.request, names)
+            if request.get("action") == "remove" and request.get("may_forget") and not self._security.has_certificate():
+                name = request.get("name", "")
+                self._members.forget(name)
+                reply = {"ok": True, "result": {"name": name, "forgotten": True}}
+            else:
+                reply = await self._security.answer_trust(request, names)
             self._write_members()
+        except SwitchError as error:
+            reply = {"ok": False, "error": str(error)}
         finally:
             self._supervisor.send(messages.KeyReply(message.number, reply))
 

@@ -35,7 +35,7 @@ from appswitch.table.claims import Claims, one_of_each_host, visible_rows
 from appswitch.table.cluster import gateways
 from appswitch.table.cluster.poke import RECORDS, SOCKET_NAME, RouterNotifier
 from appswitch.table.cluster.record_index import HOST_ADDRESSES, INSTANCE, RecordIndex
-from appswitch.table.cluster.records import DRAINED, SAVE_ERROR, Records
+from appswitch.table.cluster.records import DRAINED, FORGOTTEN, SAVE_ERROR, Records
 from appswitch.table.cluster.reservations import KIND as NOTICES
 from appswitch.table.cluster.reservations import ReservationTable
 from appswitch.table.cluster.trust import RECORD_KINDS, TrustTable
@@ -420,7 +420,7 @@ class Table:
         self.trust.put(None, {})
         self.reservations.write(dict.fromkeys(self.reservations.all()))
         self.records.apply("", {name: None for name in self.records.of_host("") if name[0] == NOTICES})
-        for kind in (*RECORD_KINDS, HOST_ADDRESSES, SAVE_ERROR):
+        for kind in (*RECORD_KINDS, HOST_ADDRESSES, SAVE_ERROR, FORGOTTEN):
             if self.records.get(kind, "") is not None:
                 self.records.put(kind, "", None)
 

@@ -37,7 +37,7 @@ def problems(
         switch_health.HOST: _host_problems(view, table, status),
         switch_health.POLICY: health.problems(status["policy"], is_gateway=bool(status["gateway"])),
         switch_health.TRUST: [*status["trust_problems"], *_tunnel_faults(others)],
-        switch_health.CLUSTER: _cluster_problems(table, others),
+        switch_health.CLUSTER: [*_cluster_problems(table, others), *_missing_hosts(view)],
         switch_health.PROGRAMS: _program_problems(view, table, rows),
         switch_health.GATEWAY: _summarize(
             "ports that the gateway cannot open", (status["gateway"] or {}).get("problems", ()), "services"
@@ -66,6 +66,14 @@ def _cluster_problems(table: Table, others: dict[str, Row]) -> Iterator[str]:
     yield from _summarize("hosts with another policy", other_policy, "members")
     save_errors = sorted((name, error) for name, error in table.records.save_errors().items() if name in alive)
     yield from (f"host {name} {error}" for name, error in save_errors[:_MAX_NAMES_LISTED])
+
+
+def _missing_hosts(view: View) -> Iterator[str]:
+    if names := _list_names((view.cluster or {}).get("missing", ())):
+        yield (
+            f"hosts that have been missing for over a day: {names}; check their power and network, or run "
+            "`appswitch members remove NAME` if one is gone for good"
+        )
 
 
 def _program_problems(view: View, table: Table, rows: list[Service]) -> Iterator[str]:

@@ -374,9 +374,9 @@ class Cluster:
                 self._update(replace(member, wear=counts))
             case messages.KeyReply(number, reply):
                 self._answer(number, reply)
-            case messages.MembersChanged(addresses, peers) if member and not self._leaving:
+            case messages.MembersChanged(addresses, peers, missing) if member and not self._leaving:
                 self._join_seeds = addresses or self._join_seeds
-                self._update(replace(member.with_seeds(addresses), peers=tuple(peers)))
+                self._update(replace(member.with_seeds(addresses), peers=tuple(peers), missing=tuple(missing)))
 
     def _update(self, member: Membership) -> None:
         self.membership = member
@@ -549,6 +549,7 @@ class Cluster:
             "secure": self.membership.secure,
             "key": {"name": key, "worn": used_fraction(self.membership.wear.get(key, 0))},
             "serf": serf and {"port": serf.port, "encrypted": bool(serf.keys)},
+            "missing": sorted(name for name, _, _ in self.membership.missing),
         }
 
     def abandon(self) -> None:

@@ -22,6 +22,8 @@ STANDBY = "standby"
 DRAINED = "drained"
 #: A kind of record, which says why the host cannot save its membership. Versions up to 0.4.0 write none.
 SAVE_ERROR = "save-error"
+#: A kind of record, which lists the hosts that were removed from an unencrypted cluster. Up to 0.5.0, it is ignored.
+FORGOTTEN = "forgotten"
 _MAX_ERROR_LENGTH = 200
 _KIND = re.compile(r"[a-z_-]{1,32}")
 
