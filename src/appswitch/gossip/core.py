@@ -122,7 +122,9 @@ class Core:
         return min(next_send, self._roster.due(), self._prober.due(), self._next_push_pull, self._next_reconnect)
 
     def tick(self, now: float) -> list[Effect]:
-        self._roster.tick(now)
+        for suspect in self._roster.tick(now):
+            if (stream := self.streams.ask_suspect(suspect, now)) is not None:
+                self._outbox.effects.append(stream)
         if not self._roster.leaving:
             self._prober.tick(now)
             self._exchange_states(now)
@@ -159,7 +161,7 @@ class Core:
             case Suspect():
                 self._roster.suspect(message, now)
             case Dead():
-                self._roster.dead(message, now)
+                self._roster.reported_dead(message, now)
             case IndirectPing():
                 self._prober.relay(message, source, now)
             case Nack(seq):

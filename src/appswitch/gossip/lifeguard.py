@@ -26,7 +26,10 @@ class LocalHealth:
 
 
 class Suspicion:
-    """The deadline for a suspected member to refute. It comes closer with each member that confirms the suspicion."""
+    """The deadline for a suspected member to refute. It comes closer with each member that confirms the suspicion.
+
+    One probe interval before the deadline, the suspect is asked directly, in case gossip has lost its refutation.
+    """
 
     def __init__(self, source: str, members: int, timings: Timings, now: float) -> None:
         self._needed = timings.suspicion_mult - 2  # the confirmations that bring the timeout down to its minimum
@@ -37,6 +40,19 @@ class Suspicion:
         self._started_at = now
         self._sources = {source}
         self.deadline = now + (self._max_timeout if self._needed > 0 else self._min_timeout)
+        self._answer_time = timings.probe_interval
+        self.asked_at: float | None = None
+
+    @property
+    def due(self) -> float:
+        """When to ask the suspect or, once that is done, when to declare it dead."""
+        if self.asked_at is None:
+            return self.deadline - self._answer_time
+        return max(self.deadline, self.asked_at + self._answer_time)
+
+    def shorten(self) -> None:
+        """Allow only the minimum time, as if enough members had confirmed the suspicion."""
+        self.deadline = self._started_at + self._min_timeout
 
     def confirm(self, source: str) -> bool:
         """Count a confirmation. Return whether to rebroadcast it: its source is new, and more were still needed."""
@@ -45,5 +61,5 @@ class Suspicion:
         self._sources.add(source)
         fraction = math.log(len(self._sources)) / math.log(self._needed + 1)
         timeout = self._max_timeout - fraction * (self._max_timeout - self._min_timeout)
-        self.deadline = self._started_at + max(self._min_timeout, timeout)
+        self.deadline = min(self.deadline, self._started_at + max(self._min_timeout, timeout))
         return True

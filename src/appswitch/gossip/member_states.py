@@ -1,7 +1,8 @@
 """The member list, and how alive, suspect and dead messages change it (SWIM, section 4, with memberlist's rules).
 
-Messages about a member are ordered by its incarnation, a counter that only the member itself raises. One rule differs
-from memberlist: a higher incarnation may also bring a new address, because hosts' addresses change.
+Messages about a member are ordered by its incarnation, a counter that only the member itself raises. Two rules differ
+from memberlist. A higher incarnation may also bring a new address, because hosts' addresses change. And each member
+declares a failure by itself, because another's verdict may come from the far side of a partition that has just ended.
 """
 
 from __future__ import annotations
@@ -56,13 +57,19 @@ class Roster:
         self._address_refuted_at = float("-inf")
 
     def due(self) -> float:
-        """Return the earliest deadline of a suspicion."""
-        return min((suspicion.deadline for suspicion in self.suspicions.values()), default=float("inf"))
+        """Return the time at which `tick` must be called next."""
+        return min((suspicion.due for suspicion in self.suspicions.values()), default=float("inf"))
 
-    def tick(self, now: float) -> None:
-        """Declare dead the suspects whose deadline has passed."""
-        for name in [name for name, suspicion in self.suspicions.items() if suspicion.deadline <= now]:
-            self.dead(Dead(self.records[name].incarnation, name, self.local.name), now)
+    def tick(self, now: float) -> list[MemberRecord]:
+        """Declare dead the suspects whose deadline has passed, and return those that must now be asked directly."""
+        to_ask = []
+        for name in [name for name, suspicion in self.suspicions.items() if suspicion.due <= now]:
+            if self.suspicions[name].asked_at is None:
+                self.suspicions[name].asked_at = now
+                to_ask.append(self.records[name])
+            else:
+                self.dead(Dead(self.records[name].incarnation, name, self.local.name), now)
+        return to_ask
 
     def pick(self, limit: int, predicate: Callable[[MemberRecord], bool]) -> list[MemberRecord]:
         """Return up to `limit` random other members, at a cost that does not grow with the cluster."""
@@ -139,8 +146,17 @@ class Roster:
         self._set_state(record, MemberState.SUSPECT, now)
         self.suspicions[message.node] = Suspicion(message.source, self.live, self._timings, now)
 
+    def reported_dead(self, message: Dead, now: float) -> None:
+        """Handle a Dead message from the network. A failure only counts as a fully confirmed suspicion."""
+        if message.node in (message.source, self.local.name):
+            self.dead(message, now)
+            return
+        self.suspect(Suspect(message.incarnation, message.node, message.source), now)
+        if message.node in self.suspicions and message.incarnation == self.records[message.node].incarnation:
+            self.suspicions[message.node].shorten()
+
     def dead(self, message: Dead, now: float) -> None:
-        """Handle a Dead message. If the member itself is the source, it has left rather than failed."""
+        """Mark a member as gone. If the member itself is the source, it has left rather than failed."""
         record = self.records.get(message.node)
         if record is None or message.incarnation < record.incarnation:
             return

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from appswitch.gossip import stream_framing, sync_messages, tags, wire
 from appswitch.gossip.effect import MergeState, Stream, UserMessage
-from appswitch.gossip.member import MemberState
+from appswitch.gossip.member import MemberRecord, MemberState
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.probes import Prober
@@ -74,6 +74,17 @@ class TcpExchanges:
         if self._sync is None or not tags.includes(record.meta, sync_messages.TAG):
             return self.push_pull(record.endpoint, join=False, now=now)
         return self._start_request(self._sync.fetch(record.endpoint, wanted), now)
+
+    def ask_suspect(self, suspect: MemberRecord, now: float) -> Stream | None:
+        """Tell a member that it is suspected, so that it answers with its refutation.
+
+        Return None if it cannot sync, or if too many exchanges are pending. It can then refute only by gossip.
+        """
+        if self._sync is None or not tags.includes(suspect.meta, sync_messages.TAG):
+            return None
+        if len(self._pending) >= self._limits.streams:
+            return None
+        return self._start_request(self._sync.swap_member(suspect.endpoint, suspect.name), now)
 
     def _start_request(self, request: SyncRequest, now: float) -> Stream:
         if request.question is None:

@@ -78,6 +78,10 @@ class Sync:
             raise ValueError(f"a fetch of {len(wanted)}: at most {sync_messages.MAX_FETCH}")
         return SyncRequest(to, Fetch(wanted))
 
+    def swap_member(self, to: Address, name: str) -> SyncRequest:
+        """Send our entry of one member, and request the peer's."""
+        return SyncRequest(to, Swap(self._roster.entries([name]), (name,), {}))
+
     def on_answer(self, request: SyncRequest, answer: bytes, now: float) -> SyncRequest | None:
         """Handle an answer. Return the next request, or None if the sync is complete."""
         match request.question, self._decode(answer):

@@ -156,8 +156,8 @@ def test_a_full_roster_forgets_the_longest_dead_first() -> None:
     alive("c", 1.0)
     assert {member.name for member in ours.members()} == {"n", "a", "b"}
     assert counts["gossip_full"] == 1
-    ours.receive(wire.encode(wire.Dead(1, "a", "b")), STRANGER, 2.0)
-    ours.receive(wire.encode(wire.Dead(1, "b", "a")), STRANGER, 3.0)
+    ours._roster.dead(wire.Dead(1, "a", "n"), 2.0)
+    ours._roster.dead(wire.Dead(1, "b", "n"), 3.0)
     alive("c", 4.0)
     assert {member.name for member in ours.members()} == {"n", "b", "c"}
 
@@ -208,9 +208,9 @@ def test_broadcasts_go_to_dead_members_for_a_while() -> None:
     ours = core(Counter())
     alive = wire.Alive(1, "a", bytes([10, 0, 0, 2]), PORT, b"", bytes([1, 5, 2, 1, 1, 1]))
     ours.receive(wire.encode(alive), STRANGER, 0.0)
-    ours.receive(wire.encode(wire.Dead(1, "a", "b")), STRANGER, 0.0)
+    ours._roster.dead(wire.Dead(1, "a", "n"), 0.0)
     heard = [effect for effect in ours.tick(0.3) if isinstance(effect, SendDatagram) and effect.to[0] == "10.0.0.2"]
-    assert wire.encode(wire.Dead(1, "a", "b")) in heard[0].data
+    assert wire.encode(wire.Dead(1, "a", "n")) in heard[0].data
     later = LAN.gossip_to_the_dead + 1
     ours.tick(later)
     ours.broadcast(b"x", later)

@@ -197,7 +197,7 @@ def test_each_round_is_reshuffled_and_skips_no_member() -> None:
 
 def test_dead_members_still_receive_broadcasts_for_a_while() -> None:
     alone = Alone(1)
-    alone.hear(Dead(1, "p0", "p1"), 0)
+    alone.core._roster.dead(Dead(1, "p0", "me"), alone.now)
     alone._take(alone.core.broadcast(b"news", alone.now))
     alone.run(alone.now + 1)
     assert "10.0.1.0" in {to for _, to, _ in alone.said}
@@ -223,7 +223,7 @@ def test_when_a_name_can_be_reclaimed_at_another_address(
 ) -> None:
     alone = Alone(1, replace(LAN, reclaim_dead=reclaim, probe_interval=1e6, forget_dead=1e9))
     if state != MemberState.ALIVE:
-        alone.hear(Dead(1, "p0", "p0" if state == MemberState.LEFT else "p1"), 0)
+        alone.core._roster.dead(Dead(1, "p0", "p0" if state == MemberState.LEFT else "me"), alone.now)
     alone.now += wait
     alone.hear(Alive(1, "p0", bytes([10, 0, 9, 9]), PORT, b"", NEW), 0)
     member = alone.core.member("p0")

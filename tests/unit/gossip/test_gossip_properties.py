@@ -189,6 +189,8 @@ def test_member_updates_are_commutative_and_idempotent(
     for _ in range(3):
         shuffled.shuffle(said)
         told(core, said)
-    assert view(core) == max(said)
+    incarnation, state = max(said)
+    expected = incarnation, min(state, MemberState.SUSPECT)  # another member's verdict is only a suspicion
+    assert view(core) == expected
     assert told(core, said) == 0, "nothing of it is news"
-    assert view(core) == max(said)
+    assert view(core) == expected
