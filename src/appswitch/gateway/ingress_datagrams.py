@@ -33,7 +33,7 @@ from appswitch.model.states import OPEN
 from appswitch.model.telemetry.flow import to_instance
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.packets.packets import FourTuple
-from appswitch.relay.udp.source_ports import NO_PORT, Pool, SourcePorts
+from appswitch.relay.udp.source_ports import NO_PORT, Pool, ReleasedPorts
 from appswitch.table.codec import host_id
 
 _READS_PER_EVENT = 64
@@ -64,7 +64,7 @@ class IngressDatagrams:
         self._relays = relays
         self._by_client: OrderedDict[tuple[socket.socket, Any], _Conversation] = OrderedDict()
         self._by_reply_key: dict[bytes, _Conversation] = {}
-        self._ports = SourcePorts(Random())
+        self._ports = ReleasedPorts(Random())
         self._saved = SavedClients(context.settings.connections)
 
     def serve(self, sock: socket.socket, target: Target) -> None:

@@ -13,7 +13,7 @@ from appswitch.relay.other_hosts.remote_conversations import REMOTE_OWNER
 from appswitch.relay.udp import conntrack, source_ports
 from appswitch.relay.udp.conntrack import FlowTable
 from appswitch.relay.udp.reclaiming import Reclaimer
-from appswitch.relay.udp.source_ports import NO_PORT, REST_SECONDS, Pool, SourcePorts
+from appswitch.relay.udp.source_ports import NO_PORT, REST_SECONDS, Pool, ReleasedPorts
 from support.manual_clock import ManualClock
 
 PORTS = range(40000, 40080)
@@ -141,7 +141,7 @@ def test_a_malformed_query_gets_no_answer(size):
 
 
 def test_the_longest_rested_port_is_used_first():
-    ports, order = SourcePorts(Random(0)), Random(1).sample(PORTS, len(PORTS))
+    ports, order = ReleasedPorts(Random(0)), Random(1).sample(PORTS, len(PORTS))
     for port in order[1:]:
         ports.release("server", reply_key(port), "client", 0.0)
     for port in 2 * order:
@@ -151,7 +151,7 @@ def test_the_longest_rested_port_is_used_first():
 
 def test_only_an_evicted_ephemeral_port_rests_and_only_for_other_clients(monkeypatch):
     monkeypatch.setattr(source_ports, "MAX_RELEASES", 2)
-    ports = SourcePorts(Random(0))
+    ports = ReleasedPorts(Random(0))
     releases = {40000: 0.0, 40001: 0.0, 40002: None, 123: 0.0}
     for port, evicted_at in releases.items():
         ports.release("server", reply_key(port), "client", evicted_at)
@@ -161,7 +161,7 @@ def test_only_an_evicted_ephemeral_port_rests_and_only_for_other_clients(monkeyp
 
 
 def test_a_taken_port_is_never_chosen():
-    ports = SourcePorts(Random(0))
+    ports = ReleasedPorts(Random(0))
     assert ports.choose(POOL, (), PORTS.__contains__) > PORTS[-1]
     assert ports.choose(POOL, (), lambda _: True) == NO_PORT
 

@@ -19,7 +19,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from appswitch.relay.packets.packets import FourTuple
-from appswitch.relay.udp.source_ports import Pool, SourcePorts
+from appswitch.relay.udp.source_ports import Pool, ReleasedPorts
 
 #: The limits on conversations that one owner has started, and on all of them. Each takes 0.9 to 1.4 KB.
 MAX_FLOWS_PER_OWNER, MAX_FLOWS = 1024, 131072
@@ -114,7 +114,7 @@ class FlowTable:
     ) -> None:
         self._on_crowded = on_crowded
         self._on_lost = on_lost
-        self._ports = SourcePorts(random or Random())
+        self._ports = ReleasedPorts(random or Random())
         self.is_resting = self._ports.is_resting
         self._pool_sizes = Counter[Pool]()
         self._on_hop_removed, self._max_per_owner, self._max_total = on_hop_removed, max_per_owner, max_total

@@ -50,7 +50,7 @@ class _Release(NamedTuple):
 _NEVER_USED = _Release(0)
 
 
-class SourcePorts:
+class ReleasedPorts:
     """Remembers when source ports were released. A port is named by its receiver and the key of the replies to it."""
 
     def __init__(self, random: Random) -> None:
