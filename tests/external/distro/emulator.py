@@ -8,7 +8,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from external.distro import disk
-from external.distro.machine import PATIENCE, PIPX_USER, USERS, Machine
+from external.distro.machine import PIPX_USER, TIMEOUT, USERS, Machine
 from support.hosts import Namespace
 from support.modes import MYSELF
 from support.program import Program, wait_until
@@ -92,7 +92,7 @@ def _await_boot(machine: Machine, programs: list[Program]) -> None:
             assert program.returncode is None, f"it ended during the boot: {program}"
         return machine.accepts_logins()
 
-    wait_until(is_up, lambda: f"the boot:\n{machine.console()}", PATIENCE)
+    wait_until(is_up, lambda: f"the boot:\n{machine.console()}", TIMEOUT)
     machine.await_units()
 
 

@@ -12,7 +12,7 @@ USERS = ("root", DEB_USER, PIPX_USER)
 #: If this variable is set, it has the folder of a machine that is already running.
 RUNNING = "DISTRO_MACHINE"
 #: The seconds that a boot or a command may take on a busy host.
-PATIENCE = 1200
+TIMEOUT = 1200
 
 _SSH_FAILED = 255
 _BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
@@ -40,7 +40,7 @@ class Machine:
         def output() -> str:
             return self(script, None, user=user)
 
-        wait_until(lambda: output() == wanted, lambda: f"{wanted!r} from {script}, not {output()!r}", PATIENCE / 4)
+        wait_until(lambda: output() == wanted, lambda: f"{wanted!r} from {script}, not {output()!r}", TIMEOUT / 4)
 
     def write(self, name: str, content: str | bytes, *, user: str = "root", mode: int = 0o644) -> None:
         """Create a file, and the folders above it. A relative name starts in the user's home folder."""
@@ -72,7 +72,7 @@ class Machine:
         for user in USERS:
             self.log_out(user)
         wait_until(
-            lambda: self._boots() > boots and self.accepts_logins(), lambda: f"a boot:\n{self.console()}", PATIENCE
+            lambda: self._boots() > boots and self.accepts_logins(), lambda: f"a boot:\n{self.console()}", TIMEOUT
         )
         self.await_units()
         assert self(_BOOT_ID) != before
@@ -103,4 +103,4 @@ class Machine:
 
 
 def _run(command: list[str], stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-    return subprocess.run(command, input=stdin, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=PATIENCE)
+    return subprocess.run(command, input=stdin, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=TIMEOUT)

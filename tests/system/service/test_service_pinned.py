@@ -240,9 +240,8 @@ def test_a_crashed_part_restarts_after_a_move(switch, installation, appswitch_co
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root's runner has this fault")
 @pytest.mark.parametrize("command", ["restart", "restart job", "up -d"])
 def test_a_released_runner_without_its_installation_is_replaced(
-    switch, installation, appswitch_command, folder_on, tmp_path, monkeypatch, command
+    switch, installation, appswitch_command, folder_on, tmp_path, command
 ):
-    monkeypatch.setitem(needs.RELEASES, "0.5.0", "45865e8")
     needs.released(tmp_path / "released", "0.5.0")
     shutil.rmtree(installation.packages / "appswitch")
     shutil.move(tmp_path / "released/src/appswitch", installation.packages)
