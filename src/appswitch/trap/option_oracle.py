@@ -76,7 +76,13 @@ def acting_as(uid: int) -> Iterator[None]:
 def _create_reference(family: int, listening: bool) -> tuple[socket.socket, ...]:
     """Return a new reference socket, followed by its peer if it is connected."""
     server = socket.socket(family, SOCK_STREAM)
-    server.bind(("127.0.0.1" if family == AF_INET else "::1", 0))
+    try:
+        server.bind(("127.0.0.1" if family == AF_INET else "::1", 0))
+    except OSError:
+        if family == AF_INET:
+            raise
+        # IPv6 is switched off on the host's loopback, as in many containers, but programs have their own.
+        server.bind(("::ffff:127.0.0.1", 0))
     server.listen(8)
     if listening:
         return (server,)

@@ -90,6 +90,9 @@ def everything(sock: socket.socket) -> dict[str, str]:
     for key, least in (("1/7", 16384), ("6/2", 500)):
         if struct.unpack("i", bytes.fromhex(found[key]))[0] >= least:
             found[key] = "enough"
+    # IP_MTU is that of IPv4, which is one byte less, if the host's own loopback has no IPv6.
+    if found["0/14"] == struct.pack("i", 65536).hex():
+        found["0/14"] = struct.pack("i", 65535).hex()
     if OLD_KERNEL:
         del found[f"{SOL_SOCKET}/{SO_PEEK_OFF}"]
     return found
