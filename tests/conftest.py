@@ -187,6 +187,15 @@ def public() -> Iterator[Path]:
     shutil.rmtree(path)
 
 
+@pytest.fixture
+def ipv6_loopback() -> None:
+    """Skip the test if the machine lacks ::1, as many containers do."""
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("IPv6 is switched off; for Docker, add `--sysctl net.ipv6.conf.all.disable_ipv6=0`")
+
+
 @pytest.fixture(params=modes.possible(), ids=str)
 def mode(request: pytest.FixtureRequest) -> Mode:
     """Each mode that the suite's privilege allows, in turn."""

@@ -6,6 +6,8 @@ import pytest
 
 from appswitch.launch import launcher
 
+from . import needs
+
 #: What the stand-in for Python prints first.
 FELL_BACK = "python run"
 
@@ -16,6 +18,7 @@ def launcher_of(command: Path) -> Path:
         pytest.skip("the compiled launcher is not installed: run `make core`")
     if "\nSeccomp:\t0" not in Path("/proc/self/status").read_text():
         pytest.skip("under a seccomp filter the launcher leaves every start to Python")
+    needs.writable_sysctls()  # otherwise the launcher leaves every start to Python
     return found
 
 

@@ -102,6 +102,7 @@ def worker_ticks(switch: Switch) -> int:
     return sum(sum(map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13])) for pid in pids)
 
 
+@pytest.mark.usefixtures("ipv6_loopback")
 def test_the_host_header_chooses_the_program(shared: Switch, actor: Start, port: int) -> None:
     shop = [actor("shop", options=["--open", f"{port}:80"]) for _ in range(2)]
     fix, unopened = actor("fix.shop", options=["--open", f"{port}:81"]), actor("shop")

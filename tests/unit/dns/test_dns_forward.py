@@ -373,6 +373,7 @@ def test_changing_the_servers_invalidates_the_cache(bench: Bench, tmp_path: Path
     assert len(upstream.asked) == 2
 
 
+@pytest.mark.usefixtures("ipv6_loopback")
 def test_an_upstream_over_ipv6(bench: Bench) -> None:
     bench.upstream(cut, "::1").serve_tcp(large)
     bench.start()

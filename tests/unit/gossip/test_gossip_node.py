@@ -203,6 +203,7 @@ def test_both_sides_know_all_after_coming_back() -> None:
     run(scene())
 
 
+@pytest.mark.usefixtures("ipv6_loopback")
 def test_members_on_ipv6() -> None:
     async def scene() -> None:
         slow = replace(LOCAL, probe_interval=1.0, probe_timeout=0.9)
