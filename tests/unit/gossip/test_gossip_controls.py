@@ -129,6 +129,7 @@ def who_is_suspected_hears_of_it_from_whoever_asks(timings: Timings, without: Ca
     accuser, accused = world.hosts["n0"], world.hosts["n1"]
     for host in world.hosts.values():
         host.core._outbox.broadcasts.take = lambda *_, **__: []  # type: ignore[method-assign]
+    accuser.core.streams.ask_suspect = lambda *_: None  # type: ignore[method-assign]
     accuser.core._roster.suspect(Suspect(1, "n1", "n0"), world.clock(accuser))
     world.run(3.9)
     return accused.counts["gossip_refuted"] > 0
