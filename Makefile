@@ -66,8 +66,7 @@ Measure    make bench               Run host and, as root, workloads (gunicorn, 
              as root: workloads busy cluster secure gateway containers kubernetes kernel health approaches detection sandbox
            make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
 Release    make packages            Build a deb, an rpm, a wheel and an sdist into dist/
-           make test-packages       Install them on bare Debian 12 and 13 (root)
-           make test-distro         Try them on an emulated Debian 13 with systemd and AppArmor (root)
+           make test-packages | test-distro          Try them on bare Debian; on an emulated one with AppArmor (root)
            make image               Build the DaemonSet's image and manifest (IMAGE=NAME:TAG)
 The Makefile describes each target and its variables.
 endef
