@@ -51,8 +51,7 @@ Develop    make venv | core | bpf   Build .venv; add the tools and the core; add
            make lint | docs         Check style, types and import layers; build the manual into build/site
            make cli-reference | python-reference | pictures | lock   Regenerate references, screenshots, pinned versions
            make clean               Remove everything that was generated
-Test       make test                Run the quick tests (PYTEST_ARGS="-k nginx")
-           make test-bare           Run demo and test on a bare Debian system (root)
+Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx"); run them on a bare Debian (root)
            make test-all            Run test, test-slow, test-no-core and test-extended (installs 2.5 GB)
            make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
