@@ -63,7 +63,7 @@ class ReleasedPorts:
     def release(self, receiver: Hashable, reply_key: bytes, client: Hashable, evicted_at: float | None) -> None:
         """Note that a conversation has ended. Its port rests if it was evicted.
 
-        Other ports than ephemeral ones never rest, because whoever binds one expects all that is sent there.
+        Other ports than ephemeral ones never rest, because a program that binds one expects all its datagrams.
         """
         if int.from_bytes(reply_key[-2:]) not in EPHEMERAL_PORTS:
             return
