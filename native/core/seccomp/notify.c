@@ -2,12 +2,15 @@
 #include "seccomp.h"
 
 #include <sys/ioctl.h>
-#include <sys/syscall.h>
 
 /* Call ioctl(2) on the listener. The C libraries' functions disagree about the type of the request. */
 static int control(const struct call *call, unsigned long request, const void *argument)
 {
-    return (int)syscall(SYS_ioctl, call->listener, request, argument);
+#ifdef __GLIBC__
+    return ioctl(call->listener, request, argument);
+#else
+    return ioctl(call->listener, (int)request, argument);
+#endif
 }
 
 bool call_receive(struct call *call)
