@@ -903,7 +903,7 @@ FULL = {"user.max_user_namespaces": "5", "user.max_net_namespaces": "7"}
         (errno.EPERM, True, OFF, "as root, run `sysctl -w kernel.unprivileged_userns_clone=1`"),
         (errno.EPERM, True, APPARMOR, "/appswitch apparmor install`"),
         (errno.EACCES, True, APPARMOR, "kernel.apparmor_restrict_unprivileged_userns is 1 on this system"),
-        (errno.EPERM, True, {}, "a container's seccomp profile"),
+        (errno.EPERM, True, {}, "refuses unshare(2): allow that in the container"),
         (errno.EINVAL, True, {}, "CONFIG_USER_NS"),
         (errno.ENOSPC, True, FULL, "user.max_user_namespaces = 5, user.max_net_namespaces = 7"),
         (errno.ENOSPC, False, FULL, "a limit on namespaces is reached"),
