@@ -40,6 +40,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     the relay's pins         0.3.0   relay/recovery/pins.py
     the relay's journal      0.4.0   relay/recovery/journal.py
     open DNS queries         0.4.0   relay/recovery/open_queries.py
+    expiries of leases       0.6.0   table/cluster/lease_expiries.py
     BPF maps                 0.3.0   features/kernel/layout.py
 
 Between the processes of one host:
@@ -65,6 +66,7 @@ Between hosts:
     connection header        0.1.0                       header/connection.py
     datagram header          0.1.0   DATAGRAM            header/datagram.py
     query for open sockets   0.6.0                       relay/other_hosts/socket_queries.py
+    refusal leases           0.6.0                       model/cluster/refusal_lease.py
     egress handshake         0.2.0                       header/egress.py
     signed statements        0.3.0   STATEMENT_LEVEL     features/secure/trust/statements.py
 

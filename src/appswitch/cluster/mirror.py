@@ -69,6 +69,7 @@ class Mirror:
         self.replica = Replica(me, self._epoch)
         #: The number of programs that each other host reports.
         self.programs: dict[str, int] = {}
+        self._published_count = 0  # of this host's programs
         #: The key ring that each host has reported, including this one. It is kept after a host is gone.
         self.rings: dict[str, Ring] = {}
         #: The rows to write, by host and key. None deletes a row.
@@ -109,7 +110,7 @@ class Mirror:
         for vip, claims in self._table.claims_of_host("").items():
             if published := _published_claims(claims):
                 wanted[rows.claims_key(vip)] = rows.claims_value(published)
-        wanted[rows.INFO] = self._info()
+        wanted[rows.INFO] = self._info(self._published_count)
         wanted |= self._records("")
         if self.me in self.rings:
             wanted[rows.RING] = rows.ring_value(self.rings[self.me])
@@ -118,7 +119,7 @@ class Mirror:
 
     def publish_changes(self, keys: Iterable[bytes]) -> list[bytes]:
         """Publish the changes under these keys of the table (see `table.cluster.poke`)."""
-        changes: dict[bytes, bytes | None] = {rows.INFO: self._info()}
+        changes: dict[bytes, bytes | None] = {rows.INFO: self._info(self._published_count)}
         for key in keys:
             if len(key) == codec.KEY_SIZE and codec.host_of_key(key) == codec.OWN_HOST_ID:
                 row = self._table.service(key)
@@ -133,9 +134,20 @@ class Mirror:
         published_rows = self.replica.rows(self.me)
         return self._change({k: v for k, v in changes.items() if v is not None or k in published_rows})
 
+    def publish_program_count(self) -> list[bytes]:
+        """Publish the number of this host's programs, which otherwise only accompanies other changes."""
+        return self._change_with_count({})
+
     def _change(self, changes: Mapping[bytes, bytes | None]) -> list[bytes]:
         exchanged = {key: value for key, value in changes.items() if self._is_exchanged(key)}
-        return self._apply_effects(self.replica.change(exchanged))
+        published_rows = self.replica.last_rows(self.me)
+        if all(published_rows.get(key) == value for key, value in exchanged.items()):
+            return []
+        return self._change_with_count(exchanged)
+
+    def _change_with_count(self, changes: Mapping[bytes, bytes | None]) -> list[bytes]:
+        self._published_count = self._table.program_count()
+        return self._apply_effects(self.replica.change({**changes, rows.INFO: self._info(self._published_count)}))
 
     def set_ring(self, ring: Ring) -> list[bytes]:
         self.rings[self.me] = ring
@@ -148,8 +160,8 @@ class Mirror:
     def _records(self, host: str) -> dict[bytes, bytes]:
         return {rows.record_key(name): value for name, value in self._table.records.of_host(host).items()}
 
-    def _info(self) -> bytes:
-        return rows.info_value(self._table.program_count(), self._table.relay("") if self._only_kinds is None else None)
+    def _info(self, programs: int) -> bytes:
+        return rows.info_value(programs, self._table.relay("") if self._only_kinds is None else None)
 
     # Other hosts' rows
 

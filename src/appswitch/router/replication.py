@@ -28,6 +28,8 @@ log = logging.getLogger("appswitch.router")
 
 #: Seconds from a poke to a full comparison of the table, which catches the changes of lost pokes.
 _COMPARE_DELAY = 1.0
+#: Seconds from a poke to the broadcast of the program count, so that not every short program costs each host packets.
+_COUNT_DELAY = 3.0
 #: Seconds between attempts to write rows into a full table.
 _RETRY_INTERVAL = 1.0
 _RECV_SIZE = 1 << 16
@@ -48,6 +50,7 @@ class Replication:
         #: Whether each of these tasks is running or scheduled.
         self._writing = False
         self._comparing = False
+        self._counting = False
         self._retrying = False
         #: Whether another member's state has been received.
         self.has_merged = False
@@ -70,6 +73,7 @@ class Replication:
         if self._others():
             self._first_broadcasts = []
         self.broadcast(self._mirror.publish_all() or [self._mirror.replica.head()])
+        self.broadcast(self._mirror.publish_program_count())
 
     def known_hosts(self) -> list[str]:
         """Return the other live members whose rows have been received."""
@@ -109,10 +113,21 @@ class Replication:
         if not self._comparing:
             self._comparing = True
             asyncio.get_running_loop().call_later(_COMPARE_DELAY, self._compare)
+        self._schedule_count()
 
     def _compare(self) -> None:
         self._comparing = False
         self.broadcast(self._mirror.publish_all())
+        self._schedule_count()
+
+    def _schedule_count(self) -> None:
+        if not self._counting:
+            self._counting = True
+            asyncio.get_running_loop().call_later(_COUNT_DELAY, self._publish_count)
+
+    def _publish_count(self) -> None:
+        self._counting = False
+        self.broadcast(self._mirror.publish_program_count())
 
     def _write(self) -> None:
         """Start writing received rows into the table, unless that is already in progress."""

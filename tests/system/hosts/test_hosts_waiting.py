@@ -95,15 +95,12 @@ def test_a_non_blocking_connect_does_not_wait_for_the_other_host(trio: Hosts, ac
     ]
 
 
-def test_each_connect_to_an_unserved_port_asks_again(trio: Hosts, actor_on: Start) -> None:
+def test_earlier_refusals_do_not_hide_a_new_listener(trio: Hosts, actor_on: Start) -> None:
     one, two, _ = trio
     server, client = actor_on(two, "asked"), actor_on(one)
     server("l = listen(79)")
     one.wait_service("asked", 79)
-    before = one.counters()["udp_asked"]
     assert client("[outcome('asked', 80) for _ in range(5)]") == ["ECONNREFUSED"] * 5
-    assert one.counters()["udp_asked"] == before + 5
-    # So that one who comes a moment later is waited for.
     router = two.role("router")
     os.kill(router, signal.SIGSTOP)
     try:

@@ -19,6 +19,7 @@ from appswitch.model.identity import Identity
 from appswitch.model.policy.verdict import Access
 from appswitch.model.service import PeerEndpoint
 from appswitch.relay.other_hosts import receiver_queries
+from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import (
     ATTEMPTS,
     PROBE_INTERVAL,
@@ -50,7 +51,8 @@ class Cluster:
         self.clock = ManualClock(Timers)
         self.places = dict(PLACES)
         self.queries = RelayQueries(self.clock.timers, self, self, self)  # type: ignore[arg-type]
-        self.asking = ReceiverQueries(self.queries, self, self.on_result)  # type: ignore[arg-type]
+        leases = HeldLeases(self.clock.timers.now, lambda relay, request: None)
+        self.asking = ReceiverQueries(self.queries, leases, self, self.on_result)  # type: ignore[arg-type]
 
     def send(self, away: Any, payload: bytes) -> bool:
         assert away.kind == datagram.ASK

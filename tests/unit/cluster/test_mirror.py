@@ -34,6 +34,16 @@ def test_rows_and_claims_arrive_as_they_are_written(hosts):
     assert b.refused == 0
 
 
+def test_an_unnamed_program_is_not_broadcast_until_the_count_is_due(hosts):
+    a, b = hosts
+    a.table.put_program(1, {})
+    a.table.set_claims(CLIENT, [Claim(None, CLIENT, 1000)])
+    assert a.mirror.publish_changes([CLIENT]) == a.mirror.publish_all() == []
+    b.hear(a.mirror.publish_program_count())
+    assert b.mirror.programs["a"] == 1
+    assert a.mirror.publish_program_count() == []
+
+
 def test_keys_reach_other_hosts_by_broadcast_and_by_state_sync(hosts):
     a, b = hosts
     ring = Ring.initial(bytes(32))

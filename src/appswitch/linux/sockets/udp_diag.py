@@ -99,6 +99,14 @@ class UdpDiag:
                 sockets.append(UdpSocket(cookie, address, port, dual, body[1] == _ESTABLISHED, uid))
         return sockets
 
+    def has_port(self, port: int) -> bool:
+        """Return whether any socket is bound to this port, at any address, even a connected one. Raises OSError."""
+        socket_id = socket.htons(port), 0, b"", b"", 0
+        for family in (socket.AF_INET, socket.AF_INET6):
+            if list(self._dump(_LOOKUP.pack(family, socket.IPPROTO_UDP, _ALL_STATES, *socket_id, _ANY_COOKIE))):
+                return True
+        return False
+
     def watch_destruction(self) -> None:
         """Subscribe to notifications, so that the socket becomes readable when a UDP socket is destroyed."""
         for group in _DESTROY_GROUPS:

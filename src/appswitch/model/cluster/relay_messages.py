@@ -35,6 +35,15 @@ class WhoLacks(NamedTuple):
     number: bytes
 
 
+class WithdrawLeases(NamedTuple):
+    """Reports a port that has just opened. The relay answers when no other host holds a refusal lease for it."""
+
+    vip: bytes
+    port: int
+    proto: int
+    number: bytes
+
+
 class Bound(NamedTuple):
     """Reports a finished UDP bind(2). `cookie` is the SO_COOKIE."""
 
@@ -72,11 +81,12 @@ class RelayAnswer(NamedTuple):
     yes: bool
 
 
-Message = WhoListens | WhoLacks | Bound | ContainerBound | DontFragment | RelayAnswer
+Message = WhoListens | WhoLacks | WithdrawLeases | Bound | ContainerBound | DontFragment | RelayAnswer
 
 _FORMATS: dict[type[Message], tuple[bytes, struct.Struct]] = {
     WhoListens: (b"L", struct.Struct(f"!16sH{ID_SIZE}s16s")),
     WhoLacks: (b"K", struct.Struct(f"!16sHQ{ID_SIZE}s")),
+    WithdrawLeases: (b"W", struct.Struct(f"!16sHB{ID_SIZE}s")),
     Bound: (b"B", struct.Struct("!QQ")),
     ContainerBound: (b"O", struct.Struct(f"!QQ16sH?{ID_SIZE}s")),
     DontFragment: (b"F", struct.Struct("!QQB?")),

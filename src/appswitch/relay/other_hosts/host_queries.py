@@ -80,9 +80,13 @@ class RelayQueries:
 
     def ask(self, peers: Iterable[RemotePeer], on_result: Callable[[HostAnswer], None], suffix: bytes = b"") -> None:
         """Ask these hosts. `on_result` is called once, later: at the first yes, or when no more answers are awaited."""
+        pending = {peer.epoch: peer for peer in peers}
+        if not pending:
+            self._timers.call_later(0, partial(on_result, HostAnswer(datagram.NOBODY)))
+            return
         self._last_number += 1
         payload = QUERY_NUMBER.pack(self._last_number) + suffix
-        query = _Query(payload, {peer.epoch: peer for peer in peers}, on_result)
+        query = _Query(payload, pending, on_result)
         self._queries[payload] = query
         self._stats.add("udp_asked", len(query.pending))
         self._send(query)

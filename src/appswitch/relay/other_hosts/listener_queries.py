@@ -16,10 +16,12 @@ from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.model import capabilities
 from appswitch.model.address import ANY, is_loopback
+from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.cluster.relay_messages import RelayAnswer, WhoLacks, WhoListens
 from appswitch.model.identity import vip_behind
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
+from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import QUERY_NUMBER, HostAnswer, RelayQueries, relays_for
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.table import compiled
@@ -38,6 +40,7 @@ MAX_ROW_QUERY_HOSTS = 64
 @dataclass(eq=False)
 class ListenerQueries:
     _hosts: RelayQueries
+    _leases: HeldLeases
     _table: Table
     _pending: int = 0
 
@@ -65,7 +68,10 @@ class ListenerQueries:
             answer(RelayAnswer(query.number, False))
 
     def _ask_for_listener(self, query: WhoListens, answer: Callable[[RelayAnswer], None]) -> None:
-        relays, is_complete = relays_for(self._table, vip_behind(query.destination))
+        vip = vip_behind(query.destination)
+        address = query.destination if query.own_address == ANY else query.own_address
+        relays, is_complete = relays_for(self._table, vip)
+        relays = self._leases.to_ask(ServicePort(vip, query.port, TCP), address, relays)
         if not relays and is_complete:
             answer(RelayAnswer(query.number, False))
         elif relays and self._hosts.can_ask and self._pending < _MAX_PENDING:

@@ -11,10 +11,15 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from appswitch.header import datagram
+from appswitch.model.address import ANY
+from appswitch.model.cluster.refusal_lease import ServicePort
+from appswitch.model.service import UDP
+from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import HostAnswer, RelayQueries, relays_for
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.packets.packets import Packet
 from appswitch.relay.program import RelayProgram
+from appswitch.relay.udp.source_ports import EPHEMERAL_PORTS
 from appswitch.table.store import Table
 
 #: The limits on one program's waiting packets, and on their bytes. Further ones are dropped.
@@ -64,6 +69,7 @@ class ReceiverQueries:
     """Sends the queries about UDP. `_on_result` gets each with its result, even if its program has exited since."""
 
     _hosts: RelayQueries
+    _leases: HeldLeases
     _table: Table
     _on_result: Callable[[ReceiverQuery, HostAnswer], None]
     _backlogs: dict[RelayProgram, _Backlog] = field(default_factory=dict)
@@ -107,21 +113,29 @@ class ReceiverQueries:
         if not self._hosts.can_ask:
             return False
         relays, _ = relays_for(self._table, vip)
+        relays = {
+            host: relay
+            for host, relay in relays.items()
+            if only_epoch in (b"", relay.incarnation) and (only_hosts is None or host in only_hosts)
+        }
+        if not relays:
+            return False
         sent = packet.four_tuple
+        is_partial = bool(only_epoch or only_hosts)
+        # A socket gets an ephemeral port when it first sends. That call is not trapped, so it cannot withdraw a lease.
+        if not is_partial and sent.port not in EPHEMERAL_PORTS:
+            relays = self._leases.to_ask(ServicePort(vip, sent.port, UDP), ANY, relays)
         source, destination = addresses
         endpoints = source, sent.source_port, destination, sent.port
         party_for = self._table.policy.access().party_for
         peers = [
             RemotePeer(*relay, datagram.ASK, 0, *endpoints, identity.tags, host=host, party=party_for(host, identity))
             for host, relay in relays.items()
-            if only_epoch in (b"", relay.incarnation) and (only_hosts is None or host in only_hosts)
         ]
         if only_hosts:
             for peer in peers:
                 peer.instance = only_hosts[peer.host]
-        if not peers:
-            return False
-        query = ReceiverQuery(program, sent.key(), is_partial=bool(only_epoch or only_hosts))
+        query = ReceiverQuery(program, sent.key(), is_partial)
         if self._backlogs.setdefault(program, _Backlog()).add(query, packet):
             self._hosts.ask(peers, partial(self._finish, query))
         return True

@@ -21,6 +21,7 @@ from functools import partial
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.sockets.udp_diag import UdpSocket
 from appswitch.model.cluster import relay_messages
+from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.cluster.relay_messages import (
     Bound,
     ContainerBound,
@@ -28,8 +29,10 @@ from appswitch.model.cluster.relay_messages import (
     RelayAnswer,
     WhoLacks,
     WhoListens,
+    WithdrawLeases,
 )
 from appswitch.model.service import UDP, Service, instance_number
+from appswitch.relay.other_hosts.granted_leases import GrantedLeases
 from appswitch.relay.other_hosts.peer_relays import PeerRelays
 from appswitch.relay.packets.packets import table_form
 from appswitch.relay.program import RelayProgram, Socket
@@ -61,6 +64,7 @@ class BoundPorts:
         run_dir: str,
         relays: PeerRelays,
         flows: FlowTable,
+        leases: GrantedLeases,
         on_query: Callable[[WhoListens | WhoLacks, Callable[[RelayAnswer], None]], None],
         on_ports: Callable[[RelayProgram, list[Socket], list[Socket]], None],
         on_bind: Callable[[RelayProgram, Socket], None],
@@ -68,6 +72,7 @@ class BoundPorts:
     ) -> None:
         self._loop, self._table, self._relays, self._flows = loop, table, relays, flows
         self._on_query, self._on_ports, self._on_bind, self._owner_for = on_query, on_ports, on_bind, owner_for
+        self._leases = leases
         self._tracked: set[RelayProgram] = set()
         self._watched: set[RelayProgram] = set()  # those for which the kernel reports destroyed sockets
         #: The timer of each program's pending scan, and the earliest time for its next one.
@@ -132,6 +137,9 @@ class BoundPorts:
             match relay_messages.decode(datagram):
                 case WhoListens() | WhoLacks() as question:
                     self._on_query(question, partial(self._answer, worker))
+                case WithdrawLeases(vip, port, proto, number):
+                    on_done = partial(self._answer, worker, RelayAnswer(number, True))
+                    self._leases.withdraw(ServicePort(vip, port, proto), on_done)
                 case Bound() as bound if (program := self._tracked_for(bound.program)) is not None:
                     self._note_bind(program, bound)
                 case DontFragment() as change if (program := self._tracked_for(change.program)) is not None:

@@ -14,8 +14,9 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from appswitch.dns.forward import Stats
-from appswitch.header.datagram import ANSWER, TELL, Datagram
+from appswitch.header.datagram import ANSWER, ASK, TELL, Datagram
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.model.cluster import refusal_lease
 from appswitch.model.cluster.gateway import RESOLVER
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.containers import engine_tags
@@ -31,6 +32,7 @@ from appswitch.relay.other_hosts import socket_queries
 from appswitch.relay.other_hosts.host_queries import RelayQueries
 from appswitch.relay.other_hosts.listener_queries import ListenerQueries
 from appswitch.relay.other_hosts.peer_relays import PeerRelays
+from appswitch.relay.other_hosts.refusal_leases import RefusalLeases
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
 from appswitch.relay.packets.packets import Packet
 from appswitch.relay.program import RelayProgram
@@ -106,7 +108,8 @@ class UdpStack:
             run_dir,
             self._relays,
             self.flows,
-            ListenerQueries(self._host_queries, table).ask,
+            self._leases.granted,
+            ListenerQueries(self._host_queries, self._leases.held, table).ask,
             lambda program, served, connected: self.extension.on_ports(program, served, connected),
             lambda program, sock: self.extension.on_bind(program, sock),
             owner_for,
@@ -141,6 +144,7 @@ class UdpStack:
         self._reclaimer: Reclaimer = Reclaimer(loop, self.flows, self._relays)
         last_query = time.monotonic_ns()  # above the previous process's, whose answers may still arrive
         self._host_queries = RelayQueries(loop, self._relays, table, stats, last_query)
+        self._leases = RefusalLeases(loop, self._relays, table, stats, self._programs.by_vip)
         self._remote = RemoteConversations(
             self.flows,
             self._relays,
@@ -188,6 +192,7 @@ class UdpStack:
         unlisted = UnlistedReceivers(
             table,
             self._host_queries,
+            self._leases.held,
             self._programs,
             receivers,
             flows,
@@ -275,6 +280,8 @@ class UdpStack:
     def _on_remote_datagram(self, received: Datagram, address: tuple[str, int]) -> None:
         if received.kind == ANSWER and received.source == RESOLVER:
             self.gateways.on_dns_answer(received)
+        elif received.kind == ASK and received.payload.startswith(refusal_lease.MARKER):
+            self._leases.on_datagram(received, address)
         elif received.kind != TELL:  # TELL is the answer to one of this relay's queries
             self._remote.on_datagram(received, address, time.monotonic())
         elif received.payload.startswith(socket_queries.MARKER):
@@ -313,6 +320,7 @@ class UdpStack:
         self.extension.attach(program)
         self._loopback.attach(program)
         self._bound_ports.attach(program)
+        self._leases.attach(program)
         self.offload.attach(program)
         self._update_health(program)
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from appswitch.dns.forward import Stats
 from appswitch.header.datagram import DATA, DENIED
 from appswitch.model.service import program_of
+from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import HostAnswer, RelayQueries
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.other_hosts.receiver_queries import ReceiverQueries, ReceiverQuery
@@ -33,6 +34,7 @@ from appswitch.table.store import Table
 class UnlistedReceivers:
     _table: Table
     _host_queries: RelayQueries
+    _leases: HeldLeases
     _programs: AttachedPrograms
     _receivers: Receivers
     _flows: FlowTable
@@ -48,7 +50,7 @@ class UnlistedReceivers:
     _forward: Callable[[RelayProgram, Packet], object]
 
     def __post_init__(self) -> None:
-        self.queries = ReceiverQueries(self._host_queries, self._table, self._on_query_result)
+        self.queries = ReceiverQueries(self._host_queries, self._leases, self._table, self._on_query_result)
         self.queue_if_pending = self.queries.queue_if_pending
 
     def ask(

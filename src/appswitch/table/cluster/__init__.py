@@ -2,5 +2,5 @@
 
 `records` are small values that a host replicates to all others: gateways, publications, policies, capabilities and
 engine namespaces. `poke` tells the router that a local row has changed. `trust` and `reservations` are the parts of a
-secure cluster's state that every process reads.
+secure cluster's state that every process reads. `lease_expiries` says which ports other hosts may take to be closed.
 """

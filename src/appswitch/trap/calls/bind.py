@@ -33,11 +33,14 @@ from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.ports import is_taken_on_loopback
 from appswitch.linux.sockets.sockopt import DNS_PORT, SO_PROTOCOL
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.cluster.refusal_lease import ServicePort
+from appswitch.model.service import UDP
 from appswitch.model.serving.port_conflicts import PortBinding
 from appswitch.trap.addresses import bound_ports, own_addresses, port_range
 from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.calls import host_loopback, restarts
 from appswitch.trap.inspection.namespaces import is_nested, is_of_host
+from appswitch.trap.other_hosts import lease_barrier
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
 from appswitch.trap.sockets import name_of, temporary_option
 from appswitch.trap.worker import Worker
@@ -205,7 +208,16 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
                 worker.relay.udp_bound(program.number, cookie)
             if code:
                 raise Failure(code)
-    restarts.answer_bind(worker, program, call, cookie)
+    _answer_udp_bind(worker, program, call, cookie, port or name_of(sock)[1])
+
+
+def _answer_udp_bind(worker: Worker, program: TrappedProgram, call: Call, cookie: int, port: int) -> None:
+    """Answer a successful bind() once no other host holds a refusal lease for the port."""
+    reply = partial(restarts.answer_bind, worker, program, call, cookie)
+    if lease_barrier.delay(worker, program, call, ServicePort(program.identity.vip, port, UDP), reply):
+        remember(program.bound_unanswered, cookie)  # a signal may restart the call meanwhile
+    else:
+        reply()
 
 
 def _open_at_engine(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
@@ -213,10 +225,10 @@ def _open_at_engine(worker: Worker, program: TrappedProgram, call: Call, sock: B
     cookie = cookie_of(sock)
     is_dual = sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET6 and not sock.getsockopt(IPPROTO_IPV6, IPV6_V6ONLY)
     waiting = worker.pending.park(program, call)
-    reply = partial(restarts.answer_bind, worker, program, call, cookie)
+    name = name_of(sock)
+    reply = partial(_answer_udp_bind, worker, program, call, cookie, name[1])
     remember(program.bound_unanswered, cookie)  # a signal may restart the call meanwhile
     waiting.until(time.monotonic() + _RELAY_TIMEOUT, reply)
-    name = name_of(sock)
     if not worker.relay.open_port(program.number, cookie, name, is_dual, lambda _: waiting.resume(reply)):
         waiting.resume(reply)
 

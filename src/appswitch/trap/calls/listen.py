@@ -15,6 +15,7 @@ import socket
 import struct
 import time
 from contextlib import closing
+from functools import partial
 from socket import AF_INET, AF_INET6, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux.process import credentials, pidfd
@@ -22,6 +23,7 @@ from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.sockopt import SO_PRIORITY
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.tcp import RESET_AT_CLOSE
@@ -32,6 +34,7 @@ from appswitch.trap.inspection.namespaces import is_of_host
 from appswitch.trap.inspection.socket_holders import Descriptor
 from appswitch.trap.listeners import listen_barrier, listener_options, shared_listeners
 from appswitch.trap.options import TCP
+from appswitch.trap.other_hosts import lease_barrier
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import Listener, name_of
 from appswitch.trap.worker import Worker
@@ -82,6 +85,8 @@ def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 _listen_as_caller(program, call, sock, backlog)
             else:
                 listen_natively(sock, backlog)
+            if existing is not None and _waits_for_leases(worker, program, call, existing.row):
+                return
         elif is_of_host(sock):
             raise Failure(errno.EINVAL)  # it would open a port of the host
         elif worker.ends.get(cookie) is not None:
@@ -90,6 +95,12 @@ def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
             _create_listener(worker, program, call, sock, sock, family, backlog)
             return
         program.reply(call)
+
+
+def _waits_for_leases(worker: Worker, program: TrappedProgram, call: Call, row: Service) -> bool:
+    """Park a repeated listen() if necessary, because a signal or a crash may have ended the first one's wait."""
+    port = ServicePort(row.vip, row.port, row.proto)
+    return lease_barrier.delay(worker, program, call, port, partial(program.reply, call))
 
 
 def backlog_of(call: Call) -> int:

@@ -2,6 +2,7 @@
 
 Usually that is unnecessary, because a host asks before it refuses an unknown port (`calls/unknown_port.py`). But it
 does not ask while it has another row for the port, whose listener may be closed. Nor can the kernel generator ask.
+A host that holds a refusal lease asks again once that is withdrawn (`other_hosts/lease_barrier.py`).
 """
 
 from __future__ import annotations
@@ -10,7 +11,9 @@ import time
 from functools import partial
 
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.model.service import KERNEL_LISTENER, Service
+from appswitch.model.cluster.refusal_lease import ServicePort
+from appswitch.model.service import KERNEL_LISTENER, TCP, Service
+from appswitch.trap.other_hosts import lease_barrier
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
@@ -22,7 +25,7 @@ _FIRST_INTERVAL = 0.001
 
 def reply_when_reachable(worker: Worker, program: TrappedProgram, call: Call, row: Service) -> None:
     """Answer a listen() once the programs of its name can reach the listener, on this host and on others."""
-    reply = partial(reply_when_local, worker, program, call)
+    reply = partial(reply_when_withdrawn, worker, program, call, row.port)
     if not _must_wait(worker, program, row):
         reply()
         return
@@ -40,6 +43,13 @@ def reply_when_reachable(worker: Worker, program: TrappedProgram, call: Call, ro
             waiting.resume(reply)
 
     ask(_FIRST_INTERVAL)
+
+
+def reply_when_withdrawn(worker: Worker, program: TrappedProgram, call: Call, port: int) -> None:
+    """Answer a listen() once no host holds a refusal lease for the port, and this host's programs can reach it."""
+    reply = partial(reply_when_local, worker, program, call)
+    if not lease_barrier.delay(worker, program, call, ServicePort(program.identity.vip, port, TCP), reply):
+        reply()
 
 
 def reply_when_local(worker: Worker, program: TrappedProgram, call: Call) -> None:

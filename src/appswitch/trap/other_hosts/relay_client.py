@@ -13,6 +13,7 @@ from contextlib import ExitStack, suppress
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import ANY
 from appswitch.model.cluster import relay_messages
+from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.cluster.relay_messages import (
     ID_SIZE,
     Bound,
@@ -22,6 +23,7 @@ from appswitch.model.cluster.relay_messages import (
     RelayAnswer,
     WhoLacks,
     WhoListens,
+    WithdrawLeases,
 )
 from appswitch.model.service import Service
 from appswitch.trap.events import Events
@@ -46,6 +48,10 @@ class RelayClient:
     def ask_who_lacks(self, row: Service, on_answer: AnswerCallback) -> None:
         """Ask whether a host of the listener's virtual IP lacks its row. `on_answer` may never be called."""
         self._send(WhoLacks(row.vip, row.port, row.instance, self._expect(on_answer)))
+
+    def withdraw_leases(self, port: ServicePort, on_answer: AnswerCallback) -> None:
+        """Have other hosts' refusal leases for a port withdrawn. `on_answer` may never be called."""
+        self._send(WithdrawLeases(*port, self._expect(on_answer)))
 
     def udp_bound(self, program: int, cookie: int) -> None:
         """Ask the relay to rescan the program's UDP sockets."""

@@ -266,7 +266,7 @@ class KernelCalls(WorkerExtension):
             sock.listen(backlog)
             if is_foreign:
                 worker.listeners.claim(program)
-            listen_barrier.reply_when_local(worker, program, call)
+            listen_barrier.reply_when_withdrawn(worker, program, call, state.local_port)
             return
         if state.role != layout.LISTENER and not tcp.has_failed(sock):
             raise Failure(errno.EINVAL)
