@@ -61,6 +61,7 @@ chromium-driver chromedriver
 prometheus      promtool
 nats-server     nats-server
 pgbouncer       pgbouncer
+python3-rq      rq
 procps          ps
 git             git
 python3-pip     -

@@ -52,6 +52,7 @@ Between the processes of one host:
     worker and tracer        0.3.0                       channel/tracer_protocol.py
     worker and signal tracer 0.5.0                       channel/signal_tracer_protocol.py
     notices for a runner     0.4.0                       channel/notices.py
+    a command and its runner 0.3.0                       features/apps/runner/server.py
     a sandbox and its runner 0.5.0                       features/apps/runner/sandbox_requests.py
     container runtime        0.2.0   CONTAINER_RUNTIME   features/containers/runtime/operations.py
 

@@ -75,6 +75,7 @@ PACKAGES = {
     "prometheus": "prometheus",
     "nats-server": "nats-server",
     "pgbouncer": "pgbouncer",
+    "rq": "python3-rq",
     "zsh": "zsh",
     "fish": "fish",
     "groff": "groff-base",

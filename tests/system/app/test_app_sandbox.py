@@ -115,12 +115,14 @@ def test_no_request_from_inside_widens_or_stops(own_host, folder_on, python):
         {"op": "up", "plan": [], "start": [], "restart": [], "env": {}},
         {"op": "input", "text": "typed\n"},
         {"op": "restart", "keys": "web"},
+        {"op": "restart", "keys": ["web"], "numbers": {"web": 1}},
+        {"op": "restart", "keys": ["web"], "numbers": {"web": [0, 2, {}], "../web": [1]}},
         {"op": "restart", "keys": [{}, "../web"], "follow": 1},
         {"op": "logs", "keys": ["../runner"], "tail": -1, "until": 1e300},
         [{"op": "ps"}] * 100,
     )
     answers = shop.app("run", "--", python, "-S", "ask_runner.py", "sandbox", *map(json.dumps, requests)).stdout
-    assert answers.split() == ["refused", "refused", "refused", "refused", "result", "result", "closed"]
+    assert answers.split() == [*["refused"] * 5, *["result"] * 3, "closed"]
     assert "does not work inside a sandbox" in inside(shop, "./appswitch app attach", status=1)
     assert "web | serving" in shop.app("attach", stdin=subprocess.DEVNULL).stdout
     assert shop.ps()["web"]["pid"] == pid

@@ -26,8 +26,9 @@ _HOST_PORTS = Option(
     "TCP ports of this machine's localhost to reach: 5432,6379, all or none; `up` remembers them",
     many=True,
 )
-_READY_TIMEOUT = Option("--timeout", "TIME", "how long to wait for the parts to be ready (default: 5m)")
-_STOP_TIMEOUT = Option("--timeout", "TIME", "how long to wait for the parts to exit (default: 10s)")
+_READY_TIMEOUT = Option("--timeout", "TIME", "how long to wait for readiness in total (default: 5m for each instance)")
+_ALL_AT_ONCE = Option("--all-at-once", "", "replace all instances of a part together, not one at a time")
+_STOP_TIMEOUT = Option("--timeout", "TIME", "how long to wait for a part to exit (default: its stop-timeout, or 10s)")
 
 _UP = Subcommand(
     "up",
@@ -38,6 +39,7 @@ _UP = Subcommand(
     (
         Option("--detach", "", "return when all parts are ready, and leave them running", short="-d"),
         Option("--only", "", "start only the named parts; the others run on other hosts"),
+        _ALL_AT_ONCE,
         _READY_TIMEOUT,
         _ENV_FILE,
         _HOST_PORTS,
@@ -45,7 +47,7 @@ _UP = Subcommand(
     ),
     examples=("", "-d", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
     option_groups={
-        "Options": "--detach --only --timeout --env-file --host-ports",
+        "Options": "--detach --only --all-at-once --timeout --env-file --host-ports",
         "Sandbox options": " ".join(option.name for option in sandbox.OPTIONS),
     },
     details="""
@@ -82,10 +84,14 @@ _RESTART = Subcommand(
     "[PART]...",
     "read the file again, and restart parts",
     start.restart,
-    "Read the application's file again, and restart these parts, or all parts.",
-    (_READY_TIMEOUT, _ENV_FILE),
-    examples=("", "api"),
+    "Read the application's file again, and restart these parts or instances, or all parts.",
+    (_ALL_AT_ONCE, _READY_TIMEOUT, _ENV_FILE),
+    examples=("", "migrate api", "api.1"),
     details="""
+The `once` steps among them run first. Then each instance in turn is drained, stopped, started and awaited. At the
+first failure or at Ctrl-C, the remaining instances keep serving, and `app ps` marks them as outdated. The same
+command continues.
+
 Inside a sandbox, it does not read the file again.
 
 Exit code 1: a part has failed or is not ready in time.""",
@@ -122,7 +128,8 @@ _PS = Subcommand(
     "List the parts of this folder's copy, with their states, ports and links.",
     (Option("--all", "", "list all your copies of all applications", short="-a"), OUTPUT),
     examples=("", "--all", "-o json"),
-    details="JSON: [{app, folder, folder_gone, part, name, state, detail, pid, ports, links, focused, localhost}].",
+    details="""
+JSON: [{app, folder, folder_gone, part, name, state, outdated, detail, pid, ports, links, focused, localhost}].""",
 )
 _FOCUS = Subcommand(
     "focus",

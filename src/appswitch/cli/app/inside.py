@@ -10,10 +10,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 
-from appswitch.cli.app import view
+from appswitch.cli.app import deploy, view
+from appswitch.cli.app.deploy import DeployOptions
 from appswitch.cli.app.output import Printer
-from appswitch.cli.app.request import print_problems
-from appswitch.cli.app.start import MAX_TIMEOUT, READY_TIMEOUT
+from appswitch.cli.app.request import wait_or_interrupt
 from appswitch.cli.main import print_status
 from appswitch.cli.options import Values
 from appswitch.control import client
@@ -64,21 +64,28 @@ def _logs(values: Values, args: list[str]) -> int:
 
 
 def _restart(values: Values, args: list[str]) -> int:
-    timeout = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT)
+    options = DeployOptions.parse(values)
     with closing(_open_session()) as session:
-        keys = _select(session, args)
+        session.ask("watch")
+        labels = {row.key: row.label for row in session.rows}
+        keys, numbers = plan.select_instances(labels, {row.key: row.number for row in session.rows}, args)
+        options = options._replace(numbers=numbers)
+        if not session.can_roll:
+            deploy.check_old_runner(session, options, keys)
         names = [row.name for row in session.rows]
         running = {row.key for row in session.rows if row.state != status.STOPPED}
     if not args:
         keys = [key for key in keys if key in running] or keys
     errors = Printer(names, 2)
     with closing(_open_session(lambda _, lines: errors.lines(lines))) as session:
-        session.ask("restart", keys=keys)
-        session.wait(lambda: not status.unsettled(session.rows, keys), timeout)
-    rows = [row for row in session.rows if row.key in keys]
+        fields = options.request_fields()
+        deploy.send_in_turn(session, lambda: session.ask("restart", keys=keys, **fields), options.timeout)
+        if signum := wait_or_interrupt(session, keys, options):
+            return 128 + signum
+    rows = options.own_rows(session.rows, keys)
     for link in status.links(rows):
         print_status(link)
-    return int(print_problems(errors, rows, timeout))
+    return int(deploy.print_problems(errors, rows, session.deploy, options.timeout))
 
 
 def _open_session(on_lines: Callable[[str, list[LogLine]], None] = lambda *_: None) -> Session:

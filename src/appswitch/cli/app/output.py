@@ -65,11 +65,15 @@ class Printer:
             if row.has_failed:
                 restarting = f"has failed {row.failures} times, and is restarted"
                 outcome = "failed" if row.state == status.FAILED else restarting
-                detail = f" ({logs.clean(row.detail)})" if row.state in (status.FAILED, status.RESTARTING) else ""
-                heading = "Its last lines:" if row.last_lines else "It wrote nothing."
-                self.write(f"appswitch: {row.name} {outcome}{detail}. {heading}\n")
-                self.lines(LogLine(0, row.name, text) for text in row.last_lines)
-                self.write("".join(f"appswitch: {row.name}: {logs.clean(hint)}\n" for hint in row.hints))
+                detail = f" ({row.detail})" if row.state in (status.FAILED, status.RESTARTING) else ""
+                self.print_last_lines(row, f"{row.name} {outcome}{detail}")
+
+    def print_last_lines(self, row: InstanceStatus, problem: str) -> None:
+        """Print what is wrong with an instance, and then the end of its output."""
+        heading = "Its last lines:" if row.last_lines else "It wrote nothing."
+        self.write(f"appswitch: {logs.clean(problem)}. {heading}\n")
+        self.lines(LogLine(0, row.name, text) for text in row.last_lines)
+        self.write("".join(f"appswitch: {row.name}: {logs.clean(hint)}\n" for hint in row.hints))
 
     def print_links(self, heading: str, links: Mapping[str, str]) -> None:
         """Print a heading, and below it each link after the name of its part. `links` maps links to those names."""

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import old_switches, stop, switches
+from appswitch.cli.app import deploy, old_switches, stop, switches
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import Values
 from appswitch.control import client, paths, state_homes
@@ -21,7 +21,6 @@ from appswitch.control.requests import InheritRank
 from appswitch.features.apps import discovery, folder_lock, readiness, reconcile, status
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.reconcile import Existing, Wanted
 from appswitch.features.apps.state import CopyRecord, StateDir
 
@@ -98,10 +97,13 @@ class CopyPlacement:
             is_other = record.digest != self._plan.digest and (copy, record) not in self.replaced
             if is_other and (copy.run_dir, copy.name) == (self.state.run_dir, self.state.name) and copy.has_runner():
                 raise name_in_use_error(self._plan.name, record.file)
+        for copy, record in self.replaced:
+            if copy.has_runner():
+                deploy.check_no_step_runs(self._plan, record.parts)
         for (copy, record), reason in self._replaced:
             pass_on_focus(copy.run_dir, record.digest, self._plan.digest)
             print_stderr(f"stopping {record.name} first, because {reason.value}")
-            if survivors := stop.stop_copy(copy, record, None, STOP_TIMEOUT):
+            if survivors := stop.stop_copy(copy, record, None, timeout=None):
                 raise SwitchError(stop.survivors_message(survivors))
         old_switches.free_ports(self._values, self._plan, self.state.run_dir, self._live)
 

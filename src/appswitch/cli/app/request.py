@@ -13,10 +13,12 @@ import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from enum import Enum, auto
+from functools import partial
 from pathlib import Path
 
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import stop
+from appswitch.cli.app import deploy, stop
+from appswitch.cli.app.deploy import DeployOptions
 from appswitch.cli.app.output import Printer
 from appswitch.cli.app.placement import CopyPlacement, name_in_use_error, pass_on_focus
 from appswitch.cli.main import print_stderr, warn
@@ -24,11 +26,9 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.apps import diagnosis, old_runners, readiness, state, status
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.runner import server
 from appswitch.features.apps.session import Session, connect_or_lock
 from appswitch.features.apps.state import CopyRecord, StateDir
-from appswitch.features.apps.status import InstanceStatus
 from appswitch.linux.process import procfs
 
 #: A signal repeated within this many seconds is not a second Ctrl-C: npm and timeout(1) forward a duplicate.
@@ -57,7 +57,7 @@ class Phase(Enum):
 
 
 class StartRequest:
-    """A request to start the parts in `keys`, after stopping those in `restart`.
+    """A request to start the parts in `keys`, and to replace those in `restart`.
 
     `distributed` means that other parts run on other hosts (--only). `for_command` is set by `app run`, which leaves a
     running copy unchanged. `env_files` are those of --env-file, which later commands use while the copy runs.
@@ -68,6 +68,7 @@ class StartRequest:
         placement: CopyPlacement,
         plan: Plan,
         keys: list[str],
+        options: DeployOptions,
         *,
         distributed: bool,
         restart: Sequence[str] = (),
@@ -76,6 +77,7 @@ class StartRequest:
     ) -> None:
         self.plan = plan
         self.keys = keys
+        self._options = options
         self._distributed = distributed
         self._restart = list(restart)
         self._for_command = for_command
@@ -94,11 +96,13 @@ class StartRequest:
         *,
         follow: Sequence[str] | None = (),
         is_attached: bool = False,
+        outlives_foreground: bool = False,
     ) -> Session:
         """Stop the replaced copies, send the request to a runner, spawning one if needed, and return the session.
 
         `on_lines` receives the output of the parts in `follow`, or of all parts if that is None. Unless the command
         `is_attached`, a sandbox's runner stays when all parts have ended, so that they can be restarted from inside.
+        `outlives_foreground` keeps even a copy that another command runs in its foreground, if this one is cut off.
         """
 
         def forward_lines(key: str, lines: list[LogLine]) -> None:
@@ -116,7 +120,8 @@ class StartRequest:
                 case Phase.CHECKING:
                     phase = self._check_runner()
                 case Phase.SENDING:
-                    phase = self._send(follow, linger=not is_attached)
+                    detach = outlives_foreground or not (is_attached or self._for_command or self.has_joined)
+                    phase = self._send(follow, linger=not is_attached, detach=detach)
                 case Phase.WAITING:
                     phase = self._wait_for_exit()
         self._placement.close()
@@ -136,7 +141,7 @@ class StartRequest:
         self.session = Session(self.state, socket_or_lock, on_lines)
         return Phase.CHECKING if self.has_joined else Phase.SENDING
 
-    def _send(self, follow: Sequence[str] | None, *, linger: bool) -> Phase:
+    def _send(self, follow: Sequence[str] | None, *, linger: bool, detach: bool) -> Phase:
         """Send the request, and wait for the runner's reply."""
         session = self.session
         if self._for_command and self.has_joined:
@@ -145,10 +150,23 @@ class StartRequest:
         else:
             self._placement.save()
             app_copy.create_folders(self.plan, self.keys)
+            send = partial(
+                session.send,
+                "up",
+                plan=self.plan.to_json(),
+                named_fields=self.plan.named_fields(),
+                start=self.keys,
+                restart=self._restart,
+                env=app_copy.environment(),
+                distributed=self._distributed,
+                follow=follow,
+                linger=linger,
+                detach=detach,
+                **self._options.request_fields(),
+            )
+            deploy.send_in_turn(session, send, self._options.timeout, on_wait=self._placement.close)
             if self._env_files is not None or not self.has_joined:
                 self.state.write_env_files(self._env_files)
-            request = {"plan": self.plan.to_json(), "start": self.keys, "restart": self._restart, "linger": linger}
-            session.send("up", **request, distributed=self._distributed, env=app_copy.environment(), follow=follow)
         session.wait(lambda: True)  # for the reply
         return Phase.WAITING if self.has_joined and session.is_ending else Phase.ACCEPTED
 
@@ -167,7 +185,7 @@ class StartRequest:
         was_killed = record.is_of_this_boot and not record.ended and any(row.pid for row in record.parts)
         if was_killed or any(program.managed for program in observed.own_programs(plan.digest)):
             print_stderr(f"the last runner of {plan.name} was killed: stopping the parts that it left")
-            stop.stop_leftovers(self.state, record, None, STOP_TIMEOUT)
+            stop.stop_leftovers(self.state, record, None, timeout=None)
             observed = self._ask_switch()
         self._check_conflicts(observed, distributed=self._distributed)
         state.prune(self.state.run_dir, self.state.home)
@@ -188,11 +206,16 @@ class StartRequest:
         if session.file != self.plan.file:
             raise name_in_use_error(self.plan.name, session.file)
         if not self._for_command and session.sandbox_digest != self.plan.sandbox_digest:
+            deploy.check_no_step_runs(self.plan, session.rows)
             self._stop_runner("its sandbox has changed")
             return Phase.WAITING
         if not self._for_command and self.needs_new_runner():
             self.stop_old_runner()
             return Phase.CONNECTING
+        if not self._for_command and not session.can_roll:
+            deploy.check_no_step_runs(self.plan, session.rows)
+            deploy.check_old_runner(session, self._options, self._restart or self.keys)
+            deploy.warn_of_ignored_stop_timeouts(self.plan, self.keys)
         if not self._for_command:
             observed = self._ask_switch()
             self._check_conflicts(observed, distributed=self._distributed or not session.is_distributed)
@@ -222,7 +245,7 @@ class StartRequest:
         if self._env_files is None:  # the plan was loaded with these
             self._env_files = self.state.read_env_files()
         pass_on_focus(self.state.run_dir, self.plan.digest, self.plan.digest)
-        self.session.send("down", keys=None, timeout=STOP_TIMEOUT)
+        self.session.send_down(None)
 
     def _parts_without_folder(self) -> list[str]:
         """Return the keys of the requested parts that run in an earlier folder at the path of their own."""
@@ -261,23 +284,11 @@ class StartRequest:
             print_stderr(f"{key} runs already, by systemd or `appswitch app exec` (pid {pid})")
             self.keys.remove(key)
 
-    def wait_until_settled(self, timeout: float) -> int:
+    def wait_until_settled(self) -> int:
         """Wait until the parts are ready or have failed. Return the signal that interrupted the wait, or 0."""
-        session = self.session
-        caught = []
+        return wait_or_interrupt(self.session, self.keys, self._options)
 
-        def on_interrupt(signum: int, _: object) -> None:
-            caught.append(signum)
-            session.send("watch")  # the reply wakes up the wait
-
-        def is_settled() -> bool:
-            return not session.is_removing and not status.unsettled(session.rows, self.keys)
-
-        with handling_signals(on_interrupt, INTERRUPTS):
-            session.wait(lambda: bool(caught) or is_settled(), timeout)
-        return caught[0] if caught else 0
-
-    def report_problems(self, timeout: float) -> bool:
+    def report_problems(self) -> bool:
         """Print the parts that have failed or are not ready, and return whether there are any."""
         session = self.session
         if session.is_closed and not session.has_ended:
@@ -287,10 +298,10 @@ class StartRequest:
         observed = None
         with suppress(SwitchError):
             observed = self._ask_switch()
-        rows = [
-            diagnosis.diagnose_instance(row, self.plan.digest, observed) for row in session.rows if row.key in self.keys
-        ]
-        return print_problems(self.errors, rows, timeout)
+        own_rows = self._options.own_rows(session.rows, self.keys)
+        rows = [diagnosis.diagnose_instance(row, self.plan.digest, observed) for row in own_rows]
+        progress = status.DeployStatus() if self._for_command else session.deploy
+        return deploy.print_problems(self.errors, rows, progress, self._options.timeout)
 
     def release(self) -> None:
         """Stop the application and wait for it, if it runs only for this command. Another Ctrl-C kills it."""
@@ -299,26 +310,28 @@ class StartRequest:
 
         def kill(*_: object) -> None:
             if session.is_ending and time.monotonic() - started_at > REPEAT_DELAY:
-                session.send("down", keys=None, timeout=0)
+                session.send_down(None, timeout=0)
 
         with handling_signals(kill, INTERRUPTS):
             session.send("release")
             session.wait(lambda: not session.is_ending)
         if session.is_closed and not session.has_ended:  # the runner was killed
-            stop.stop_without_runner(self.state, None, STOP_TIMEOUT)
+            stop.stop_without_runner(self.state, None, timeout=None)
 
 
-def print_problems(errors: Printer, rows: Sequence[InstanceStatus], timeout: float) -> bool:
-    """Print those of the instances that have failed or are not ready after `timeout`. Return whether there are any."""
-    errors.print_failures(rows)
-    late = status.unsettled(rows, [row.key for row in rows])
-    for row in rows:
-        if row in late:
-            detail = f"waiting {row.detail}" if row.state == status.WAITING else row.detail or row.state
-            print_stderr(f"{row.name} is not ready after {timeout:g}s: {detail}", 1)
-        elif not row.is_ok and not row.has_failed:
-            print_stderr(f"{row.name} is {row.state}" + (f": {row.detail}" if row.detail else ""), 1)
-    return not all(row.is_ok for row in rows)
+def wait_or_interrupt(session: Session, keys: Collection[str], options: DeployOptions) -> int:
+    """Wait for a deploy, and halt it at Ctrl-C. Return the signal that interrupted the wait, or 0."""
+    caught = []
+
+    def on_interrupt(signum: int, _: object) -> None:
+        caught.append(signum)
+        session.send("watch")  # the reply wakes up the wait
+
+    with handling_signals(on_interrupt, INTERRUPTS):
+        deploy.wait(session, keys, options, lambda: bool(caught))
+    if caught:
+        deploy.print_outdated(options.own_rows(session.rows, keys), session.deploy)
+    return caught[0] if caught else 0
 
 
 def runner_died_error(copy: StateDir) -> SwitchError:

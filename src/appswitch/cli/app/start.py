@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import host_ports, plain_links, stop
+from appswitch.cli.app.deploy import DeployOptions
 from appswitch.cli.app.output import Printer
 from appswitch.cli.app.placement import CopyPlacement
 from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
@@ -26,12 +27,10 @@ from appswitch.features.apps import diagnosis, readiness, status
 from appswitch.features.apps.command import become, run_command
 from appswitch.features.apps.keyboard import Keyboard
 from appswitch.features.apps.logs import LogLine
-from appswitch.features.apps.plan import APP_VARIABLE, Plan
-from appswitch.features.apps.process_tree import STOP_TIMEOUT
+from appswitch.features.apps.plan import APP_VARIABLE, Plan, select_instances
 from appswitch.linux.process import signalling
 from appswitch.model.apps.link_names import link_url
 
-READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
 #: Seconds. The list of links follows a pause in the output, so that it comes after the servers' own greetings.
 _PAUSE, _MAX_PAUSE_WAIT = 0.5, 3.0
 
@@ -41,21 +40,21 @@ def up(values: Values, args: list[str]) -> int:
     distributed = values.flag("--only")
     if distributed and not args:
         raise UsageError("--only needs the parts that run on this host: appswitch app up --only PART...")
-    timeout = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT)
+    options = DeployOptions.parse(values)
     plan, confiner = app_copy.load_with_confiner(values, is_up=True)
     keys = plan.select(args, with_needs=not distributed)
     placement = CopyPlacement(values, plan, "up")
     plan = host_ports.follow_move(values, plan, placement.former_repository())
     keys = _with_replaced_parts(plan, keys, placement, distributed=distributed)
     request = StartRequest(
-        placement, plan, keys, distributed=distributed, env_files=_env_files(values, plan, placement)
+        placement, plan, keys, options, distributed=distributed, env_files=_env_files(values, plan, placement)
     )
     if confiner.is_new:
         _check_unconfined_programs(values, plan, placement)
     confiner.save(plan.name)
     host_ports.prepare_up(values, plan, placement.state)
     if values.flag("--detach"):
-        return _start_detached(request, timeout)
+        return _start_detached(request)
     return _start_attached(request, all_parts=not args)
 
 
@@ -86,10 +85,14 @@ def _check_unconfined_programs(values: Values, plan: Plan, placement: CopyPlacem
 
 def restart(values: Values, args: list[str]) -> int:
     """Reload the application file, and restart the named parts, or else those that were started on this host."""
-    timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
-    selected = plan.select(args)
+    options, plan = DeployOptions.parse(values), app_copy.load_running(values)
+    labels = {key: part.label for key, part in plan.parts.items()}
+    named, numbers = select_instances(labels, {key: part.instances for key, part in plan.parts.items()}, args)
+    selected = plan.select(named)
     placement = CopyPlacement(values, plan, "restart")
     plan = host_ports.follow_move(values, plan, placement.former_repository())
+    if not placement.replaced:  # otherwise all instances stop, and must start again
+        options = options._replace(numbers=numbers)
     run_dir, record = placement.state.run_dir, placement.previous_record()
     started = {row.key for row in record.parts}
     running = {row.key for row in record.parts if row.state != status.STOPPED}
@@ -109,13 +112,15 @@ def restart(values: Values, args: list[str]) -> int:
     keys = plan.select(selected, with_needs=not record.distributed) if selected else []
     keys = _with_replaced_parts(plan, keys, placement, distributed=record.distributed)
     env_files = _env_files(values, plan, placement)
-    request = StartRequest(placement, plan, keys, distributed=record.distributed, restart=selected, env_files=env_files)
-    return _start_detached(request, timeout, outlive_foreground=False)
+    request = StartRequest(
+        placement, plan, keys, options, distributed=record.distributed, restart=selected, env_files=env_files
+    )
+    return _start_detached(request, outlive_foreground=False)
 
 
 def run(values: Values, command: list[str]) -> int:
     """Run a command inside the application. If the application is down, start it for the command's duration."""
-    timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
+    options, plan = DeployOptions.parse(values), app_copy.load_running(values)
     placement = CopyPlacement(values, plan, "run")
     plan = host_ports.follow_move(values, plan, placement.former_repository())
     run_dir, keys, distributed = placement.state.run_dir, plan.select([]), False
@@ -123,7 +128,9 @@ def run(values: Values, command: list[str]) -> int:
         distributed = placement.previous_record().distributed
         keys = _with_replaced_parts(plan, [], placement, distributed=distributed) or keys
     env_files = _env_files(values, plan, placement)
-    request = StartRequest(placement, plan, keys, distributed=distributed, for_command=True, env_files=env_files)
+    request = StartRequest(
+        placement, plan, keys, options, distributed=distributed, for_command=True, env_files=env_files
+    )
     launch = plan.launch(
         plan.options, _command_folder(plan), app_copy.environment(), plan.env | {APP_VARIABLE: plan.name}
     )
@@ -139,10 +146,10 @@ def run(values: Values, command: list[str]) -> int:
     with closing(request.open(lambda _, lines: request.errors.lines(lines))) as session:
         if placement.replaced_keys:  # the replaced copy would have outlasted this command
             session.send("keep")
-        if signum := request.wait_until_settled(timeout):
+        if signum := request.wait_until_settled():
             request.release()
             return 128 + signum
-        if request.report_problems(timeout) and not request.has_joined:
+        if request.report_problems() and not request.has_joined:
             request.release()
             return print_stderr(f"{plan.name} did not start, so the command was not run", 125)
         request.is_quiet = True
@@ -162,23 +169,29 @@ def _command_folder(plan: Plan) -> str:
     return os.path.dirname(plan.file)
 
 
-def _start_detached(request: StartRequest, timeout: float, *, outlive_foreground: bool = True) -> int:
+def _start_detached(request: StartRequest, *, outlive_foreground: bool = True) -> int:
     """Start the parts, wait until they are ready, print their URLs, and leave them running.
 
     Without `outlive_foreground`, an application that runs in another command's foreground still stops with it.
     """
-    with closing(request.open(lambda _, lines: request.errors.lines(lines))) as session:
-        if signum := request.wait_until_settled(timeout):
+    hangups: list[int] = []
+    # Once the runner has the request, it needs this command no more. Before that, a replaced copy may be down.
+    with handling_signals(lambda signum, _: hangups.append(signum), [signal.SIGHUP]):
+        session = request.open(lambda _, lines: request.errors.lines(lines), outlives_foreground=outlive_foreground)
+    if hangups:
+        signal.raise_signal(signal.SIGHUP)
+    with closing(session):
+        if signum := request.wait_until_settled():
             request.release()
             return 128 + signum
         if request.needs_new_runner():
             request.stop_old_runner()
-            return _start_detached(request, timeout)
+            return _start_detached(request)
         if outlive_foreground or not request.has_joined:
             session.send("keep")  # the runner continues after this command has exited
         session.send("watch")  # requests the current states
         session.wait(lambda: not session.is_ending)
-        has_problems = request.report_problems(timeout)
+        has_problems = request.report_problems()
         for link in status.links(session.rows):
             print_status(link)
         plain = plain_links.find(request, status.links(session.rows))
@@ -210,8 +223,8 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
 
     def on_interrupt(*_: object) -> None:
         interrupt_times.append(time.monotonic())
-        timeout = 0 if interrupt_times[-1] - interrupt_times[0] > REPEAT_DELAY else STOP_TIMEOUT
-        session.send("down", keys=keys, timeout=timeout)
+        timeout = 0 if interrupt_times[-1] - interrupt_times[0] > REPEAT_DELAY else None
+        session.send_down(keys, timeout)
         session.send("release")
         if len(interrupt_times) == 1 and os.isatty(2):
             request.errors.write("\nappswitch: stopping; press Ctrl-C again to kill\n")
@@ -224,12 +237,13 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
 
     def has_stopped() -> bool:
         """Return whether our parts have stopped after Ctrl-C, while the runner continues with other parts."""
-        is_stopping = session.is_ending or any(row.state == status.STOPPING for row in session.rows)
-        return bool(interrupt_times) and not is_stopping
+        return bool(interrupt_times) and stop.has_stopped(session, keys)
 
     def new_links() -> dict[str, str]:
         """Return the links of the ready parts, if the start is over and one of them has not been listed yet."""
         if interrupt_times or session.is_closed or session.is_ending or status.unsettled(session.rows, own_keys):
+            return {}
+        if own_keys.intersection(session.deploy.keys):
             return {}
         links = status.links(row for row in session.rows if row.key in own_keys)
         return links if links.keys() - listed.keys() else {}
@@ -256,7 +270,7 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
     if session.warning:
         warn(session.warning)
     if session.is_closed and not session.has_ended:  # the runner was killed
-        stop.stop_without_runner(request.state, None, STOP_TIMEOUT)
+        stop.stop_without_runner(request.state, None, timeout=None)
         raise runner_died_error(request.state)
     request.errors.print_failures(session.rows)
     failed = any(row.has_failed or row.state == status.BLOCKED for row in session.rows)

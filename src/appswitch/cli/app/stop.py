@@ -30,7 +30,7 @@ _MAX_TIMEOUT = 86400.0
 
 
 def down(values: Values, args: list[str]) -> int:
-    timeout = values.seconds("--timeout", STOP_TIMEOUT, _MAX_TIMEOUT)
+    timeout = _given_timeout(values)
     if values.flag("--all"):
         if args:
             raise UsageError("--all stops whole copies: leave out the parts' names")
@@ -49,6 +49,11 @@ def down(values: Values, args: list[str]) -> int:
     return report_survivors(survivors)
 
 
+def _given_timeout(values: Values) -> float | None:
+    """Return the seconds of --timeout, or None if each part's own timeout applies."""
+    return values.seconds("--timeout", STOP_TIMEOUT, _MAX_TIMEOUT) if values.flag("--timeout") else None
+
+
 def idle_message(record: CopyRecord, keys: Sequence[str] | None) -> str | None:
     """Say what `down` has done if none of the parts had a process. Otherwise return None: each process is reported."""
     rows = [row for row in record.parts if keys is None or row.key in keys]
@@ -62,7 +67,7 @@ def idle_message(record: CopyRecord, keys: Sequence[str] | None) -> str | None:
 
 def prune(values: Values, _: list[str]) -> int:
     """Stop the copies whose folder is gone, and remove the logs of those whose file is gone."""
-    timeout = values.seconds("--timeout", STOP_TIMEOUT, _MAX_TIMEOUT)
+    timeout = _given_timeout(values)
     copies = _all_copies(values, "prune")
     gone = [(copy, each) for copy, each in copies if discovery.is_folder_gone(each, discovery.origin_of(copy, each))]
     exit_code = _stop_all(gone, timeout, "no running copy has lost its folder")
@@ -81,7 +86,7 @@ def _all_copies(values: Values, subject: str) -> list[Copy]:
     return copies
 
 
-def _stop_all(copies: Sequence[Copy], timeout: float, message_if_none: str) -> int:
+def _stop_all(copies: Sequence[Copy], timeout: float | None, message_if_none: str) -> int:
     """Stop these copies, print their names, and return the exit code."""
     if not copies:
         return print_stderr(message_if_none)
@@ -93,7 +98,7 @@ def _stop_all(copies: Sequence[Copy], timeout: float, message_if_none: str) -> i
     return report_survivors(survivors)
 
 
-def stop_copy(copy: StateDir, record: CopyRecord, keys: list[str] | None, timeout: float) -> list[int]:
+def stop_copy(copy: StateDir, record: CopyRecord, keys: list[str] | None, timeout: float | None) -> list[int]:
     """Stop the parts of a copy, with or without its runner. Return the PIDs that survived."""
     if not _has_name(copy, record):
         survivors = stop_leftovers(copy, record, keys, timeout)
@@ -124,19 +129,25 @@ def select_parts(values: Values, record: CopyRecord, args: Sequence[str]) -> lis
     return plan.select(labels, args)
 
 
-def _ask_runner(copy: StateDir, record: CopyRecord, keys: list[str] | None, timeout: float) -> list[int] | None:
+def _ask_runner(copy: StateDir, record: CopyRecord, keys: list[str] | None, timeout: float | None) -> list[int] | None:
     """Ask the runner to stop the parts. Return the PIDs that survived, or None if the runner is absent or dies."""
     if (sock := copy.connect()) is None:
         return None
     printer = Printer((row.name for row in record.parts), 2)
     with closing(Session(copy, sock, lambda _, lines: printer.lines(lines))) as session:
-        session.send("down", keys=keys, timeout=timeout)
-        session.wait(lambda: not session.is_ending and all(row.state != status.STOPPING for row in session.rows))
+        session.send_down(keys, timeout)
+        session.wait(lambda: has_stopped(session, keys))
     return None if session.is_closed and not session.has_ended else session.survivors
 
 
+def has_stopped(session: Session, keys: Collection[str] | None) -> bool:
+    """Return whether these parts have stopped, while the runner continues with others."""
+    stopping = [*session.deploy.stopping, *(row.key for row in session.rows if row.state == status.STOPPING)]
+    return not session.is_ending and not any(keys is None or key in keys for key in stopping)
+
+
 def stop_without_runner(
-    copy: StateDir, keys: Collection[str] | None, timeout: float, fallback: CopyRecord | None = None
+    copy: StateDir, keys: Collection[str] | None, timeout: float | None, fallback: CopyRecord | None = None
 ) -> list[int]:
     """Stop the parts under the runner's lock, and update the saved record. Return the PIDs that survived."""
     lock = connect_or_lock(copy)
@@ -159,7 +170,9 @@ def stop_without_runner(
     return survivors
 
 
-def stop_leftovers(copy: StateDir, record: CopyRecord, keys: Collection[str] | None, timeout: float) -> list[int]:
+def stop_leftovers(
+    copy: StateDir, record: CopyRecord, keys: Collection[str] | None, timeout: float | None
+) -> list[int]:
     """Stop the processes that a runner has left behind, printing each part. Return the PIDs that survived."""
     printer = Printer((row.name for row in record.parts), 2)
 

@@ -63,7 +63,8 @@ def report_parts(values: Values, rows: list[Row], columns: list[str]) -> int:
 
 def _cells(row: Row) -> Row:
     """Return the cells of the table that differ from the JSON row. The state has the mark, because it is never cut."""
-    return {"focus": _focus_cell(row), "state": row["state"] + (" (gone)" if row.get("folder_gone") else "")}
+    mark = " (gone)" if row.get("folder_gone") else " (outdated)" if row.get("outdated") else ""
+    return {"focus": _focus_cell(row), "state": row["state"] + mark}
 
 
 def _focus_cell(row: Row) -> str:

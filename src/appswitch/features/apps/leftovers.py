@@ -11,8 +11,9 @@ from contextlib import suppress
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import plan
-from appswitch.features.apps.process_tree import STEP_INTERVAL, ProcessTree
+from appswitch.features.apps import drains, plan
+from appswitch.features.apps.drains import ProgramDrain
+from appswitch.features.apps.process_tree import STEP_INTERVAL, ProcessTree, stop_timeout
 from appswitch.features.apps.readiness import ObservedProgram, observe
 from appswitch.features.apps.state import CopyRecord
 from appswitch.features.apps.status import ORPHANED, InstanceStatus
@@ -78,27 +79,36 @@ def stop(
     run_dir: RunDir,
     record: CopyRecord,
     keys: Collection[str] | None,
-    timeout: float,
+    timeout: float | None,
     report: Callable[[str, str], None],
 ) -> list[int]:
     """Stop the parts in `keys` (all if None) in reverse order of dependency. Return the pids that could not be killed.
 
-    `report` is called with the name of each instance and the outcome of its stop.
+    `report` is called with the name of each instance and the outcome of its stop. Without `timeout`, each part has
+    its own.
     """
     if keys is None:
-        _stop_unreachable_runner(run_dir, record.digest, timeout)
+        longest = max((row.stop_timeout for row in record.parts if row.stop_timeout), default=None)
+        _stop_unreachable_runner(run_dir, record.digest, stop_timeout(timeout, longest))
     graph, survivors = {row.key: row.needs for row in record.parts}, []
     remaining = [(row, tree) for row, tree in _find_running(run_dir, record) if keys is None or row.key in keys]
     pids = {tree.root_pid for _, tree in remaining}
+    to_drain = drains.find(run_dir, record.digest, [row.label for row, _ in remaining], pids) if remaining else {}
+    draining: dict[ProcessTree, ProgramDrain] = {}
     while remaining:
         processes, still_needed = program_processes.scan(), plan.needed(graph, (row.key for row, _ in remaining))
         due = [(row, tree) for row, tree in remaining if row.key not in still_needed]
         for row, tree in due or list(remaining):  # none is due if the dependencies form a cycle
-            if tree.stop_step(processes, time.monotonic(), timeout, row.stop_signal):
+            if tree.root_pid in to_drain:
+                draining[tree] = ProgramDrain(run_dir, to_drain.pop(tree.root_pid))
+                report(row.name, "draining")
+            if tree in draining and not draining[tree].step(timeout):
+                continue
+            if tree.stop_step(processes, time.monotonic(), stop_timeout(timeout, row.stop_timeout), row.stop_signal):
                 remaining.remove((row, tree))
                 survivors += tree.survivors
                 tree.close()
-                report(row.name, tree.failure or "stopped")
+                report(row.name, tree.outcome)
         time.sleep(STEP_INTERVAL)
     wait_until_removed(run_dir, record.digest, pids)
     return survivors

@@ -42,6 +42,7 @@ def rows(
             "part": row.name,
             "name": row.label,
             "state": row.state,
+            "outdated": row.is_outdated and has_runner,
             "detail": row.detail,
             "pid": row.pid,
             "ports": ports.get(row.pid or 0, []),

@@ -6,6 +6,7 @@ A plan describes one *copy*, which is an application file run under one name, su
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -47,6 +48,8 @@ class Part(NamedTuple):
     opens: list[int]  # the host's ports that are opened for it
     opens_any: bool  # every port that it listens on is opened too
     is_needed: bool  # another part depends on it
+    # A runner up to 0.5.0 takes none of the following fields, so they have defaults and are sent by name.
+    stop_timeout: float | None = None  # seconds from its stop signal to SIGKILL, if the file sets them
 
     @property
     def has_exclusive_ports(self) -> bool:
@@ -112,14 +115,23 @@ class Plan(NamedTuple):
     sandbox: SandboxSettings | None = None
 
     @classmethod
-    def from_json(cls, fields: Sequence[Any]) -> Plan:
-        name, file, parts, env, options, *rest = fields
+    def from_json(cls, fields: Sequence[Any], named: Mapping[str, Mapping[str, Any]] | None = None) -> Plan:
+        """Build a plan from the results of `to_json` and `named_fields`. Fields of later versions are ignored."""
+        name, file, rows, env, options, *rest = fields
         sandbox = SandboxSettings(*rest[0]) if rest else None
-        return cls(name, file, {key: Part(*part) for key, part in parts.items()}, env, options, sandbox)
+        parts = {key: Part(*row) for key, row in rows.items()}
+        for key, values in (named or {}).items():
+            parts[key] = parts[key]._replace(**{field: values[field] for field in values if field in Part._fields})
+        return cls(name, file, parts, env, options, sandbox)
 
     def to_json(self) -> Sequence[object]:
-        """Return the fields for `from_json`. A runner up to 0.4.0 takes none for the sandbox."""
-        return self if self.sandbox else self[:-1]
+        """Return the fields that released runners take. One up to 0.4.0 takes none for the sandbox."""
+        parts = {key: part[: -len(Part._field_defaults)] for key, part in self.parts.items()}
+        return [self.name, self.file, parts, self.env, self.options, *([self.sandbox] if self.sandbox else [])]
+
+    def named_fields(self) -> dict[str, dict[str, object]]:
+        """Return the fields of each part that `to_json` leaves out."""
+        return {key: {name: getattr(part, name) for name in Part._field_defaults} for key, part in self.parts.items()}
 
     def launch(
         self, options: Sequence[str], folder: str, shell: Mapping[str, str], variables: Mapping[str, str]
@@ -197,3 +209,25 @@ def select(labels: Mapping[str, str], selectors: Sequence[str]) -> list[str]:
             raise SwitchError(f"the application has no part {given[:80]!r}: {hint}")
         selected.update(keys)
     return [key for key in labels if key in selected]
+
+
+def select_instances(
+    labels: Mapping[str, str], counts: Mapping[str, int], selectors: Sequence[str]
+) -> tuple[list[str], dict[str, list[int]]]:
+    """Like `select`, but also take instances, such as `api.1`. `counts` has the number of each part's instances.
+
+    Return the keys, and the instances' numbers for each part that is not selected as a whole.
+    """
+    whole = set() if selectors else set(labels)
+    numbers: dict[str, list[int]] = {}
+    for given in (name for text in selectors for name in text.strip(",").split(",")):
+        match = re.fullmatch(r"(.+)\.([0-9]{1,9})", given.strip())
+        if match is None or given in labels.values():
+            whole.update(select(labels, [given]))
+            continue
+        for key in select(labels, [match[1]]):
+            if not 1 <= int(match[2]) <= counts[key]:
+                raise SwitchError(f"{key} has no instance {match[2]}: `appswitch app ps` lists its instances")
+            numbers.setdefault(key, []).append(int(match[2]))
+    keys = [key for key in labels if key in whole or key in numbers]
+    return keys, {key: chosen for key, chosen in numbers.items() if key not in whole}

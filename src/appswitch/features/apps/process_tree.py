@@ -20,6 +20,13 @@ from appswitch.switch.supervisor.programs.stop_order import next_targets
 STOP_TIMEOUT, _KILL_TIMEOUT = 10.0, 5.0
 #: Seconds between calls of `ProcessTree.stop_step`.
 STEP_INTERVAL = 0.02
+#: At most this many seconds before SIGKILL, a part's other processes get the signal too. They may be doing its job.
+_LAST_CHANCE = 5.0
+
+
+def stop_timeout(given: float | None, own: float | None) -> float:
+    """Return the seconds that a part gets to exit: those of --timeout, else its `stop-timeout`, else the default."""
+    return next(seconds for seconds in (given, own, STOP_TIMEOUT) if seconds is not None)
 
 
 class ProcessTree:
@@ -36,6 +43,7 @@ class ProcessTree:
         self._signalled: set[str] = set()
         self._stop_started_at, self._timeout = 0.0, STOP_TIMEOUT
         self.was_killed = False
+        self._is_kill_wanted = False
         self.survivors: list[int] = []
         self.denial = ""  # the message for the last signal that was denied
 
@@ -46,6 +54,20 @@ class ProcessTree:
             return ""
         message = f"cannot end the processes {', '.join(map(str, self.survivors))}"
         return f"{message}: {self.denial}" if self.denial else message
+
+    @property
+    def outcome(self) -> str:
+        """The message for any stop that is over."""
+        if self.survivors:
+            return self.failure
+        if not self.was_killed:
+            return "stopped"
+        if self.denial:
+            return f"stopped by SIGKILL, after {self.denial}"
+        if self._is_kill_wanted:
+            return "stopped by SIGKILL"
+        advice = "it may need a longer stop-timeout or another stop-signal, which an app.toml can set"
+        return f"stopped by SIGKILL, because it did not exit within {round(self._timeout, 1):g}s: {advice}"
 
     def pin(self, namespace: int, pids: Iterable[int]) -> bool:
         """Open the namespace through one of `pids` and keep it open. Return False if none of them is in it."""
@@ -85,13 +107,14 @@ class ProcessTree:
         self._timeout = min(self._timeout, max(timeout, elapsed))  # a later call may shorten it, but not into the past
         if tree and elapsed >= self._timeout:
             self.was_killed = True
+            self._is_kill_wanted = timeout == 0
             permitted = [process for process in tree if self._signal(process, signal.SIGKILL)]
             if not permitted or elapsed >= self._timeout + _KILL_TIMEOUT:
                 self.survivors = [process.pid for process in tree]
                 return True
             return False
         # A shell exits on SIGTERM, after which its child is signalled. It may survive any other signal.
-        overdue = elapsed >= self._timeout / 2 or signum != signal.SIGTERM
+        overdue = elapsed >= max(self._timeout / 2, self._timeout - _LAST_CHANCE) or signum != signal.SIGTERM
         for process in next_targets(tree, self.root_pid, self._initial_keys, self._signalled, overdue=overdue):
             self._signalled.add(process.key)
             self._signal(process, signum)

@@ -57,6 +57,11 @@ class ObservedListener(NamedTuple):
     state: str
     loopback: bool
 
+    @property
+    def is_server(self) -> bool:
+        """Whether it awaits clients, unlike the UDP port from which a client sends."""
+        return self.protocol == "tcp" or self.port < FIRST_EPHEMERAL_PORT
+
 
 class Observation(NamedTuple):
     """A snapshot of what the switch knows about an application."""
@@ -106,7 +111,7 @@ def serves(part: Part, listener: ObservedListener) -> bool:
     """Return whether a listener counts towards the part's readiness."""
     if part.ports:
         return listener.port in part.ports
-    return listener.protocol == "tcp" or listener.port < FIRST_EPHEMERAL_PORT
+    return listener.is_server
 
 
 def unmet_condition(part: Part, program: ObservedProgram, observation: Observation) -> str | None:

@@ -14,9 +14,10 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.keyboard import POLL_INTERVAL, Keyboard
 from appswitch.features.apps.logs import LogLine
+from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.runner.clients import MAX_MESSAGE
 from appswitch.features.apps.state import CopyRecord, StateDir
-from appswitch.features.apps.status import InstanceStatus, Prompt
+from appswitch.features.apps.status import DeployStatus, InstanceStatus, Prompt, RunnerBusy
 
 _RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
 
@@ -45,6 +46,8 @@ class Session:
         self.takes_input = False  # released runners do not
         self.is_removing = False  # a part that was removed from the file is still stopping
         self.can_reconnect = False  # released runners cannot
+        self.can_roll = False  # runners up to 0.5.0 replace all instances at once
+        self.deploy = DeployStatus()
         self.sandbox_digest = ""
         self.keyboard: Keyboard | None = None  # is read during `wait`
 
@@ -53,6 +56,10 @@ class Session:
         self._sent += 1
         with suppress(OSError):  # `wait` will notice the closed connection
             wire.send(self._sock, {"op": op, **fields}, limit=MAX_MESSAGE)
+
+    def send_down(self, keys: list[str] | None, timeout: float | None = None) -> None:
+        """Ask for these parts to be stopped, or all for None. Without `timeout`, each part has its own."""
+        self.send("down", keys=keys, timeout=STOP_TIMEOUT if timeout is None else timeout, is_default=timeout is None)
 
     def ask(self, op: str, **fields: object) -> Any:
         """Send a request from inside a sandbox, and return its result. Raises SwitchError if there is none."""
@@ -84,6 +91,11 @@ class Session:
                 self._on_closed()
         return True
 
+    def wait_for_status(self, timeout: float | None) -> bool:
+        """Like `wait`, until the next status event."""
+        rows = self.rows
+        return self.wait(lambda: self.rows is not rows, timeout)
+
     def close(self) -> None:
         self._sock.close()
 
@@ -107,7 +119,7 @@ class Session:
         elif event["event"] == "result":
             self._results.append(event["result"])
         elif event["event"] == "refused":
-            raise SwitchError(event["reason"])
+            raise (RunnerBusy if event.get("busy") else SwitchError)(event["reason"])
         elif event["event"] == "status":
             self.rows = [InstanceStatus.from_json(row) for row in event["parts"]]
             self.file, self.survivors, self._answered = event["file"], event["survivors"], event["answered"]
@@ -117,6 +129,8 @@ class Session:
             self.takes_input = event.get("input", False)
             self.is_removing = event.get("removing", False)
             self.can_reconnect = event.get("reconnect", False)
+            self.can_roll = "deploy" in event
+            self.deploy = DeployStatus.from_json(event.get("deploy", {}))
             self.sandbox_digest = event.get("sandbox", "")
 
     def _on_closed(self) -> None:

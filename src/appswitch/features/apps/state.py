@@ -135,10 +135,19 @@ class StateDir:
         """Save what `read_origin` returns. Call this after `listen`. Raises SwitchError."""
         try:
             if origin != read_origin(self.path):
+                self.logs.mkdir(0o700, exist_ok=True)
                 (self.path / "origin.new").write_text(json.dumps(origin._asdict()))
                 os.replace(self.path / "origin.new", self.path / _ORIGIN)
         except OSError as error:
             raise self.unusable_error(error) from None
+
+    def restore_logs(self, origin: Origin | None) -> None:
+        """Create the folder of the logs again if it was deleted, with the origin that it had. Raises OSError."""
+        if (self.path / _ORIGIN).exists():
+            return
+        self.logs.mkdir(0o700, exist_ok=True)
+        if origin is not None:
+            storage.write_atomically(str(self.path / _ORIGIN), json.dumps(origin._asdict()).encode())
 
     def read_env_files(self) -> list[Path] | None:
         """Return the files of --env-file with which the copy was started, or None if the option was not given."""

@@ -6,6 +6,8 @@ import signal
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from appswitch.control.errors import SwitchError
+
 #: WAITING waits for dependencies, BLOCKED has a failed dependency, and RESTARTING waits for the restart delay.
 WAITING, BLOCKED, STARTING, READY, RESTARTING = "waiting", "blocked", "starting", "ready", "restarting"
 #: DONE means that a `once` step has succeeded. EXITED means that any other part has exited with 0.
@@ -34,10 +36,16 @@ class InstanceStatus(NamedTuple):
     last_lines: Sequence[str] = ()  # the end of the output before the last failure
     stop_signal: int = signal.SIGTERM
     hints: Sequence[str] = ()  # the switch's notices about the process that failed last
+    stop_timeout: float | None = None
+    is_outdated: bool = False  # a deploy has yet to replace or remove it
 
     @classmethod
     def from_json(cls, row: Mapping[str, Any]) -> InstanceStatus:
         return cls(**{field: row[field] for field in cls._fields if field in row})  # released runners send fewer
+
+    @property
+    def number(self) -> int:
+        return 1 if self.name == self.key else int(self.name.rpartition(".")[2])
 
     @property
     def has_failed(self) -> bool:
@@ -47,6 +55,29 @@ class InstanceStatus(NamedTuple):
     @property
     def is_ok(self) -> bool:
         return self.state in (READY, DONE, EXITED)
+
+
+class DeployStatus(NamedTuple):
+    """The progress of a runner's current or last deploy. The field names are JSON keys."""
+
+    keys: Sequence[str] = ()  # the parts that it replaces; there are none once it has finished or halted
+    stopping: Sequence[str] = ()  # the parts with an instance that is being drained or stopped
+    is_on_trial: bool = False  # a new instance is ready, and must stay so for a moment
+    replaced: int = 0  # the number of instances that the runner has ever replaced
+    halt_reason: str = ""
+    failed: str = ""  # the name of the instance that has made it halt
+
+    @classmethod
+    def from_json(cls, fields: Mapping[str, Any]) -> DeployStatus:
+        return cls(**{field: fields[field] for field in cls._fields if field in fields})
+
+
+class RunnerBusy(SwitchError):
+    """The runner refuses a deploy for now, because of a running step or another deploy."""
+
+
+def running_step_message(key: str) -> str:
+    return f"{key} is still running: let it finish, or end it with `appswitch app down {key}`"
 
 
 class Prompt(NamedTuple):

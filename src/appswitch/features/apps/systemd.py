@@ -7,12 +7,14 @@ secret from .env is copied into a unit, and a missing host does not delay the bo
 from __future__ import annotations
 
 import json
+import math
 import re
 import signal
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from appswitch.features.apps.drains import DRAIN_TIME
 from appswitch.features.apps.file.document import ONCE
 from appswitch.features.apps.plan import Part, Plan, needed
 
@@ -76,8 +78,9 @@ def _service_unit(plan: Plan, part: Part, keys: Sequence[str], settings: UnitSet
     if part.kind == ONCE:
         kind = ["Type=oneshot", "RemainAfterExit=yes"]
     else:
-        action = "stop" if part.stop_signal == signal.SIGTERM else "drain"  # `stop` would send SIGTERM
-        stop = _command_line(["/bin/sh", "-c", _STOP_IF_RUNNING, *settings.command, action, *settings.switch])
+        stop = _command_line(
+            ["/bin/sh", "-c", _STOP_IF_RUNNING, *settings.command, *_stop_words(part), *settings.switch]
+        )
         kind = ["Type=exec", f"ExecStop=-{stop}", f"SuccessExitStatus={128 + part.stop_signal}"]
     return [
         *_unit_section(plan, part.label, settings),
@@ -87,10 +90,28 @@ def _service_unit(plan: Plan, part: Part, keys: Sequence[str], settings: UnitSet
         f"ExecStart={_exec_command(plan, part, settings)}{instance}",
         *kind,
         f"KillSignal={signal.Signals(part.stop_signal).name}",
+        *_stop_timeout_lines(part),
         f"SyslogIdentifier={part.label}",
         f"Restart={part.restart}",
         "RestartSec=1",
     ]
+
+
+def _stop_words(part: Part) -> list[str]:
+    """Return the subcommand of ExecStop= with its options."""
+    if part.stop_signal != signal.SIGTERM:  # `stop` would send SIGTERM
+        return ["drain"]
+    if part.stop_timeout is None:
+        return ["stop"]
+    # After half of its timeout, `stop` also signals the processes that the part's job has started.
+    return ["stop", f"--timeout={math.ceil(2 * part.stop_timeout)}"]
+
+
+def _stop_timeout_lines(part: Part) -> list[str]:
+    """Return the lines with which systemd kills a part once its drain and its `stop-timeout` are over."""
+    if part.stop_timeout is None:
+        return []
+    return [f"TimeoutStopSec={math.ceil(DRAIN_TIME + part.stop_timeout)}", "TimeoutStopFailureMode=kill"]
 
 
 def _marker_unit(plan: Plan, part: Part, settings: UnitSettings) -> list[str]:

@@ -23,6 +23,7 @@ from appswitch.model.identity import Refusal, check_address, check_name
 from appswitch.model.options import host_ports
 from appswitch.model.options.program_spec import FIELDS, Flag, ProgramSpec, Repeated
 from appswitch.model.policy.document.positions import Positions
+from appswitch.text import duration
 from appswitch.text.similar import similar_names
 from appswitch.text.toml_limits import TooComplex, check_limits
 
@@ -30,7 +31,19 @@ _KINDS = (RUN, ONCE, INCLUDE)
 #: A file cannot choose its own sandbox or proxy, because a confined program can edit it. The focus forwards ports.
 _WITHOUT_KEY = (ProgramSpec.sandbox, ProgramSpec.egress_proxy, ProgramSpec.forward)
 _OPTIONS = {field.option: field for field in FIELDS if field not in _WITHOUT_KEY}
-_PART_KEYS = (*_KINDS, "needs", "dir", "env", "env-file", "instances", "restart", "ready", "stop-signal", *_OPTIONS)
+_PART_KEYS = (
+    *_KINDS,
+    "needs",
+    "dir",
+    "env",
+    "env-file",
+    "instances",
+    "restart",
+    "ready",
+    "stop-signal",
+    "stop-timeout",
+    *_OPTIONS,
+)
 _SHARED_OPTIONS = (allow_lists.ALLOW, allow_lists.AUDIT, ProgramSpec.exclusive_ports.option)
 _TOP_KEYS = ("name", "ip", "strict", "env", "env-file", "host-ports", *_SHARED_OPTIONS)
 _INCLUDE_KEYS = (INCLUDE, "needs", "env")
@@ -48,7 +61,10 @@ _SYNONYMS = {
     "port": "open",
     "ports": "open",
     "healthcheck": "health",
+    "stop-grace-period": "stop-timeout",
+    "kill-timeout": "stop-timeout",
 }
+_MAX_STOP_TIMEOUT = 43200.0
 
 
 def parse(path: str, text: str) -> AppFile:
@@ -198,6 +214,8 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
             entry.stop_signal = number
         case "stop-signal", _:
             raise ValueError(f"takes one of {', '.join(document.STOP_SIGNALS)}, not {format_value(value)}")
+        case "stop-timeout", _:
+            entry.stop_timeout = duration.parse(_to_string(value), 1, _MAX_STOP_TIMEOUT)
         case "ready", str(word) if word.lower() in (document.LISTEN, document.START):
             entry.ready = word.lower()
         case "ready", int(port) if type(port) is int and 1 <= port <= 65535:

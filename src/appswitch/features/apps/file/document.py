@@ -53,6 +53,7 @@ class AppEntry:
     instances: int = 1
     restart: str = NEVER
     stop_signal: int = signal.SIGTERM
+    stop_timeout: float | None = None
     ready: str | int = AUTO
     may_not_listen: bool = False  # with AUTO, the parts that need it do not insist on a listener
     opens_any: bool = False  # every port that the part listens on is opened

@@ -207,6 +207,7 @@ class Planner:
             opens=[int(re.findall(r"\d+", text)[0]) for text in options.get("open", ())],  # the first is the host's
             opens_any=entry.opens_any,
             is_needed=False,
+            stop_timeout=entry.stop_timeout,
         )
 
 

@@ -7,5 +7,8 @@ A part starts when `dependencies.py` allows. The runner then asks the switch who
 until the part is ready, and afterwards when the switch reports a new listener (`notices.py`). `screen.py` turns its
 output into lines for the log, and `warnings.py` finds what the user should be told of. When the part exits,
 `daemons.py` finds what it has left behind, and `exits.py` decides whether it has failed, and when it restarts.
-`stopper.py` stops each part after those that need it.
+`stopper.py` drains and stops each part after those that need it.
+
+`deploy.py` replaces running instances: `updates.py` decides which, and `deploy_order.py` when. `turns.py` lets one
+command at a time do that.
 """

@@ -44,6 +44,7 @@ class CommandConnection:
         self.may_control = False  # the command is known not to be confined
         self.holds = False  # the command keeps the application running
         self.lingers = False  # its hold keeps a sandbox's runner even if no part is active
+        self.detaches = False  # the application stays up if the command is cut off while it holds it
         self.answered = 0  # the number of its completed requests
         self.follows: Collection[str] | None = ()  # the keys of the parts whose output it receives, or None for all
         sock.setblocking(False)
@@ -74,10 +75,10 @@ class CommandConnection:
     def send_result(self, result: object) -> None:
         self._send({"event": "result", "result": result})
 
-    def refuse(self, reason: str) -> None:
-        """Answer a request with an error."""
+    def refuse(self, reason: str, *, is_busy: bool = False) -> None:
+        """Answer a request with an error. With `is_busy`, the command may repeat the request later."""
         if len(self._backlog) <= _MAX_BACKLOG:
-            self._send({"event": "refused", "reason": reason})
+            self._send({"event": "refused", "reason": reason, "busy": is_busy})
 
     def finish(self) -> None:
         """Flush the backlog before the runner exits. This blocks for a limited time."""

@@ -52,6 +52,11 @@ def wait_for_needs(
     return WaitReason(status.WAITING, f"for {', '.join(waits[:3])}{more}", tuple(absent))
 
 
+def serving_rows(local: Mapping[str, Sequence[InstanceStatus]]) -> dict[str, Sequence[InstanceStatus]]:
+    """Reduce each part to its ready instances, if it has any. One of those is enough for a dependent to restart."""
+    return {key: [row for row in rows if row.state == status.READY] or rows for key, rows in local.items()}
+
+
 def steps_finished_elsewhere(part: Part, parts: Mapping[str, Part], observation: Observation) -> set[str]:
     """Return the keys of the steps that a part needs, and that another host announces as finished."""
     needs = (parts[key] for key in part.needs)

@@ -11,6 +11,7 @@ import tty
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from appswitch.features.apps import command, status
 from appswitch.features.apps.plan import Part
@@ -19,11 +20,13 @@ from appswitch.features.apps.readiness import ObservedProgram
 from appswitch.features.apps.runner.polling import CpuActivity
 from appswitch.features.apps.runner.screen import COLUMNS, ROWS, Screen
 from appswitch.features.apps.runner.typed_input import MAX_PROMPT, InputCandidate, debugger_prompt, is_prompt
+from appswitch.features.apps.sandbox.settings import SandboxSettings
 from appswitch.features.apps.status import InstanceStatus
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import program_processes
 from appswitch.model.apps.link_names import link_url
+from appswitch.model.states import FAILING
 
 #: Seconds until an unfinished line, such as a prompt, is reported, and the same for a process that is being typed to.
 _FLUSH_DELAY, _PROMPT_DELAY = 1.0, 0.1
@@ -162,12 +165,23 @@ class PartProcess:
             self._on_lines(lines)
 
 
+class Update(NamedTuple):
+    """What an outdated instance is to be replaced with. Without a `part`, it is to be removed."""
+
+    part: Part | None
+    shell: Mapping[str, str]
+    sandbox: SandboxSettings | None
+    is_forced: bool = False  # a restart was requested, so undoing an edit of the file does not cancel it
+
+
 @dataclass(slots=True, eq=False)
 class PartInstance:
-    """One instance of a part, kept across its restarts."""
+    """One instance of a part, kept across the restarts after its crashes. A deploy replaces it with a new one."""
 
     part: Part
     number: int  # counts from 1
+    shell: Mapping[str, str]  # the variables of the command that has started it
+    sandbox: SandboxSettings | None  # as that command has planned it, with the folder of its release
     state: str = status.WAITING
     detail: str = ""
     child: PartProcess | None = None  # set while its process runs and is not being stopped
@@ -181,6 +195,28 @@ class PartInstance:
     notices: list[str] = field(default_factory=list)  # from the switch, about the current process
     hints: tuple[str, ...] = ()
     observed: ObservedProgram | None = None  # what the switch last said about its process
+    ready_at: float = 0.0  # when it last became ready, or 0
+    update: Update | None = None  # set while it is outdated
+    is_on_trial: bool = False  # a rolling restart relies on it, and has not finished
+
+    @property
+    def is_returning(self) -> bool:
+        """Whether it has been ready before, and is about to be started again as it was."""
+        return self.ready_at > 0 and self.state in (status.RESTARTING, status.WAITING)
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether `app up` keeps it if its part is unchanged."""
+        return self.child is not None or self.state == status.DONE or self.is_returning
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether it may still become ready."""
+        return bool(status.unsettled([self.status()], [self.part.key]))
+
+    @property
+    def is_healthy(self) -> bool:
+        return self.state == status.READY and self.observed is not None and self.observed.health not in FAILING
 
     @property
     def name(self) -> str:
@@ -191,7 +227,7 @@ class PartInstance:
         part, child = self.part, self.child or stopping
         ports = [*part.opens, *(port for port, is_open in self.opened.items() if is_open)]
         urls = [link_url(part.host, port) for port in dict.fromkeys(ports)] if self.child else []
-        detail = self.detail
+        detail = "for its previous process to stop" if stopping and self.state == status.WAITING else self.detail
         if self.child and self.child.prompt:
             detail = f"at the prompt {self.child.prompt.strip()}: use `appswitch app attach {part.key}`"
         return InstanceStatus(
@@ -209,6 +245,8 @@ class PartInstance:
             last_lines=self.last_lines,
             stop_signal=part.stop_signal,
             hints=self.hints,
+            stop_timeout=part.stop_timeout,
+            is_outdated=self.update is not None,
         )
 
 

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from appswitch.control.paths import RunDir
 from appswitch.features.apps.command import run_arguments
 from appswitch.features.apps.plan import MANAGED_OPTION, identity_options
-from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.runner.instance import PartProcess
 from appswitch.features.apps.runner.stopper import Stopper, StopRequest
 from appswitch.linux.events.event_loop import EventLoop
@@ -54,7 +53,7 @@ class Markers:
                 self._stop(name)
 
     def _stop(self, name: str) -> None:
-        request = StopRequest(key="", name=None, needs=(), timeout=STOP_TIMEOUT, is_cleanup=True)
+        request = StopRequest(key="", name=None, needs=(), is_cleanup=True)
         self._stopper.stops[self.running.pop(name)] = request
 
     def _start(self, name: str, key: str, env: Mapping[str, str]) -> None:

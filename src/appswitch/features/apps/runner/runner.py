@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import resource
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -22,13 +22,15 @@ from appswitch.features.apps import readiness, servers, status
 from appswitch.features.apps.command import run_arguments
 from appswitch.features.apps.file.document import AUTO, ONCE, format_names
 from appswitch.features.apps.logs import LogLine
-from appswitch.features.apps.plan import MANAGED_OPTION, Invocation, Plan, needed
-from appswitch.features.apps.process_tree import STEP_INTERVAL, STOP_TIMEOUT
+from appswitch.features.apps.plan import MANAGED_OPTION, Invocation, Part, Plan, needed
+from appswitch.features.apps.process_tree import STEP_INTERVAL
 from appswitch.features.apps.readiness import Observation, ObservedProgram
 from appswitch.features.apps.runner import daemons, dependencies, exits, notices, polling, warnings
+from appswitch.features.apps.runner.deploy import Deploy
 from appswitch.features.apps.runner.instance import PartInstance, PartProcess
 from appswitch.features.apps.runner.markers import Markers
 from appswitch.features.apps.runner.stopper import Stopper, StopRequest
+from appswitch.features.apps.runner.updates import DeployRequest
 from appswitch.features.apps.status import InstanceStatus, Prompt
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import program_processes
@@ -52,10 +54,11 @@ class Runner:
         self._run_dir = run_dir
         self.plan = plan
         self._log = log
-        self._environment: Mapping[str, str] = {}
+        self._last_shell: Mapping[str, str] = {}
         self.distributed = False
         self._instances: dict[str, list[PartInstance]] = {}
         self.stopper = Stopper(run_dir, plan.digest, self._report)
+        self.deploy = Deploy(plan, self._instances, self.stopper, self._report)
         self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._report, self._mark_dirty)
         self._observation = Observation()
         #: The keys of the steps that were seen to finish. They stay finished after `down`, on any host.
@@ -73,70 +76,62 @@ class Runner:
 
     # requests ---------------------------------------------------------------------------------------
 
-    def apply(self, plan: Plan, start: Collection[str], restart: Collection[str], env: Mapping[str, str]) -> None:
-        """Adopt `plan` and start the parts in `start`, unless they already run unchanged. Stop the removed parts."""
-        self._environment = env
-        for key, instances in list(self._instances.items()):
-            part = plan.parts.get(key)
-            old = instances[0].part
-            if part is None or key in restart or (key in start and not old.runs_like(part)):
-                self.stop([key], STOP_TIMEOUT)
-            if part is None:
-                del self._instances[key]
-        for key in start:
-            part = plan.parts[key]
-            instances = self._instances.get(key, [])
-            for instance in instances[part.instances :]:
-                self._stop(instance, STOP_TIMEOUT)
-            reused = {inst.number: inst for inst in instances if inst.child or inst.state == status.DONE}
-            self._instances[key] = [
-                reused.get(number) or PartInstance(part, number) for number in range(1, part.instances + 1)
-            ]
-            for instance in self._instances[key]:
-                instance.part = part
-        self.plan = plan
-        self._finished_steps &= plan.parts.keys()
-        self._instances = {key: self._instances[key] for key in plan.parts if key in self._instances}
+    def apply(self, request: DeployRequest) -> None:
+        """Adopt a request's plan, start its parts, and begin to replace the instances that are outdated."""
+        self.plan = request.plan
+        self._finished_steps &= self.plan.parts.keys()
         self._warned = set()
-        self._warn_of_changed_variables(start)
         self._observe()
+        self.deploy.begin(request)
+        if request.shell is not None:
+            self._last_shell = request.shell
+            self._warn_of_changed_variables([key for key in request.start if key not in request.restart], request.shell)
         self._markers.retry([program.pid for program in self._observation.programs])
         self._raise_file_limit()
         self._mark_dirty()
 
-    def replace_options(self, plan: Plan) -> None:
-        """Adopt a plan that differs only in options which the running parts have already been given."""
-        changed = {key for key, part in plan.parts.items() if part != self.plan.parts[key]}
-        self.plan = plan
-        for instance in self._all_instances():
-            if instance.part.key in changed:
-                instance.part = plan.parts[instance.part.key]
+    def change_options(self, change: Callable[[Plan], Plan]) -> None:
+        """Apply a change of options, which the running parts have already been given, to all their later starts."""
 
-    def restart(self, keys: Collection[str]) -> None:
-        """Restart those of these parts that were started on this host, with the plan and the variables in use."""
-        restart = [key for key in self._instances if key in keys]
+        def changed(part: Part) -> Part:
+            return change(self.plan._replace(parts={part.key: part})).parts[part.key]
+
+        self.plan = change(self.plan)
+        for instance in (*self.all_instances(), *self.deploy.predecessors):
+            instance.part = changed(instance.part)
+            if instance.update and instance.update.part:
+                instance.update = instance.update._replace(part=changed(instance.update.part))
+
+    def restart_request(self, keys: Collection[str]) -> DeployRequest:
+        """Return the request to restart those of these parts that were started here, each with its own variables."""
+        started = [key for key in self._instances if key in self.plan.parts]
+        restart = [key for key in started if key in keys]
         needs = needed(self.plan.graph, restart)
-        start = [key for key in self._instances if key in restart or key in needs]
-        self.apply(self.plan, start, restart, self._environment)
+        return DeployRequest(self.plan, [key for key in started if key in restart or key in needs], restart, None)
 
     def reconnect(self) -> None:
         """Restart the running parts under the switch that has replaced theirs."""
         notices.watch(self._loop, self._run_dir, self.plan.digest, self._on_notice, self._on_listener_report)
-        self.restart({instance.part.key for instance in self._all_instances() if instance.child})
+        self.apply(self.restart_request({instance.part.key for instance in self.all_instances() if instance.child}))
 
-    def stop(self, keys: Collection[str] | None, timeout: float) -> None:
-        """Stop the parts in `keys`, or all parts if it is None."""
-        for instance in self._all_instances():
-            if keys is None or instance.part.key in keys:
+    def stop(self, keys: Collection[str] | None, timeout: float | None) -> None:
+        """Stop the parts in `keys`, or all parts if it is None. Without `timeout`, each part has its own."""
+        chosen = [key for key in self._instances if keys is None or key in keys]
+        for key in chosen:
+            for instance in self._instances[key]:
                 self._stop(instance, timeout)
-        self.stopper.limit_timeouts(timeout)
+        self.deploy.on_stop(chosen)
+        for key in set(chosen) - self.plan.parts.keys():
+            del self._instances[key]
+        if timeout is not None:
+            self.stopper.limit_timeouts(keys, timeout)
         self._mark_dirty()
 
     def pass_input(self, keys: Collection[str] | None, data: bytes) -> None:
         """Give a typed line to one process of the parts in `keys`, or of all parts if it is None."""
         ranks = {
             instance: child.as_candidate(instance.part.key).rank
-            for instance in self._all_instances()
+            for instance in self.all_instances()
             if (child := instance.child) and child.takes_input and (keys is None or instance.part.key in keys)
         }
         if not ranks:
@@ -158,12 +153,12 @@ class Runner:
 
     def rows(self) -> list[InstanceStatus]:
         stopping = {stop.name: child for child, stop in self.stopper.stops.items()}
-        return [instance.status(stopping.get(instance.name)) for instance in self._all_instances()]
+        return [instance.status(stopping.get(instance.name)) for instance in self.all_instances()]
 
     def prompts(self) -> list[Prompt]:
         return [
             Prompt(instance.part.key, instance.name, child.prompt, child.prompted_at)
-            for instance in self._all_instances()
+            for instance in self.all_instances()
             if (child := instance.child) and child.prompt
         ]
 
@@ -174,7 +169,8 @@ class Runner:
 
     @property
     def is_active(self) -> bool:
-        pending = any(inst.child or inst.state in (status.WAITING, status.RESTARTING) for inst in self._all_instances())
+        pending = any(inst.child or inst.state in (status.WAITING, status.RESTARTING) for inst in self.all_instances())
+        pending |= self.deploy.is_active
         return pending or bool(self.stopper.stops) or (self.distributed and bool(self._markers.running))
 
     # reconciliation ---------------------------------------------------------------------------------
@@ -182,23 +178,24 @@ class Runner:
     def reconcile(self) -> float | None:
         """Handle exits, and start or stop what is due. Return the seconds until the next call is due, if any is."""
         self.is_dirty = False
-        exited = [inst for inst in self._all_instances() if inst.child and inst.child.exit_code is not None]
+        exited = [inst for inst in self.all_instances() if inst.child and inst.child.exit_code is not None]
         left = {instance: self._left_behind(instance) for instance in exited}
         ended = {instance: names for instance, names in left.items() if names is not None}
         if ended or (self._must_observe() and time.monotonic() >= self._observe_at):
             self._observe()
         for instance, names in ended.items():
             self._after_exit(instance, names)
+        self._advance_deploy()
         self.stopper.step(self.plan.graph)
         self._start_due()
-        self._markers.update(self._wanted_markers(), self._environment)
-        deadlines = [inst.restart_at for inst in self._all_instances() if inst.state == status.RESTARTING]
+        self._markers.update(self._wanted_markers(), self._last_shell)
+        deadlines = [inst.restart_at for inst in self.all_instances() if inst.state == status.RESTARTING]
         deadlines += [self._observe_at] if self._must_observe() else []
         deadlines += [time.monotonic() + STEP_INTERVAL] if self.stopper.stops else []
         deadlines += [time.monotonic() + daemons.CHECK_INTERVAL] if len(ended) < len(exited) else []
         return max(0.0, min(deadlines) - time.monotonic()) if deadlines else None
 
-    def _all_instances(self) -> list[PartInstance]:
+    def all_instances(self) -> list[PartInstance]:
         return [instance for instances in self._instances.values() for instance in instances]
 
     def _mark_dirty(self) -> None:
@@ -210,15 +207,16 @@ class Runner:
         return self._is_starting() or self._port_watch.must_poll(is_wanted=self._wants_ports())
 
     def _is_starting(self) -> bool:
-        return self._waits_for_switch or any(inst.state == status.STARTING for inst in self._all_instances())
+        is_waiting = self._waits_for_switch or self.deploy.is_active
+        return is_waiting or any(inst.state == status.STARTING for inst in self.all_instances())
 
     def _wants_ports(self) -> bool:
-        instances = self._all_instances()
+        instances = self.all_instances()
         return self._has_recent_start() or any(inst.child and servers.opens_ports(inst.part) for inst in instances)
 
     def _has_recent_start(self) -> bool:
         since = time.monotonic() - polling.PORT_WATCH_TIME
-        return any(inst.child and inst.child.started_at > since for inst in self._all_instances())
+        return any(inst.child and inst.child.started_at > since for inst in self.all_instances())
 
     def _on_listener_report(self) -> None:
         self._observe_at = min(self._observe_at, self._port_watch.on_report(is_wanted=self._wants_ports()))
@@ -232,14 +230,14 @@ class Runner:
             self._observation = Observation(self._observation.cluster)
             self._is_switch_down = True
             self._observe_at = time.monotonic() + polling.poll_interval(polling.PORT_WATCH_TIME)
-            for instance in self._all_instances():
+            for instance in self.all_instances():
                 if instance.state == status.STARTING:
                     instance.detail = f"waiting for the switch ({error})"
             return
         self._is_switch_down = False
         self._port_watch.on_poll(time.monotonic())
         programs = {program.pid: program for program in self._observation.own_programs(self.plan.digest)}
-        for instance in self._all_instances():
+        for instance in self.all_instances():
             if (child := instance.child) and (program := programs.get(child.pid)):
                 child.program = program.number
                 instance.observed = program
@@ -247,6 +245,8 @@ class Runner:
                     child.tree.pin(program.namespace, [child.pid])
                 if child.exit_code is None:
                     self._update_readiness(instance, child, program)
+            elif child and child.exit_code is None:  # it has not registered yet, or has lost its switch
+                instance.observed = None
         self._warn_of_shared_ports()
         now = time.monotonic()
         interval = self._port_watch.interval(has_recent_start=self._has_recent_start())
@@ -267,6 +267,7 @@ class Runner:
             if ports and not where:
                 where = f"port {', '.join(map(str, ports))}"
             self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
+            instance.ready_at = time.monotonic()
             self._warn_of_udp(instance, program)
             about_links = servers.wrong_link_warning(part, instance.opened), warnings.unusable_link(part)
             for warning in filter(None, (*(program.port_warnings or ()), *about_links)):
@@ -318,13 +319,13 @@ class Runner:
     def _ports_of(self, program: ObservedProgram, protocol: str) -> list[int]:
         return sorted({each.port for each in self._observation.listeners_of(program) if each.protocol == protocol})
 
-    def _warn_of_changed_variables(self, keys: Collection[str]) -> None:
+    def _warn_of_changed_variables(self, keys: Collection[str], shell: Mapping[str, str]) -> None:
         """Report the parts that keep running although they would start with other variables now."""
         changes = {
             instance: names
-            for instance in self._all_instances()
-            if instance.child and instance.part.key in keys
-            if (names := self._changed_variables(instance.child.env, self._launch_of(instance).env))
+            for instance in self.all_instances()
+            if instance.child and instance.part.key in keys and not instance.update
+            if (names := self._changed_variables(instance.child.env, self._launch_of(instance, shell).env))
         }
         if first := next(iter(changes), None):
             variables = format_names(name for names in changes.values() for name in names)
@@ -335,7 +336,7 @@ class Runner:
     def _warn_of_shared_ports(self) -> None:
         for port, labels in warnings.shared_ports(self._observation) - self._warned:
             self._warned.add((port, labels))
-            if instance := next((inst for inst in self._all_instances() if inst.part.label in labels), None):
+            if instance := next((inst for inst in self.all_instances() if inst.part.label in labels), None):
                 text = f"warning: {' and '.join(labels)} listen on port {port}, so they share its connections"
                 if not instance.part.has_exclusive_ports:
                     text += ": to refuse the second, set exclusive-ports = true"
@@ -351,14 +352,21 @@ class Runner:
 
     # starting and stopping --------------------------------------------------------------------------
 
+    def _advance_deploy(self) -> None:
+        if not self.deploy.is_active or self._is_switch_down:
+            return
+        rows = {key: [instance.status() for instance in instances] for key, instances in self._instances.items()}
+        if self.deploy.advance(self._observation, partial(self._wait_for_needs, local=dependencies.serving_rows(rows))):
+            self._mark_dirty()
+
     def _start_due(self) -> None:
         """Start the waiting instances whose dependencies are ready and whose restart delay has passed."""
         now = time.monotonic()
         self._waits_for_switch = False
         stopping_keys = {stop.key for stop in self.stopper.stops.values()}
+        stopping_names = {stop.name for stop in self.stopper.stops.values()}
         is_removing = self.is_removing  # a renamed part must not meet its predecessor at its files or ports
-        launching = sum(bool(inst.child and inst.child.program is None) for inst in self._all_instances())
-        parts, observation = self.plan.parts, self._observation
+        launching = sum(bool(inst.child and inst.child.program is None) for inst in self.all_instances())
         local: dict[str, list[InstanceStatus]] = {}
         for key, instances in self._instances.items():  # in dependency order
             for instance in instances:
@@ -366,11 +374,13 @@ class Runner:
                     instance.state = status.WAITING
                 if instance.state not in (status.WAITING, status.BLOCKED):
                     continue
-                part = instance.part._replace(needs=[need for need in instance.part.needs if need in parts])
-                self._finished_steps |= dependencies.steps_finished_elsewhere(part, parts, observation)
-                if key in stopping_keys or is_removing:
+                if instance.is_returning or (instance.is_on_trial and self.deploy.is_successor(instance)):
+                    is_in_the_way = not stopping_names.isdisjoint((key, f"{key}.{instance.number}"))
+                else:
+                    is_in_the_way = key in stopping_keys or is_removing
+                if is_in_the_way:
                     instance.state = status.WAITING
-                elif wait := dependencies.wait_for_needs(part, parts, local, observation, self._finished_steps):
+                elif wait := self._reason_to_wait(instance, local):
                     self._wait(instance, wait)
                 elif self._is_switch_down:
                     self._waits_for_switch = True
@@ -382,6 +392,28 @@ class Runner:
                     launching += 1
                     self._start(instance)
             local[key] = [instance.status() for instance in instances]
+
+    def _reason_to_wait(
+        self, instance: PartInstance, local: Mapping[str, Sequence[InstanceStatus]]
+    ) -> dependencies.WaitReason | None:
+        """Return why an instance cannot start. Neither a step nor a failure holds back one that has served before."""
+        parts = self.plan.parts
+        needs = [need for need in instance.part.needs if need in parts]
+        if instance.is_returning:
+            needs = [need for need in needs if parts[need].kind != ONCE]
+        if instance.is_returning or self.deploy.is_successor(instance):
+            local = dependencies.serving_rows(local)
+        wait = self._wait_for_needs(instance.part._replace(needs=needs), local)
+        if wait and wait.state == status.BLOCKED and instance.is_returning:
+            return None
+        return self.deploy.wait_before_start(instance) or wait
+
+    def _wait_for_needs(
+        self, part: Part, local: Mapping[str, Sequence[InstanceStatus]]
+    ) -> dependencies.WaitReason | None:
+        parts, observation = self.plan.parts, self._observation
+        self._finished_steps |= dependencies.steps_finished_elsewhere(part, parts, observation)
+        return dependencies.wait_for_needs(part, parts, local, observation, self._finished_steps)
 
     def _wait(self, instance: PartInstance, wait: dependencies.WaitReason) -> None:
         """Report why an instance cannot start, and what to do about dependencies that do not run here."""
@@ -401,7 +433,7 @@ class Runner:
         instance.slow_start_reported = False
         instance.opened = {}
         instance.notices.clear()
-        launch = self._launch_of(instance)
+        launch = self._launch_of(instance, instance.shell)
         try:
             instance.child = PartProcess(
                 self._loop,
@@ -418,10 +450,11 @@ class Runner:
         else:
             self._set_state(instance, status.STARTING, "", f"started, pid {instance.child.pid}")
 
-    def _launch_of(self, instance: PartInstance) -> Invocation:
+    def _launch_of(self, instance: PartInstance, shell: Mapping[str, str]) -> Invocation:
         part = instance.part
         variables = {"PAGER": "cat", "GIT_PAGER": "cat", **part.variables(instance.number)}
-        return self.plan.launch([*part.arguments(), MANAGED_OPTION], part.folder, self._environment, variables)
+        plan = self.plan._replace(sandbox=instance.sandbox)
+        return plan.launch([*part.arguments(), MANAGED_OPTION], part.folder, shell, variables)
 
     def _changed_variables(self, old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
         if sandbox := self.plan.sandbox:
@@ -449,12 +482,14 @@ class Runner:
         left = exits.LeftBehind(left_names, is_server=any(port < FIRST_EPHEMERAL_PORT for port in ports))
         state, detail = exits.after_exit(part, child.exit_code, left, was_ready=was_ready, was_stopped=was_stopped)
         instance.child = None
-        self.stopper.stops[child] = StopRequest(part.key, instance.name, part.needs, STOP_TIMEOUT, is_cleanup=True)
+        timeout = part.stop_timeout if was_stopped else None  # what a crash has left must not delay the restart
+        self.stopper.stops[child] = StopRequest(part.key, instance.name, part.needs, timeout, is_cleanup=True)
         if was_ready and time.monotonic() - child.started_at >= exits.STABLE_AFTER:
             instance.failures = 0
         text = f"{state}: {detail}" if detail else state
-        if state in (status.FAILED, status.RESTARTING):
+        if state in (status.FAILED, status.RESTARTING, status.EXITED):
             instance.last_lines = child.screen.last_lines()
+        if state in (status.FAILED, status.RESTARTING):
             instance.hints = (*instance.notices, *exits.privilege_hints(instance.last_lines, os.geteuid()))
             instance.failures += 1
         if state == status.RESTARTING:
@@ -469,12 +504,9 @@ class Runner:
                     need.failures = 0
                     self._set_state(need, status.WAITING, "", f"starting again, now that {part.key} is done")
 
-    def _stop(self, instance: PartInstance, timeout: float) -> None:
-        if instance.child:
-            part = instance.part
-            request = StopRequest(part.key, instance.name, part.needs, timeout, part.stop_signal)
-            self.stopper.stops[instance.child] = request
-            instance.child.leave_prompt()
+    def _stop(self, instance: PartInstance, timeout: float | None) -> None:
+        self.stopper.add(instance, timeout)
+        instance.update = None
         if instance.state != status.FAILED:
             instance.child = None
             instance.state = status.STOPPED
@@ -490,14 +522,14 @@ class Runner:
             if (marker := instances[0].part.marker)
             and dependencies.is_satisfied(instances[0].part, [instance.status() for instance in instances])
         }
-        waiting = [inst.part.key for inst in self._all_instances() if inst.state == status.WAITING]
-        if self.distributed and waiting and not any(inst.child for inst in self._all_instances()):
+        waiting = [inst.part.key for inst in self.all_instances() if inst.state == status.WAITING]
+        if self.distributed and waiting and not any(inst.child for inst in self.all_instances()):
             wanted[self.plan.name] = waiting[0]  # reserves the name, so that no other host's copy takes it
         return wanted
 
     def _raise_file_limit(self) -> None:
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if (needed := 256 + 2 * _FILES_PER_INSTANCE * len(self._all_instances())) > soft:
+        if (needed := 256 + 2 * _FILES_PER_INSTANCE * len(self.all_instances())) > soft:
             with suppress(OSError, ValueError):
                 resource.setrlimit(resource.RLIMIT_NOFILE, (min(needed, hard), hard))
 
@@ -514,7 +546,7 @@ class Runner:
         self._log(key, [LogLine(time.time(), name, text, is_note=True)])
 
     def _on_notice(self, pid: int, text: str) -> None:
-        for instance in self._all_instances():
+        for instance in self.all_instances():
             if instance.child and instance.child.pid == pid:
                 instance.notices = [*instance.notices, text][-_MAX_HINTS:]
                 self._report(instance.part.key, instance.name, text)

@@ -4,7 +4,8 @@
     ps       answers with the rows of `app ps`
     logs     {keys, tail, until}; answers with the first stored lines of these parts
     more     answers with the next stored lines, or with none at their end
-    restart  {keys}; restarts these parts as they were planned
+    restart  {keys, numbers, all_at_once}; restarts these parts, or some of their instances, as they were planned
+    halt     halts the restart that this connection has requested
 An answer is a `result` event.
 """
 
@@ -18,6 +19,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.apps import listing, logs
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.runner.runner import Runner
+from appswitch.features.apps.runner.turns import Turns
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.linux.process import procfs
 
@@ -29,7 +31,8 @@ _MAX_TAIL = 10**9
 class SandboxRequests:
     """The requests of one connection."""
 
-    def __init__(self, state: StateDir, runner: Runner) -> None:
+    def __init__(self, state: StateDir, runner: Runner, turns: Turns) -> None:
+        self._turns = turns
         self._state = state
         self._runner = runner
         self._lines: Iterator[LogLine] = iter(())
@@ -52,13 +55,30 @@ class SandboxRequests:
             case {"op": "restart", "keys": list(keys)}:
                 if is_ending:
                     raise SwitchError(f"{runner.plan.name} is stopping: run `appswitch app up` outside the sandbox")
-                runner.restart(self._known(keys))
+                request = runner.restart_request(self._known(keys))._replace(
+                    numbers=self._known_numbers(message.get("numbers", {})),
+                    all_at_once=message.get("all_at_once") is True,
+                )
+                self._turns.apply(self, request)
+                return None
+            case {"op": "halt"}:
+                self._turns.halt(self, "the command has stopped waiting")
                 return None
         raise SwitchError("a sandbox can only list, read the logs of, and restart its application's parts")
 
     def _known(self, keys: list[object]) -> list[str]:
         """Return those of the keys that name a part of the plan."""
         return [key for key in self._runner.plan.parts if key in keys]
+
+    def _known_numbers(self, numbers: object) -> dict[str, list[int]]:
+        """Return those of the numbers, by key, that name an instance of the plan. Raises SwitchError."""
+        if not isinstance(numbers, dict) or not all(isinstance(each, list) for each in numbers.values()):
+            raise SwitchError("the request is malformed: `numbers` must have a list for each part")
+        return {
+            key: [number for number in range(1, part.instances + 1) if number in numbers[key]]
+            for key, part in self._runner.plan.parts.items()
+            if key in numbers
+        }
 
     def _next_lines(self) -> list[LogLine]:
         try:

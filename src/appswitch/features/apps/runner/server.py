@@ -1,11 +1,14 @@
 """The main loop of an application's runner process: serves its socket, and decides when to exit.
 
 The application stops when no command *holds* it any more. Requests are messages of `control.wire`:
-    up       {plan, start, restart, env, distributed, follow, linger}; applies the plan and holds the application
+    up       {plan, named_fields, start, restart, numbers, all_at_once, env, distributed, follow, linger, detach};
+             applies the plan and holds the application, or is refused as `busy` (`turns.py`)
+    halt     {reason}; the deploy that this command has begun replaces no further instance
     hold     holds the application without changing it
     keep     keeps the application up even when no command holds it
-    release  ends the command's hold; so does closing the connection
-    down     {keys, timeout}; if keys is null, all parts stop and the runner exits
+    release  ends the command's hold; so does closing the connection, which after `detach` means `keep`
+    down     {keys, timeout, is_default}; if keys is null, all parts stop and the runner exits; a part's own timeout
+             replaces a default one
     input    {text}; a typed line, one character for each byte, for one of the parts that the command follows
     allow    {targets, entries, remove}; in a sandbox, changes the allow lists with which these parts restart
     reconnect   restarts the running parts, because a new switch has replaced theirs
@@ -30,12 +33,15 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.apps import access, leftovers, logs
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.process_tree import STOP_TIMEOUT
+from appswitch.features.apps.reconcile import Origin
 from appswitch.features.apps.runner.clients import CommandConnection
 from appswitch.features.apps.runner.runner import Runner
 from appswitch.features.apps.runner.sandbox_requests import MAX_CONNECTIONS, SandboxRequests
+from appswitch.features.apps.runner.turns import Turns
+from appswitch.features.apps.runner.updates import DeployRequest
 from appswitch.features.apps.sandbox import lists
-from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.features.apps.state import CopyRecord, StateDir, read_origin
+from appswitch.features.apps.status import RunnerBusy
 from appswitch.installation import contents, pinning
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
@@ -84,6 +90,8 @@ class _Server:
     def __init__(self, state: StateDir, plan: Plan, listener: socket.socket, first_client: socket.socket) -> None:
         self._state, self._listener, self._loop = state, listener, EventLoop()
         self._runner = Runner(self._loop, state.run_dir, plan, self._log)
+        self._turns = Turns(self._runner)
+        self._origin: Origin | None = None
         self._clients = [CommandConnection(self._loop, first_client, self._on_request, self._on_close)]
         self._clients[0].holds = self._clients[0].may_control = True
         self._is_started = self._is_kept = self._is_ending = False
@@ -104,6 +112,7 @@ class _Server:
                 timeout = None if deadline is None else max(0.0, deadline - time.monotonic())
                 self._loop.turn(0 if runner.is_dirty else timeout)
                 if runner.is_dirty or (deadline and time.monotonic() >= deadline):
+                    self._turns.renew()
                     delay = runner.reconcile()
                     deadline = None if delay is None else time.monotonic() + delay
                     self._publish()
@@ -145,11 +154,13 @@ class _Server:
 
         def on_signal(_: int) -> None:
             os.read(reader, 64)
-            self._shut_down(STOP_TIMEOUT)
+            self._shut_down(None)
 
         self._loop.watch(reader, select.EPOLLIN, on_signal)
 
     def _on_accept(self, fd: int, _address: object) -> None:
+        with suppress(OSError):
+            self._state.restore_logs(self._origin)
         with suppress(OSError):
             if sock := _own_connection(fd):
                 self._clients.append(CommandConnection(self._loop, sock, self._on_request, self._on_close))
@@ -163,7 +174,7 @@ class _Server:
                 client = CommandConnection(
                     self._loop, sock, self._on_sandbox_request, self._on_close, is_sandboxed=True
                 )
-                self._sandboxed[client] = SandboxRequests(self._state, self._runner)
+                self._sandboxed[client] = SandboxRequests(self._state, self._runner, self._turns)
                 self._clients.append(client)
 
     def _on_sandbox_request(self, client: CommandConnection, message: wire.Message) -> None:
@@ -171,7 +182,7 @@ class _Server:
         try:
             client.send_result(self._sandboxed[client].answer(message, is_ending=self._is_ending))
         except SwitchError as error:
-            client.refuse(str(error))
+            client.refuse(str(error), is_busy=isinstance(error, RunnerBusy))
         self._runner.is_dirty = True
 
     def _on_request(self, client: CommandConnection, message: wire.Message) -> None:
@@ -184,18 +195,17 @@ class _Server:
         client.begin_answer(message)
         match message:
             case {"op": "up", "plan": fields, "start": start, "restart": restart, "env": env}:
-                plan = Plan.from_json(fields)
-                is_same_copy = (plan.digest, plan.sandbox_digest) == (runner.plan.digest, runner.plan.sandbox_digest)
-                if is_same_copy and not self._is_ending:
-                    self._is_started = client.holds = True
-                    client.lingers = bool(message.get("linger"))
-                    runner.distributed = bool(message.get("distributed"))
-                    runner.apply(plan, start, restart, env)
+                plan = Plan.from_json(fields, message.get("named_fields"))
+                # A command up to 0.5.0 sends neither field, and would not wait for the end of a rolling restart.
+                numbers, all_at_once = message.get("numbers", {}), bool(message.get("all_at_once", True))
+                self._up(client, DeployRequest(plan, start, restart, env, numbers, all_at_once), message)
+            case {"op": "halt", "reason": reason}:
+                self._turns.halt(client, reason)
             case {"op": "input", "text": text}:
                 runner.pass_input(client.follows, text.encode("latin-1"))
             case {"op": "allow", "targets": targets, "entries": entries, "remove": remove} if runner.plan.sandbox:
                 with suppress(ValueError):  # the list would be too long
-                    runner.replace_options(lists.changed(runner.plan, targets, entries, remove=remove))
+                    runner.change_options(lambda plan: lists.changed(plan, targets, entries, remove=remove))
             case {"op": "reconnect"} if not self._is_ending:
                 if runner.plan.sandbox:  # the address depends on the run directory's inode
                     self._listen_to_sandbox(runner.plan.digest)
@@ -207,23 +217,39 @@ class _Server:
             case {"op": "release"}:
                 self._release(client)
             case {"op": "down", "keys": None, "timeout": timeout}:
-                self._shut_down(timeout)
+                self._shut_down(None if message.get("is_default") else timeout)
             case {"op": "down", "keys": keys, "timeout": timeout}:
-                runner.stop(keys, timeout)
+                runner.stop(keys, None if message.get("is_default") else timeout)
         runner.is_dirty = True
+
+    def _up(self, client: CommandConnection, request: DeployRequest, message: wire.Message) -> None:
+        plan, runner = request.plan, self._runner
+        if self._is_ending or (plan.digest, plan.sandbox_digest) != (runner.plan.digest, runner.plan.sandbox_digest):
+            return
+        self._origin = read_origin(self._state.path) or self._origin
+        try:
+            self._turns.apply(client, request, is_attached=not message.get("linger"))
+        except RunnerBusy as busy:
+            client.refuse(str(busy), is_busy=True)
+            return
+        self._is_started = client.holds = True
+        client.lingers = bool(message.get("linger"))
+        client.detaches = bool(message.get("detach"))
+        runner.distributed = bool(message.get("distributed"))
 
     def _on_close(self, client: CommandConnection) -> None:
         self._clients.remove(client)
-        self._sandboxed.pop(client, None)
+        self._turns.leave(self._sandboxed.pop(client, client))
+        self._is_kept |= client.holds and client.detaches
         self._release(client)
 
     def _release(self, client: CommandConnection) -> None:
         held, client.holds = client.holds, False
         if held and not self._is_kept and not any(other.holds for other in self._clients):
-            self._shut_down(STOP_TIMEOUT)
+            self._shut_down(None)
         self._runner.is_dirty |= held
 
-    def _shut_down(self, timeout: float) -> None:
+    def _shut_down(self, timeout: float | None) -> None:
         self._is_ending = True
         self._runner.stop(None, timeout)
 
@@ -249,6 +275,7 @@ class _Server:
             "input": True,
             "prompts": runner.prompts(),
             "reconnect": True,
+            "deploy": runner.deploy.status()._asdict(),
             "removing": runner.is_removing,
             "sandbox": runner.plan.sandbox_digest,
             "survivors": runner.stopper.survivors[:],
@@ -262,6 +289,7 @@ class _Server:
         for client in self._clients:
             client.send_lines(key, lines)
         try:
+            self._state.restore_logs(self._origin)
             logs.append(self._state.logs, key, lines)
         except OSError as error:
             self._warn(error)

@@ -1,0 +1,60 @@
+"""Decides what a request of `app up` or `app restart` means for each instance. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from appswitch.features.apps import status
+from appswitch.features.apps.file.document import ONCE
+from appswitch.features.apps.plan import Plan, needed
+from appswitch.features.apps.runner.instance import PartInstance, Update
+
+
+class DeployRequest(NamedTuple):
+    """A request to run the parts in `start` as `plan` describes them, and to replace those in `restart` in any case."""
+
+    plan: Plan
+    start: Collection[str]
+    restart: Collection[str]
+    shell: Mapping[str, str] | None  # the command's variables, or None to keep those of each instance
+    numbers: Mapping[str, Collection[int]] = {}  # for the parts of which only some instances were named
+    all_at_once: bool = False
+
+    def covers(self, key: str, number: int) -> bool:
+        return key in self.start and (key not in self.numbers or number in self.numbers[key])
+
+
+def update_for(instance: PartInstance, request: DeployRequest) -> Update | None:
+    """Return what an instance should become, or None if it is up to date."""
+    key, earlier = instance.part.key, instance.update
+    part = request.plan.parts.get(key)
+    shell = (earlier or instance).shell if request.shell is None else request.shell
+    if part is None or instance.number > part.instances:
+        return Update(None, shell, None)
+    is_named = key in request.restart and request.covers(key, instance.number)
+    is_broken = (instance.is_on_trial and not instance.is_healthy) or instance.status().has_failed
+    is_retried = is_broken and not request.restart and part.kind != ONCE
+    if is_named or is_retried or (earlier and earlier.is_forced):
+        return Update(part, shell, request.plan.sandbox, is_forced=True)
+    return None if instance.part.runs_like(part) else Update(part, shell, request.plan.sandbox)
+
+
+def replaces(request: DeployRequest, instance: PartInstance) -> bool:
+    """Return whether a request replaces or removes an instance. Restarting one part continues no other's restart."""
+    key = instance.part.key
+    if not instance.is_in_use or (update := update_for(instance, request)) is None:
+        return False
+    if key not in request.plan.parts:
+        return True
+    is_edited = update.part is None or not instance.part.runs_like(update.part)
+    return request.covers(key, instance.number) and (is_edited or key in request.restart or not request.restart)
+
+
+def disturbed_step(request: DeployRequest, instances: Iterable[PartInstance]) -> str | None:
+    """Return the key of a running step that the request would stop, or would deprive of a part that it needs."""
+    instances = list(instances)
+    graph = {instance.part.key: instance.part.needs for instance in instances}
+    replaced = {instance.part.key for instance in instances if replaces(request, instance)}
+    running = (each.part.key for each in instances if each.part.kind == ONCE and each.state == status.STARTING)
+    return next((key for key in running if replaced & {key, *needed(graph, [key])}), None)
