@@ -128,3 +128,25 @@ def test_the_range_is_in_the_label():
 def test_the_reason_of_nft_is_reported():
     output = "/dev/stdin:9:3-8: Error: Could not process rule: No such file\n  socket wildcard 0 accept\n  ^^^^^^"
     assert wireguard._reason(output) == "Could not process rule: No such file, in `socket wildcard 0 accept`"
+
+
+def test_a_working_tunnel_is_measured_only_for_a_cause_or_at_its_turn():
+    schedule = path_mtu.MeasurementSchedule(0)
+    sizes = dict.fromkeys("abc", (1420, 1420))
+
+    def measured():
+        due = [key for key in sizes if schedule.is_due(key, *sizes[key])]
+        for key in due:
+            schedule.record(key, *sizes[key])
+        return "".join(due)
+
+    assert measured() == "abc"
+    turns = ""
+    for now in range(4 * int(path_mtu.ROUTINE_INTERVAL) + 1):
+        schedule.tick(now)
+        turns += measured()
+    assert turns == "abca"
+    schedule.request("b")
+    assert measured() == "b"
+    sizes["c"] = 1200, 1200
+    assert [measured() for _ in range(3)] == ["c", "abc", ""]

@@ -381,7 +381,7 @@ class SecureMember:
             # A peer that is down may have moved, or may not know this host.
             if peers and (down or waited >= SYNC_INTERVAL):
                 waited = 0.0
-                chosen = {random.choice(down or peers), random.choice(peers)}
+                chosen = {random.choice(hosts) for hosts in (down, peers) if hosts}
                 await asyncio.gather(*map(self.exchange.sync_with, chosen))
 
     async def _serve(self, link: tls.TlsConnection) -> None:

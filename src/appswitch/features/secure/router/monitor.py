@@ -22,6 +22,8 @@ from appswitch.features.secure.trust.ledger import ENFORCED, HostEndpoint
 from appswitch.linux.firewall import tunnel_rules
 from appswitch.linux.network import routes
 from appswitch.linux.network.wireguard import PeerTraffic, TunnelError, TunnelTimeout
+from appswitch.linux.sockets import sock_diag
+from appswitch.model.address import pack
 from appswitch.model.secure import path_mtu, tunnel_health
 from appswitch.model.secure.tunnel import MIN_MTU
 from appswitch.model.secure.tunnel_health import (
@@ -45,6 +47,10 @@ _WATCH_TIME, _SEND_INTERVAL = 1.5, 0.25
 #: Seconds for which a reading of WireGuard's counters is shared between tunnels.
 _READING_LIFETIME = 0.5
 _DISCARD_PORT = 9
+#: Seconds between searches for stalled connections. With many sockets it grows, to stay within this share of a core.
+_STALL_CHECK_INTERVAL = 2.0
+_MAX_CPU_SHARE = 0.005
+_NOT_PROBED = TunnelHealth()
 
 
 class TunnelMonitor:
@@ -64,6 +70,8 @@ class TunnelMonitor:
         #: These are by tunnel address.
         self._health: dict[str, TunnelHealth] = {}
         self._mtus: dict[str, int] = {}
+        self._measurements = path_mtu.MeasurementSchedule(time.monotonic())
+        self._stall_check_at = 0.0
         self._running: dict[str, asyncio.Task[None]] = {}
         self._reading: tuple[float, asyncio.Future[dict[bytes, PeerTraffic] | None]] | None = None
 
@@ -92,7 +100,7 @@ class TunnelMonitor:
         }
 
     def health(self, host: CertifiedHost) -> TunnelHealth:
-        return self._health.get(host.address, TunnelHealth())
+        return self._health.get(host.address, _NOT_PROBED)
 
     def describe(self, host: CertifiedHost) -> dict[str, Any]:
         """Return the measured fields of `tunnel` in a row of `appswitch members`."""
@@ -104,15 +112,31 @@ class TunnelMonitor:
 
     async def tick(self) -> None:
         """Start the probes that are due, and forget former members. Call this once a second."""
+        self._measurements.tick(time.monotonic())
+        if time.monotonic() >= self._stall_check_at:
+            self._measurements.request(await asyncio.to_thread(self._find_stalled, list(self._mtus)))
         peers, live = {host.address: host for host in self._identity.peers}, set(self._live_names())
         idle = {address: self.health(host) for address, host in peers.items() if address not in self._running}
         live_addresses = {address for address, host in peers.items() if host.name in live}
         for address in tunnel_health.due(idle, live_addresses, time.monotonic()):
-            self._start(peers[address])
+            self._start(peers[address], is_routine=True)
         for address in self._health.keys() - peers.keys() - self._running.keys():
             del self._health[address]
+            self._measurements.forget(address)
             if self._mtus.pop(address, self._mesh.mtu) < self._mesh.mtu:
                 await self._mesh.set_path_mtu(address, self._mesh.mtu)
+
+    def _find_stalled(self, addresses: list[str]) -> set[str]:
+        """Return the tunnels in which a connection retransmits, as it does if the path's MTU has shrunk."""
+        started = time.thread_time()
+        by_packed = {pack(address): address for address in addresses}
+        try:
+            stalled = {by_packed[each.peer[0]] for each in sock_diag.tcp_stalled(by_packed)}
+        except OSError:  # the sockets cannot be listed, so any tunnel may have such a connection
+            stalled = set(addresses)
+        pause = max(_STALL_CHECK_INTERVAL, (time.thread_time() - started) / _MAX_CPU_SHARE)
+        self._stall_check_at = time.monotonic() + pause
+        return stalled
 
     def probe_now(self, addresses: list[str], delay: float = 0.0) -> None:
         """Probe these tunnels afresh after `delay` seconds, which also starts their handshakes."""
@@ -120,7 +144,7 @@ class TunnelMonitor:
             if host.address in addresses:
                 self._start(host, delay)
 
-    def _start(self, host: CertifiedHost, delay: float = 0.0) -> None:
+    def _start(self, host: CertifiedHost, delay: float = 0.0, *, is_routine: bool = False) -> None:
         def on_done(task: asyncio.Task[None]) -> None:
             if self._running.get(host.address) is task:
                 del self._running[host.address]
@@ -132,7 +156,7 @@ class TunnelMonitor:
 
         if outdated := self._running.get(host.address):
             outdated.cancel()
-        self._running[host.address] = task = asyncio.create_task(self._probe(host, delay))
+        self._running[host.address] = task = asyncio.create_task(self._probe(host, delay, is_routine=is_routine))
         task.add_done_callback(on_done)
 
     async def check(self, host: CertifiedHost) -> tuple[bool, bool]:
@@ -145,7 +169,7 @@ class TunnelMonitor:
                     by_udp = not port or bool(await probes.measure(host.address, port, [MIN_MTU]))
         return by_tcp, by_udp
 
-    async def _probe(self, host: CertifiedHost, delay: float) -> None:
+    async def _probe(self, host: CertifiedHost, delay: float, *, is_routine: bool) -> None:
         """Test the tunnel and then the TLS port. Repeat that once if either has newly failed."""
         await asyncio.sleep(delay)
         is_blocked = False
@@ -153,7 +177,7 @@ class TunnelMonitor:
             started, was_failing = time.monotonic(), self.health(host).is_failing
             observing = asyncio.create_task(self._observe(host)) if was_failing else None
             try:
-                if (outcome := await self._test(host)) != ProbeOutcome.ANSWERED:
+                if (outcome := await self._test(host, is_routine=is_routine)) != ProbeOutcome.ANSWERED:
                     fault = tunnel_health.diagnose(replace(await observing, inside=outcome)) if observing else None
                     self._record(host, self.health(host).failed(fault, started, time.monotonic()))
                     if was_failing:
@@ -181,12 +205,20 @@ class TunnelMonitor:
 
     # Testing a tunnel
 
-    async def _test(self, host: CertifiedHost) -> ProbeOutcome:
-        """Fit the tunnel's MTU to the path, and exchange a full-size request and answer with the other switch."""
+    async def _test(self, host: CertifiedHost, *, is_routine: bool = False) -> ProbeOutcome:
+        """Fit the tunnel's MTU to the path, and exchange a full-size request and answer with the other switch.
+
+        The routine test of a working tunnel is only a keepalive, unless a measurement is due and fails.
+        """
         if (endpoint := self._endpoint(host)) is None:
             return ProbeOutcome.TIMED_OUT
         exchange, size = partial(self._exchange, host, endpoint), self._mesh.mtu
-        if self.health(host).is_working:
+        if self.health(host).is_working and is_routine and endpoint.probe_port:
+            outcome = await probes.keepalive((host.address, endpoint.probe_port))
+            is_due = self._measurements.is_due(host.address, *self._sizes(host, endpoint))
+            if outcome == ProbeOutcome.ANSWERED and is_due and not await self._fit_mtu(host, endpoint):
+                outcome = await exchange(size)
+        elif self.health(host).is_working:
             _, outcome = await asyncio.gather(self._fit_mtu(host, endpoint), exchange(size))
         elif (outcome := await exchange(1)) == ProbeOutcome.ANSWERED:
             is_measured = await self._fit_mtu(host, endpoint)
@@ -214,7 +246,13 @@ class TunnelMonitor:
         measured = await path_mtu.search(measure, current, mesh.ceiling(endpoint.address))
         # The probes may have caused ICMP errors, after which the kernel sends fragments and knows a lower limit.
         await self._set_mtu(host, min(measured or current, mesh.ceiling(endpoint.address)))
+        if measured is not None:
+            self._measurements.record(host.address, *self._sizes(host, endpoint))
         return measured is not None
+
+    def _sizes(self, host: CertifiedHost, endpoint: HostEndpoint) -> tuple[int, int]:
+        """Return the MTU that applies to a tunnel now, and its ceiling."""
+        return self._mesh.path_mtu(host.address), self._mesh.ceiling(endpoint.address)
 
     async def _set_mtu(self, host: CertifiedHost, mtu: int) -> None:
         if mtu != self._mesh.path_mtu(host.address) and not await self._mesh.set_path_mtu(host.address, mtu):

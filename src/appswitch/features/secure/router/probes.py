@@ -4,6 +4,9 @@ Each switch answers at a *probe port* of its tunnel address. That port is chosen
 treats them alike. By TCP, a request is a 2-byte length and that many bytes, and the answer repeats it. By UDP, a
 datagram that begins with "?" is answered by one of the same size. Version 0.3.0 has no probe port: its switch answers a
 padded gossip ping, and its kernel an ICMP echo request.
+
+A request of length 0 that is followed by padding is a *keepalive*. It is answered by a reset, so the whole exchange
+takes four packets. Versions 0.4.0 and 0.5.0 repeat the length first.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from appswitch.gossip import stream_framing, wire
 from appswitch.gossip.seal import SealingKeys
 from appswitch.linux.sockets.ports import bind_in
 from appswitch.linux.sockets.sockopt import IP_FREEBIND, IP_MTU_DISCOVER
+from appswitch.model.secure.tunnel import MIN_MTU
 from appswitch.model.secure.tunnel_health import ProbeOutcome
 
 #: In seconds. It allows for one lost handshake, which WireGuard repeats after 5 s.
@@ -32,6 +36,8 @@ _IP_HEADER, _HEADERS = 20, 28
 _ECHO_REQUEST, _ECHO_REPLY = 8, 0
 #: The size of a datagram that every path carries.
 _TINY = 64
+#: With the headers of IP and TCP, including timestamps, this fills the smallest packet that a tunnel must carry.
+_KEEPALIVE = bytes(MIN_MTU - 52)
 #: A size has failed once it went unanswered in this many rounds in which a tiny datagram, sent after it, was answered.
 _CONFIRMATIONS, _MAX_ROUNDS, _ROUND_TIMEOUT = 3, 5, 0.5
 _MAX_BIND_ATTEMPTS, _MAX_CLIENTS = 32, 256
@@ -56,6 +62,7 @@ class ProbeServer:
                 port = listener.getsockname()[1]
                 datagrams = on_failure.enter_context(self._bind(socket.SOCK_DGRAM, (port, port)))
                 self._servers.append(await asyncio.start_server(self._serve, sock=listener))
+                _save_packets(listener)  # after listen(), which would undo it; connections inherit it
                 asyncio.get_running_loop().add_reader(datagrams, _echo, datagrams)
                 self.port = port
                 on_failure.pop_all()
@@ -86,13 +93,20 @@ class ProbeServer:
             async with asyncio.timeout(TIMEOUT):
                 if self._clients <= _MAX_CLIENTS:
                     length = await reader.readexactly(2)
-                    writer.write(length + await reader.readexactly(int.from_bytes(length)))
-                    await reader.read(1)  # the client closes first
+                    if size := int.from_bytes(length):
+                        writer.write(length + await reader.readexactly(size))
+                        await reader.read(1)  # the client closes first
         except (OSError, EOFError, asyncio.CancelledError):  # Python 3.11 logs a cancelled handler as an error
             pass
         finally:
             self._clients -= 1
             writer.transport.abort()
+
+
+def _save_packets(sock: socket.socket) -> None:
+    """Make a TCP socket send its acknowledgments together with data, and close by a single reset."""
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
 
 
 def _echo(sock: socket.socket) -> None:
@@ -113,15 +127,25 @@ def padded_ping(size: int, name: str, label: str, secret: bytes) -> bytes:
     return stream_framing.seal(ping, label.encode(), SealingKeys([keys.derive(secret, keys.GOSSIP)]))
 
 
+async def keepalive(address: tuple[str, int]) -> ProbeOutcome:
+    """Test with few bytes that the switch at this probe port receives a packet of the minimum MTU, and can answer."""
+    return await exchange(address, _KEEPALIVE, 1, expects_reset=True)
+
+
 async def exchange(
-    address: tuple[str, int], request: bytes = b"", answer_size: int = 0, timeout: float = TIMEOUT
+    address: tuple[str, int],
+    request: bytes = b"",
+    answer_size: int = 0,
+    timeout: float = TIMEOUT,
+    *,
+    expects_reset: bool = False,
 ) -> ProbeOutcome:
-    """Connect by TCP, send the request, and wait for `answer_size` bytes."""
+    """Connect by TCP, send the request, and wait for `answer_size` bytes or, with `expects_reset`, for a reset."""
     loop, is_connected = asyncio.get_running_loop(), False
     family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+            _save_packets(sock)
             async with asyncio.timeout(timeout):
                 await loop.sock_connect(sock, address)
                 is_connected = True
@@ -132,7 +156,9 @@ async def exchange(
                     answer_size -= len(data)
     except TimeoutError:
         return ProbeOutcome.SILENT if is_connected else ProbeOutcome.TIMED_OUT
-    except OSError:
+    except OSError as error:
+        if is_connected and expects_reset and error.errno == errno.ECONNRESET:
+            return ProbeOutcome.ANSWERED
         return ProbeOutcome.SILENT if is_connected else ProbeOutcome.REFUSED
     return ProbeOutcome.ANSWERED
 

@@ -1,0 +1,40 @@
+"""Idle tunnels are probed with small packets, which still show when one breaks."""
+
+from support.hosts import PATIENCE
+from support.program import wait_until
+from system.secure import using
+from system.secure.tunnels import await_tunnel, transfers
+from system.secure.using import TUNNEL_PORT, client, server
+
+#: A sitecustomize.py with which a tunnel's MTU is measured only for a cause.
+NO_ROUTINE_MEASUREMENTS = """
+from appswitch.model.secure import path_mtu
+path_mtu.ROUTINE_INTERVAL = 1e9
+"""
+
+
+def test_small_probes_find_a_black_hole_and_a_stalled_connection_lowers_the_mtu(hosts, udp_on, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text(NO_ROUTINE_MEASUREMENTS)
+    one, two = lab = hosts(2, env={"PYTHONPATH": str(tmp_path)})
+    using.secure(lab)
+    server(udp_on, two, "web")
+    caller = client(udp_on, one)
+    assert transfers(caller, "web")
+
+    with lab.capture() as packets:
+        sizes = []
+
+        def last_probes_are_small():
+            sizes.extend(len(packet) for packet in packets() if len(packet) > 600)
+            return len(sizes) >= 4 and max(sizes[-4:]) < 700
+
+        wait_until(last_probes_are_small, lambda: f"small probes: {sizes}", PATIENCE)
+
+    caller("held = call('web', 80)")
+    two.namespace.drop(f"udp dport {TUNNEL_PORT} udp length > 1200")
+    caller("held.sendall(bytes(2000))")
+    await_tunnel(one, two, state="up", mtu=1152)
+    assert caller("len(held.makefile('rb').read(2000))") == 2000
+
+    two.namespace.drop(f"udp dport {TUNNEL_PORT} udp length > 600")
+    await_tunnel(one, two, state="down", fault="mtu")
