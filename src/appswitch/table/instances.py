@@ -5,13 +5,17 @@ An instance counts only while its program validly claims its name, so conflicts 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model import instance_address
 from appswitch.model.identity import Claim
 from appswitch.model.instance_address import InstanceAddresses, in_family_of
 from appswitch.model.states import OPEN
 from appswitch.table.store import Table
+
+#: The number of lists of instances that a process caches.
+MAX_CACHED_LISTINGS = 64
 
 
 def under(table: Table, vip: bytes) -> list[InstanceAddresses]:
@@ -80,6 +84,28 @@ def listing(table: Table, name: str, vip: bytes, service: tuple[int, int] | None
             if dns_name not in listed and _leads_to(table, address, vip):
                 listed[dns_name] = in_family_of(vip, address)
     return listed
+
+
+class ListingCache:
+    """Caches the results of `listing` until something changes at the virtual IP or at an instance's address."""
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+        #: Each listing is stored with the table's version before it was made, and the addresses that it depends on.
+        self._entries = BoundedDict[object, tuple[int, list[bytes], dict[str, bytes]]](MAX_CACHED_LISTINGS)
+
+    def get(self, name: str, vip: bytes, service: tuple[int, int] | None) -> Mapping[str, bytes]:
+        table = self._table
+        if (cached := self._entries.get((name, vip, service))) is not None:
+            version, addresses, listed = cached
+            if all(table.generation(address) <= version for address in addresses):
+                return listed
+        version = table.version()
+        own = [address for each in table.instances.at(vip) for address in each.addresses]
+        rivals = {each.vip for address in own for each in table.instance_addresses.at(address)}
+        listed = listing(table, name, vip, service)
+        self._entries[name, vip, service] = version, [vip, *rivals, *own], listed
+        return listed
 
 
 def names_at(table: Table, address: bytes) -> list[str]:

@@ -25,6 +25,7 @@ class TableDirectory:
 
     def __init__(self, table: Table) -> None:
         self._table = table
+        self._listings = instances.ListingCache(table)
 
     def addresses(self, name: str) -> list[str] | None:
         vip = self._table.vip_of(name)
@@ -46,7 +47,7 @@ class TableDirectory:
     def instances(self, name: str, service: tuple[int, int] | None) -> dict[str, str]:
         if (vip := self._table.vip_of(name)) is None:
             return {}
-        listed = instances.listing(self._table, name, vip, service)
+        listed = self._listings.get(name, vip, service)
         return {target: unpack(address) for target, address in listed.items()}
 
 

@@ -144,3 +144,15 @@ def test_a_member_of_0_4_0_keeps_balancing_until_its_upgrade(hosts, actor_on, ap
     await_value(on_old, answers("web-new"), ["web-new"])
     await_value(client, answers("web-old"), ["web-old"])
     wait_until(lambda: client("gethostbyname('web')") not in dig(new, "instances.web"), new.describe)
+
+
+def test_a_list_over_tcp_is_reused_until_it_changes(pair, actor_on):
+    one, two = pair
+    client = actor_on(one, env={"RES_OPTIONS": "use-vc"})
+    counts = "sorted({len(getaddrinfo('instances.reused', 80, AF_INET, SOCK_STREAM)) for _ in range(20)})"
+    before = one.counters()["dns_reused"]
+    for count in (1, 2):
+        instance(actor_on, two, "reused", None)
+        one.wait_service("reused", 80, count=count)
+        assert client(counts) == [count]
+    assert one.counters()["dns_reused"] > before

@@ -1,5 +1,6 @@
 """What host b makes of the instance addresses and the real addresses that other hosts publish."""
 
+import random
 from ipaddress import IPv4Network
 
 import pytest
@@ -163,3 +164,27 @@ def test_a_malformed_instance_is_ignored(change):
 @pytest.mark.parametrize("addresses", [[LOOPBACK4], [b"x"], ["10.0.0.1"], [REAL] * (MAX_ADDRESSES + 1), None])
 def test_malformed_host_addresses_are_ignored(addresses):
     assert RealAddresses.from_record("a", [addresses, [], []]) is None
+
+
+def test_a_cached_listing_follows_every_change_that_concerns_it(filled):
+    table = filled[1].table
+    cache = instances.ListingCache(table)
+    first = cache.get("web", VIP, None)
+    table.set_claims(OTHER, [Claim("rival", OTHER, 0)])
+    assert cache.get("web", VIP, None) is first
+    rival = InstanceAddresses("", 9, "rival", OTHER, 0, NAMED).value()
+    changes = [
+        lambda on: table.set_claims(OTHER, [Claim("rival", OTHER, 0)] * on),
+        lambda on: table.set_claims(NAMED, [Claim("squatter", NAMED, 0)] * on),
+        lambda on: table.records.put(INSTANCE, "9", rival if on else None),
+        lambda on: table.put_service(row(2)) if on else table.delete_services([row(2)]),
+        lambda on: enforce(table, owner(f"name = '{'web' if on else 'other'}'", "host = 'a'")),
+    ]
+    rng = random.Random(1)
+    results = set()
+    for _ in range(200):
+        rng.choice(changes)(rng.random() < 0.5)
+        expected = instances.listing(table, "web", VIP)
+        assert cache.get("web", VIP, None) == expected
+        results.add(tuple(expected))
+    assert len(results) == 4

@@ -17,10 +17,10 @@ engine may be asked first. `recording.py` records failed lookups, and the names 
 1. `replies.py` saves parsing and building packets. It has the table's answers to each program as whole IPv4 packets,
    until the table or a program changes.
 2. `recent_answers.py` saves the steps. It has each program's answers from the table and from servers, also at its
-   loopback sockets and for IPv6. The same changes empty it, and a server's answer also expires.
-   Under an allow list, each reuse renews the answer's grants.
+   loopback sockets and for IPv6, and the table's also over TCP. The same changes empty it, and a server's answer also
+   expires. Under an allow list, each reuse renews the answer's grants.
 3. `appswitch.dns.upstream.Cache` saves asking a server. It comes after the steps, and keeps servers' answers for their
-   TTL, for all programs that use the same servers. It is the only one that serves queries over TCP.
+   TTL, for all programs that use the same servers. It also serves queries over TCP.
 
 `streams.py` serves DNS over TCP, and `resolver_file.py` writes the resolv.conf that programs see.
 """

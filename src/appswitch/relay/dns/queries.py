@@ -83,9 +83,9 @@ class DnsQueries:
             self._forward,
         ]
 
-    def reuse(self, query: bytes, asker: RelayProgram, server: bytes | None) -> bytes | None:
-        """Return an earlier answer to a query over UDP, if one is still valid. Otherwise call `resolve` next."""
-        if (found := self.recent.current().get(asker.id, server, query, self._timers.now())) is None:
+    def reuse(self, query: bytes, asker: RelayProgram, server: bytes | None, *, over_tcp: bool = False) -> bytes | None:
+        """Return an earlier answer to a query, if one is still valid. Otherwise call `resolve` next."""
+        if (found := self.recent.current().get(asker.id, server, query, self._timers.now(), over_tcp=over_tcp)) is None:
             return None
         answer, counters = found
         if asker.is_confined and counters != _FROM_TABLE and not self._grants.renew(asker.grantee, query, answer):
@@ -174,8 +174,9 @@ class DnsQueries:
                 self._grants.grant_link(query.asker.grantee, query.name)
             query.deliver(answer)
             self.recording.record_table_answer(query.asker, query.message, answer)
-            if query.asker is not None and not query.over_tcp:
-                self.recent.store.put(query.asker.id, query.server, query.message, answer, (0.0, math.inf), _FROM_TABLE)
+            if query.asker is not None:
+                key = query.asker.id, query.server, query.message
+                self.recent.store.put(*key, answer, (0.0, math.inf), _FROM_TABLE, over_tcp=query.over_tcp)
             return answer
 
         return reply

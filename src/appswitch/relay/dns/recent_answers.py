@@ -17,13 +17,13 @@ from appswitch.model.containers.engine_namespace import EngineNamespace
 
 #: Seconds, counted from the query, for which a container's answer is reused.
 CONTAINER_LIFETIME = 1.0
-#: The limit on stored answers. With the limits on their size, they take about 4 MiB at most.
+#: The limit on stored answers, so that they take about 4 MiB at most. A long answer over TCP counts as several.
 MAX_ANSWERS = 2048
 #: A server may order several addresses anew each time, to balance clients. So this many of its answers take turns.
 SAMPLES = 16
 
-#: A program's id, the server that it has addressed, and its query without the ID.
-_Key = tuple[int, bytes | None, bytes]
+#: A program's id, the server that it has addressed, its query without the ID, and whether that came over TCP.
+_Key = tuple[int, bytes | None, bytes, bool]
 
 
 @dataclass(slots=True)
@@ -46,9 +46,11 @@ class AnswerStore:
     def __len__(self) -> int:
         return self._count
 
-    def get(self, program: int, server: bytes | None, query: bytes, now: float) -> tuple[bytes, tuple[str, ...]] | None:
+    def get(
+        self, program: int, server: bytes | None, query: bytes, now: float, *, over_tcp: bool = False
+    ) -> tuple[bytes, tuple[str, ...]] | None:
         """Return the answer to a query and the counters that it increments, or None."""
-        stored = self._stored.get((program, server, query[2:]))
+        stored = self._stored.get((program, server, query[2:], over_tcp))
         if stored is None or stored.expires_at <= now or len(stored.answers) < stored.needed:
             return None
         stored.answers.append(answer := stored.answers.pop(0))
@@ -63,21 +65,27 @@ class AnswerStore:
         lifespan: tuple[float, float],
         counters: tuple[str, ...],
         needed: int = 1,
+        *,
+        over_tcp: bool = False,
     ) -> None:
         """Store an answer. `lifespan` has the time of its query, and the time at which it expires."""
-        if len(query) > dns.CLASSIC_UDP_SIZE or len(answer) > dns.EDNS_SIZE:
+        if len(query) > dns.CLASSIC_UDP_SIZE or (len(answer) > dns.EDNS_SIZE and not over_tcp):
             return
         if self._count >= MAX_ANSWERS:
             self._stored, self._count = {}, 0
-        key, (asked_at, expires_at) = (program, server, query[2:]), lifespan
+        key, (asked_at, expires_at) = (program, server, query[2:], over_tcp), lifespan
         stored = self._stored.get(key)
         if stored is None or stored.expires_at <= asked_at:
-            self._count -= len(stored.answers) if stored else 0
+            self._count -= sum(map(_weight, stored.answers)) if stored else 0
             stored = self._stored[key] = _Stored(expires_at, needed, counters)
         if len(stored.answers) < stored.needed:
             stored.expires_at = min(stored.expires_at, expires_at)
             stored.answers.append(answer[2:])
-            self._count += 1
+            self._count += _weight(answer[2:])
+
+
+def _weight(answer: bytes) -> int:
+    return 1 + len(answer) // dns.EDNS_SIZE
 
 
 class RecentAnswers:

@@ -117,6 +117,9 @@ class DnsServer:
 
     def _resolve_stream(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         owner = self._programs.owner_for(program)
+        if owner is not None and (answer := self._queries.reuse(query, owner, server, over_tcp=True)) is not None:
+            deliver(answer)
+            return
         self._queries.resolve(query, owner.id if owner else program, owner, server, over_tcp=True, deliver=deliver)
 
 
