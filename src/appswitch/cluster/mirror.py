@@ -26,7 +26,7 @@ from appswitch.model.secure.reservation import MAX_NAME_LENGTH, Reservation
 from appswitch.model.service import Service
 from appswitch.table import codec
 from appswitch.table.cluster import gateways, poke
-from appswitch.table.cluster.records import STANDBY, RecordName
+from appswitch.table.cluster.records import STANDBY, RecordChange, RecordName
 from appswitch.table.containers import engine_namespaces
 from appswitch.table.policy import CAPABILITIES, USERS
 from appswitch.table.store import BATCH_SIZE, Table
@@ -34,7 +34,20 @@ from appswitch.table.store import BATCH_SIZE, Table
 log = logging.getLogger("appswitch.router")
 
 _VIP_SIZE = 16
+#: About this many rows of small hosts are written together, so that a name is settled once for all that share it.
+_ROWS_PER_WRITE = 1024
 _USERS_PREFIX = rows.record_key((USERS, ""))
+
+#: Rows by host and key. None deletes a row.
+_Batches = dict[str, dict[bytes, bytes | None]]
+
+
+class _ParsedRows(NamedTuple):
+    """Valid rows that are ready to be written. The services and the claims are by host."""
+
+    services: defaultdict[str, dict[bytes, Service | None]]
+    claims: defaultdict[str, dict[bytes, list[Claim]]]
+    records: list[RecordChange]
 
 
 class LastSeen(NamedTuple):
@@ -282,53 +295,92 @@ class Mirror:
         """Write one batch of other hosts' rows. Return whether more are queued."""
         if not self.follow_owners():
             return False
-        host = next(iter(self._pending))
-        pending = self._pending[host]
-        batch = [(key, pending.pop(key)) for key in list(islice(pending, BATCH_SIZE))]
-        if not pending:
-            del self._pending[host]
-        try:
-            self._write_batch(host, [(key, value if self._is_exchanged(key) else None) for key, value in batch])
-        except OSError as error:
-            self._postpone(host, (key for key, _ in batch), error)
+        batches = self._take_batches()
+        # User records first: owner checks need them.
+        for host in self._write_records(self._parse(batches, users=True).records):
+            if self._row_check.owners:
+                self._queue(host, ownership.subject_to_owners(self.replica.rows(host)))
+        parsed = self._parse(batches, users=False)
+        self._write_records(parsed.records)
+        self._write_services_and_claims(parsed, batches)
         return bool(self._pending)
+
+    def _take_batches(self) -> _Batches:
+        """Remove the next rows from the queue, and return them by host and key."""
+        batches = {}
+        count = 0
+        while self._pending and count < _ROWS_PER_WRITE:
+            host, pending = next(iter(self._pending.items()))
+            batch = {key: pending.pop(key) for key in list(islice(pending, BATCH_SIZE))}
+            batches[host] = {key: value if self._is_exchanged(key) else None for key, value in batch.items()}
+            count += len(batch)
+            if pending:
+                break
+            del self._pending[host]
+        return batches
 
     def _postpone(self, host: str, keys: Iterable[bytes], error: OSError) -> None:
         log.error("cannot write the rows of host %s (%s): free space in the run directory", host, error.strerror)
         self._unwritten.setdefault(host, set()).update(keys)
 
-    def _write_batch(self, host: str, batch: list[tuple[bytes, bytes | None]]) -> None:
-        services: dict[bytes, Service | None] = {}
-        claims: dict[bytes, list[Claim]] = {}
-        # User records first: owner checks need them.
-        for key, value in sorted(batch, key=lambda item: not item[0].startswith(_USERS_PREFIX)):
+    def _write_records(self, records: list[RecordChange], size: int = BATCH_SIZE) -> set[str]:
+        """Write records, `size` in each transaction. Return the hosts for which anything changed."""
+        changed = set()
+        for start in range(0, len(records), size):
+            batch = records[start : start + size]
             try:
-                self._apply_row(host, key, value, services, claims)
-            except rows.MalformedRow as error:
-                self._on_malformed()
-                log.warning("rejected a row of host %s: %s", host, error)
-            except OSError as error:  # a large record must not hold up the other rows
-                self._postpone(host, [key], error)
-        if claims and self.on_names is not None:
+                changed |= self._table.records.apply_all(batch)
+            except OSError as error:
+                if len(batch) > 1:  # a large record must not hold up the others
+                    changed |= self._write_records(batch, size=1)
+                else:
+                    [(host, name, _)] = batch
+                    self._postpone(host, [rows.record_key(name)], error)
+        return changed
+
+    def _write_services_and_claims(self, parsed: _ParsedRows, batches: _Batches) -> None:
+        for host, claims in list(parsed.claims.items()):
+            try:
+                self._report_names(host, claims)
+            except OSError as error:
+                self._postpone(host, batches[host], error)
+                parsed.services.pop(host, None)
+                del parsed.claims[host]
+        try:
+            self._table.apply_changes(parsed.services)
+            self._table.apply_claims(parsed.claims)
+        except OSError as error:
+            for host in {*parsed.services, *parsed.claims}:
+                self._postpone(host, batches[host], error)
+            return
+        for vip in {vip for claims in parsed.claims.values() for vip in claims}:
+            self._warn_of_lost_claims(vip)
+
+    def _report_names(self, host: str, claims: Mapping[bytes, list[Claim]]) -> None:
+        if self.on_names is not None:
             names = {vip: {Reservation(host, claim.name or "", vip) for claim in claims[vip]} for vip in claims}
             self.on_names(host, {rows.claims_key(vip): names[vip] for vip in names})
-        if services:
-            self._table.apply_host_changes(host, services)
-        if claims:
-            self._table.apply_host_claims(host, claims)
-            for vip in claims:
-                self._warn_of_lost_claims(vip)
 
-    def _apply_row(
-        self,
-        host: str,
-        key: bytes,
-        value: bytes | None,
-        services: dict[bytes, Service | None],
-        claims: dict[bytes, list[Claim]],
-    ) -> None:
-        """Validate one row. Add a service or claims to the batch, and apply any other kind immediately."""
+    def _parse(self, batches: _Batches, *, users: bool) -> _ParsedRows:
+        """Validate either the user records among these rows, or all others."""
+        parsed = _ParsedRows(defaultdict(dict), defaultdict(dict), [])
+        for host, batch in batches.items():
+            for key, value in batch.items():
+                if key.startswith(_USERS_PREFIX) != users:
+                    continue
+                try:
+                    self._parse_row(host, key, value, parsed)
+                except rows.MalformedRow as error:
+                    self._on_malformed()
+                    log.warning("rejected a row of host %s: %s", host, error)
+                except OSError as error:
+                    self._postpone(host, [key], error)
+        return parsed
+
+    def _parse_row(self, host: str, key: bytes, value: bytes | None, parsed: _ParsedRows) -> None:
+        """Validate one row. Add a service, claims or a record to `parsed`, and apply any other kind immediately."""
         if rows.is_service(key):
+            services = parsed.services[host]
             table_key = codec.service_key(rows.service_of_key(host, key))
             services[table_key] = None  # remove the old row even if the new one is malformed
             if value is not None:
@@ -336,10 +388,11 @@ class Mirror:
                 self._check_address(host, row.real[0])
                 services[table_key] = row if _is_accepted(host, self._row_check.service(row)) else None
         elif (vip := rows.vip_of_claims(key)) is not None:
+            claims = parsed.claims[host]
             claims[vip] = []
             if value is not None:
-                parsed = rows.claims(host, key, value)
-                claims[vip] = [claim for claim in parsed if _is_accepted(host, self._row_check.claim(claim))]
+                received = rows.claims(host, key, value)
+                claims[vip] = [claim for claim in received if _is_accepted(host, self._row_check.claim(claim))]
         elif key == rows.INFO:
             if value is not None:
                 self.programs[host] = rows.programs(value)
@@ -354,10 +407,10 @@ class Mirror:
         elif key == rows.KEY_USAGE and value is not None:
             self._on_key_usage(*rows.key_usage(value))
         elif (name := rows.record_name(key)) is not None:
-            self._write_record(host, name, value)
+            self._parse_record(host, name, value, parsed)
         # Any other key is from a later version, and is ignored.
 
-    def _write_record(self, host: str, name: RecordName, value: bytes | None) -> None:
+    def _parse_record(self, host: str, name: RecordName, value: bytes | None, parsed: _ParsedRows) -> None:
         checked = None
         try:
             if value is not None and name[0] == gateways.GATEWAY:
@@ -369,9 +422,7 @@ class Mirror:
             if name[0] == engine_namespaces.KIND and self.on_names is not None:
                 namespace = None if checked is None else EngineNamespace.from_record(host, rows.decode(checked))
                 self.on_names(host, {rows.record_key(name): _aliases(namespace) if namespace else set()})
-            has_changed = self._table.records.apply(host, {name: checked})
-            if has_changed and name[0] == USERS and self._row_check.owners:
-                self._queue(host, ownership.subject_to_owners(self.replica.rows(host)))
+            parsed.records.append((host, name, checked))
 
     def _warn_of_lost_claims(self, vip: bytes) -> None:
         """Log each local claim to this virtual IP that lost to another host's, because its programs are unreachable."""

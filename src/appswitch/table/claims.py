@@ -12,6 +12,7 @@ The databases are:
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -113,20 +114,31 @@ class Claims:
         if any(claim.stamp == new_stamp for claim in stamped):
             txn.put(_STAMP, pack(new_stamp), db=self._meta)
         self._write("", vip, sorted(stamped, key=lambda claim: (claim.stamp, claim.name or "", claim.uid)), txn)
+        self._settle(vip, txn)
 
-    def apply(self, host: str, changes: Mapping[bytes, Sequence[Claim]]) -> None:
-        """Write another host's claims in batches. An empty list releases a virtual IP."""
-        if host_id(host) == OWN_HOST_ID or any(claim.host != host for claims in changes.values() for claim in claims):
-            raise ValueError(f"claims that are not of host {host!r}")
-        for batch in self._storage.batches(list(changes.items()), BATCH_SIZE):
+    def apply(self, changes: Mapping[str, Mapping[bytes, Sequence[Claim]]]) -> None:
+        """Write other hosts' claims, given by host and virtual IP, in batches. An empty list releases a virtual IP.
+
+        Each virtual IP is settled once for all of these hosts, because that reads the claims of every host.
+        """
+        by_vip: defaultdict[bytes, dict[str, Sequence[Claim]]] = defaultdict(dict)
+        for host, of_host in changes.items():
+            for vip, claims in of_host.items():
+                if host_id(host) == OWN_HOST_ID or any(claim.host != host for claim in claims):
+                    raise ValueError(f"claims that are not of host {host!r}")
+                by_vip[vip][host] = claims
+        for batch in self._storage.batches(list(by_vip.items()), BATCH_SIZE):
             with self._storage.transaction() as txn:
                 latest = before = self._latest_stamp(txn)
-                for vip, claims in batch:
-                    latest = max([latest, *(claim.stamp for claim in claims)])
-                    self._write(host, vip, claims, txn)
+                for vip, by_host in batch:
+                    for host, claims in by_host.items():
+                        latest = max([latest, *(claim.stamp for claim in claims)])
+                        self._write(host, vip, claims, txn)
+                    self._settle(vip, txn)
                 if latest > before:
                     txn.put(_STAMP, pack(latest), db=self._meta)
-                is_shared = any(claims and txn.get(vip, db=self._own) is not None for vip, claims in batch)
+                claimed = [vip for vip, by_host in batch if any(by_host.values())]
+                is_shared = any(txn.get(vip, db=self._own) is not None for vip in claimed)
             if is_shared:
                 with suppress(OSError):  # out of descriptors
                     wake(self._storage.path, SHARED_CLAIMS)
@@ -151,7 +163,6 @@ class Claims:
         put_or_delete(txn, self._claims, vip + host_id(host), pack([host, fields]) if claims else None)
         if not host:
             put_or_delete(txn, self._own, vip, b"" if claims else None)
-        self._settle(vip, txn)
 
     def _settle(self, vip: bytes, txn: Any) -> None:
         """Recompute the stored result for a virtual IP from all claims to it."""

@@ -339,13 +339,25 @@ class Table:
 
     def apply_host_changes(self, host: str, changes: Mapping[bytes, Service | None]) -> None:
         """Write another host's rows in batches; None deletes one. Raises ValueError unless all are that host's."""
-        wanted_id = host_id(host)
-        items = list(changes.items())
-        if wanted_id == codec.OWN_HOST_ID or not all(
-            codec.host_of_key(key) == wanted_id and (row is None or (row.host == host and service_key(row) == key))
-            for key, row in items
-        ):
-            raise ValueError(f"rows that are not of host {host!r}")
+        self.apply_changes({host: changes})
+
+    def apply_changes(self, changes: Mapping[str, Mapping[bytes, Service | None]]) -> None:
+        """Do `apply_host_changes` for several hosts. Up to `BATCH_SIZE` changes of one host appear together."""
+        batches: list[list[tuple[bytes, Service | None]]] = [[]]
+        for host, of_host in changes.items():
+            wanted_id = host_id(host)
+            if wanted_id == codec.OWN_HOST_ID or not all(
+                codec.host_of_key(key) == wanted_id and (row is None or (row.host == host and service_key(row) == key))
+                for key, row in of_host.items()
+            ):
+                raise ValueError(f"rows that are not of host {host!r}")
+            if len(batches[-1]) + len(of_host) > BATCH_SIZE:
+                batches.append([])
+            batches[-1] += of_host.items()
+        for items in batches:
+            self._write_services(items)
+
+    def _write_services(self, items: Sequence[tuple[bytes, Service | None]]) -> None:
         for batch in self._storage.batches(items, BATCH_SIZE):
             values = [None if row is None else codec.encode_service(row) for _, row in batch]
             with self._storage.transaction() as txn:
@@ -477,7 +489,11 @@ class Table:
 
     def apply_host_claims(self, host: str, changes: Mapping[bytes, Sequence[Claim]]) -> None:
         """Write another host's claims; an empty list releases an IP. Raises ValueError unless all are that host's."""
-        self._claims.apply(host, changes)
+        self.apply_claims({host: changes})
+
+    def apply_claims(self, changes: Mapping[str, Mapping[bytes, Sequence[Claim]]]) -> None:
+        """Do `apply_host_claims` for several hosts, which is much faster if they share a virtual IP."""
+        self._claims.apply(changes)
 
     def claims_of_host(self, host: str) -> dict[bytes, list[Claim]]:
         with self._env.begin() as txn:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from appswitch.table import changes
@@ -24,11 +24,15 @@ DRAINED = "drained"
 SAVE_ERROR = "save-error"
 #: A kind of record, which lists the hosts that were removed from an unencrypted cluster. Up to 0.5.0, it is ignored.
 FORGOTTEN = "forgotten"
+#: A kind of record, which a host has while its switch is being upgraded. Up to 0.5.0, it is ignored.
+UPGRADING = "upgrading"
 _MAX_ERROR_LENGTH = 200
 _KIND = re.compile(r"[a-z_-]{1,32}")
 
 #: A record's kind and key.
 RecordName = tuple[str, str]
+#: A host, and the name and packed value of one of its records. None deletes the record.
+RecordChange = tuple[str, RecordName, bytes | None]
 
 
 class HostRecord(NamedTuple):
@@ -105,13 +109,19 @@ class Records:
 
     def apply(self, host: str, values: Mapping[RecordName, bytes | None]) -> bool:
         """Write a host's packed values; None deletes one. Return whether anything changed."""
+        return bool(self.apply_all([(host, name, value) for name, value in values.items()]))
+
+    def apply_all(self, records: Iterable[RecordChange]) -> set[str]:
+        """Write records of any hosts in one transaction, and return the hosts for which anything changed."""
         changed = set()
+        hosts = set()
         with self._storage.transaction() as txn:
-            for (kind, key), value in values.items():
+            for host, (kind, key), value in records:
                 db_key, stored = _key(kind, key, host), None if value is None else pack([host, kind, key, value])
                 if (before := txn.get(db_key, db=self.database)) == stored:
                     continue
                 changed.add(kind)
+                hosts.add(host)
                 for on_change in self.on_change.get(kind, ()):
                     on_change(host, key, _value(before), _value(stored), txn)
                 put_or_delete(txn, self.database, db_key, stored)
@@ -119,7 +129,7 @@ class Records:
                 self.in_transaction[kind](txn)
         for kind in changed:
             changes.wake(self._storage.path, kind)
-        return bool(changed)
+        return hosts
 
     def _with_prefix(self, prefix: bytes) -> list[tuple[str, str, str, bytes]]:
         with self._storage.begin() as txn:
