@@ -63,6 +63,7 @@ Between hosts:
     Serf's messages          0.1.0   SERF_PROTOCOLS      gossip/serf.py
     replicated rows          0.1.0                       cluster/wire.py
     forgotten hosts          0.6.0                       router/members.py
+    notice of an upgrade     0.6.0                       switch/supervisor/upgrade.py
     checksum in an ack       0.5.0                       gossip/checksums.py
     connection header        0.1.0                       header/connection.py
     datagram header          0.1.0   DATAGRAM            header/datagram.py

@@ -23,7 +23,10 @@ def main(values: Values) -> int:
     programs_run, them = ("programs run", "them") if remaining > 1 else ("program runs", "it")
     message = f"The switch is down; {remaining} {programs_run} on without network."
     if os.path.isdir(connection.run_dir.standby):
-        return print_status(f"{message} The next `appswitch up` adopts {them}.")
+        return print_status(
+            f"{message} The next `appswitch up` adopts {them}. An older version may not, so stop {them} before you "
+            "downgrade."
+        )
     return print_status(f"{message} No switch can adopt {them}, and servers may spin: see {connection.run_dir}.log.")
 
 
@@ -38,5 +41,6 @@ COMMAND = Command(
 clients, new connections are refused, and published ports are closed.
 One standby process remains until the last program exits, or until the next switch in this run directory adopts the
 programs, with its own policy and any --egress given. This needs a few MiB of free space beside the run directory.
+An older version may be unable to adopt them, so stop all programs before you downgrade.
 The switch's log is kept as RUN_DIR.log.""",
 )

@@ -91,6 +91,11 @@ class Core:
         return [record.snapshot() for record in self._roster.records.values()]
 
     @property
+    def revision(self) -> int:
+        """A number that grows whenever the result of `members` may have changed."""
+        return self._roster.revision
+
+    @property
     def live_count(self) -> int:
         return self._roster.live
 

@@ -42,6 +42,8 @@ class Suspicion:
         self.deadline = now + (self._max_timeout if self._needed > 0 else self._min_timeout)
         self._answer_time = timings.probe_interval
         self.asked_at: float | None = None
+        #: Whether the suspect gets no further chance if it does not answer the last question.
+        self.is_last_question = False
 
     @property
     def due(self) -> float:

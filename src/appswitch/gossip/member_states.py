@@ -54,6 +54,8 @@ class Roster:
         self.urgent = False
         #: The number of live members, including this one.
         self.live = 1
+        #: A number that grows whenever a record may have changed.
+        self.revision = 0
         self._address_refuted_at = float("-inf")
 
     def due(self) -> float:
@@ -64,11 +66,15 @@ class Roster:
         """Declare dead the suspects whose deadline has passed, and return those that must now be asked directly."""
         to_ask = []
         for name in [name for name, suspicion in self.suspicions.items() if suspicion.due <= now]:
-            if self.suspicions[name].asked_at is None:
-                self.suspicions[name].asked_at = now
-                to_ask.append(self.records[name])
-            else:
-                self.dead(Dead(self.records[name].incarnation, name, self.local.name), now)
+            record = self.records[name]
+            suspicion = self.suspicions[name]
+            if suspicion.is_last_question:
+                self.dead(Dead(record.incarnation, name, self.local.name), now)
+                continue
+            is_excused = now - record.since < self._timings.restart_grace and self._settings.is_restarting(name)
+            suspicion.is_last_question = not is_excused
+            suspicion.asked_at = now
+            to_ask.append(record)
         return to_ask
 
     def pick(self, limit: int, predicate: Callable[[MemberRecord], bool]) -> list[MemberRecord]:
@@ -233,6 +239,7 @@ class Roster:
         local = self.local
         raw, port = self.stale_address or (local.raw_address, local.port)
         local.raw_address, local.address, local.port = pack_address(advertise[0]), *advertise
+        self.revision += 1
         announcement: Message = Dead(local.incarnation, local.name, local.name)
         if alive:
             local.incarnation += 1
@@ -255,6 +262,7 @@ class Roster:
                 keep.append(record)
             else:
                 del self.records[record.name]
+                self.revision += 1
         self._rng.shuffle(keep)
         self.order = keep
 
@@ -290,6 +298,7 @@ class Roster:
         self._broadcast(self.local.name, wire.encode(self.describe(self.local)), urgent=True)
 
     def _broadcast(self, name: str, message: bytes, urgent: bool = False) -> None:
+        self.revision += 1  # every change of a member's state is broadcast
         if dropped := self._outbox.broadcasts.add(message, "member " + name):
             self._count("gossip_full", dropped)
         self.urgent = self.urgent or urgent

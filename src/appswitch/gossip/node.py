@@ -71,6 +71,8 @@ class Node:
         self._serving = 0
         self._leave_announced = asyncio.Event()
         self._closed = False
+        self._members: list[Member] = []
+        self._members_revision = -1
 
     async def start(self) -> None:
         """Bind the sockets and start. Raises OSError if binding fails, and ValueError if the settings are invalid."""
@@ -103,9 +105,12 @@ class Node:
     def local(self) -> Member:
         return self._core.local
 
-    def members(self) -> list[Member]:
-        """Return all members in any state, including this one."""
-        return self._core.members()
+    def members(self) -> Sequence[Member]:
+        """Return all members in any state, including this one. The same object is returned until they change."""
+        if self._members_revision != self._core.revision:
+            self._members_revision = self._core.revision
+            self._members = self._core.members()
+        return self._members
 
     @property
     def live_count(self) -> int:

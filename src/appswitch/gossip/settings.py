@@ -35,6 +35,8 @@ class Timings:
     #: suspicion, and `suspicion_max_mult` times that while none does.
     suspicion_mult: int = 4
     suspicion_max_mult: int = 6
+    #: How long a member that has announced a restart may stay a suspect.
+    restart_grace: float = 60.0
     #: Each broadcast is sent `retransmit_mult * ceil(log10(members + 1))` times.
     retransmit_mult: int = 4
     #: The largest factor by which a member that finds itself slow stretches its probes.
@@ -119,5 +121,7 @@ class NodeSettings:
     versions: tuple[int, int, int] = (1, 1, 1)
     #: Returns whether a member may have this name and address. Alive messages that fail the check are ignored.
     admits: Callable[[str, str], bool] = lambda name, address: True
+    #: Returns whether a member has announced a restart, so that it gets `Timings.restart_grace`.
+    is_restarting: Callable[[str], bool] = lambda name: False
     timings: Timings = LAN
     limits: GossipLimits = field(default_factory=GossipLimits)

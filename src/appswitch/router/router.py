@@ -50,6 +50,7 @@ from appswitch.router.retries import Retries
 from appswitch.router.serf import PORT_TAG, SerfMember
 from appswitch.router.supervisor_channel import SupervisorChannel
 from appswitch.table.cluster import poke
+from appswitch.table.cluster.records import UPGRADING
 from appswitch.table.connections.inventory import SocketInventory
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import Counters
@@ -179,6 +180,7 @@ class Router:
                 label=settings.label,
                 keys=self._keys.gossip_keys(),
                 admits=self._security.admits,
+                is_restarting=lambda name: self._table.records.get(UPGRADING, "", name) is True,
                 meta=self._meta(),
                 timings=_TIMINGS[settings.timings],
             ),

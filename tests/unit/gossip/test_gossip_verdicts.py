@@ -63,3 +63,13 @@ def test_a_current_verdict_ends_a_long_suspicion_after_one_probe_interval(incarn
     assert alone.core.member("p0").state == MemberState.SUSPECT
     alone.run(5 + LAN.probe_interval)
     assert alone.core.member("p0").state == state
+
+
+def test_a_member_that_never_returns_from_its_restart_fails_after_the_grace_period():
+    world = World(1)
+    *others, restarting = world.cluster(4, is_restarting=lambda name: True)
+    world.part(others, [restarting])
+    world.run(LAN.restart_grace)
+    assert not dropped_by(others)
+    world.run(10)
+    assert all(dropped_by([host]) == {restarting.name} for host in others)

@@ -51,6 +51,7 @@ from appswitch.switch.supervisor.programs.host_files_watch import HostFiles
 from appswitch.switch.supervisor.programs.programs import Programs
 from appswitch.switch.supervisor.programs.proxies import DefaultProxy
 from appswitch.switch.supervisor.shutdown import Shutdown
+from appswitch.switch.supervisor.upgrade import announce_upgrade
 from appswitch.switch.supervisor.workers.isolation import Isolation
 from appswitch.switch.supervisor.workers.watchdog import Watchdog
 from appswitch.switch.supervisor.workers.worker_pool import WorkerPool
@@ -182,6 +183,7 @@ class Supervisor:
             Component(start=self._api.open),
             Component(start=partial(run_dir_setup.protect, context, self._shutdown.on_run_dir_lost)),
             Component(start=HostFiles(context).open),
+            Component(resume=partial(announce_upgrade, context.run_dir, in_progress=False)),
         ]
 
     def open(self) -> None:
