@@ -9,7 +9,6 @@ from typing import Any
 
 from appswitch.cluster.replica import MAX_ROWS
 from appswitch.gossip.settings import GossipLimits
-from appswitch.router.policy_gate import SYNC_TIMEOUT
 
 from .tables import duration, figure, machine, reflow, table
 
@@ -217,7 +216,6 @@ def limits(run: Run) -> str:
     cells = [figures for _, arguments, figures in run.cells if arguments["size"] == largest]
     peak, minutes = max(f["memory"] for f in cells) / (1 << 30), sum(f["seconds"] for f in cells) / 60
     growth, gossip = _BEYOND / largest, GossipLimits()
-    [(measured, costs)] = run.all("table_costs")
     servers = min(
         (MAX_ROWS / gossip.members - _HOST_ROWS) / _SERVER_ROWS,
         (gossip.stream / gossip.members - _HOST_BYTES) / _SERVER_BYTES,
@@ -240,15 +238,9 @@ of the service table. No cluster of thousands of real machines has been tested. 
 - **Rows.** The service table holds at most {MAX_ROWS:,} rows. A host has about {_HOST_ROWS} rows of its own, and
   {_SERVER_ROWS} more for each named server. With {gossip.members:,} hosts, that leaves room for about {servers:.0f}
   servers on each host.
-- **The member list.** Each host refreshes its list of members every second. With {measured["size"]:,} members, that
-  takes {finite(100 * costs["members"], 0)} % of a core, and the cost grows in proportion to the members.
-- **One name on many hosts.** When many hosts serve the same name, the time to write their rows grows with the square
-  of their number. For {measured["sharing"]:,} hosts it is {finite(costs["name"], 1)} s of processor time. A host that
-  joins does this work up to twice, and its join fails after {SYNC_TIMEOUT:.0f} s, so keep each name to several
-  hundred hosts.
 - **Secure clusters.** A host that starts checks a certificate and a signature for every member, which takes time in
   proportion to their number (see [Signatures](#signatures)). Each host also keeps a WireGuard peer for every other
-  host.
+  host, and goes through the list of its tunnels every second.
 
 Addresses are not a limit. The default range of virtual IPs has 4 million addresses, and the range for the tunnels of a
 secure cluster has 16 million.

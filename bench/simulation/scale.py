@@ -59,7 +59,6 @@ def cells(quick: bool) -> Iterator[Cell]:
         yield "load", {"size": size, "services": 10_000, "changes": 10.0, "seconds": _COUNTS["load"][size]}
         yield "idle", {"size": size, "seconds": _COUNTS["idle"][size]}
         yield "idle", {"size": size, "seconds": _COUNTS["whole"][size], "whole": True}
-    yield "table_costs", {"size": 100 if quick else SIZES[-1], "sharing": 1000 // fraction}
     seconds = 40.0 if quick else 80.0
     yield "lossy", {"size": 100, "loss": LOSSES[-1], "seconds": seconds}
     yield "slow", {"size": 50, "lag": 30.0, "seconds": seconds}

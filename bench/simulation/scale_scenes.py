@@ -16,7 +16,6 @@ from unittest import mock
 
 from ..harness.paths import ROOT
 from ..report.scale import MISSED_FOR, SHARES
-from .table_costs import table_costs
 
 sys.path.insert(0, str(ROOT / "tests"))
 
@@ -366,8 +365,7 @@ def real() -> Iterator[None]:
 
 
 SCENES: dict[str, Callable[..., Figures]] = {
-    scene.__name__: scene
-    for scene in (rows, missed, detection, everybody, idle, lossy, slow, load, joining, table_costs)
+    scene.__name__: scene for scene in (rows, missed, detection, everybody, idle, lossy, slow, load, joining)
 }
 
 

@@ -6,7 +6,7 @@ Gossip supplies each `Member`. The `mirror` has what other hosts have replicated
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from appswitch.gossip import tags
@@ -17,7 +17,7 @@ from appswitch.table.store import Table
 from appswitch.table.telemetry import events
 
 if TYPE_CHECKING:
-    from appswitch.cluster.mirror import Mirror
+    from appswitch.cluster.mirror import LastSeen, Mirror
 
 #: The gossip tag that holds a member's version of AppSwitch.
 VERSION = "appswitch"
@@ -47,32 +47,50 @@ class MemberList:
     def __init__(self, table: Table, own: str) -> None:
         self._table = table
         self._own = own
-        #: Returns a description of the tunnel to a member.
-        self.tunnel_of: Callable[[str], dict[str, Any] | None] = lambda name: None
+        #: Returns a description of the tunnel to each member, by name.
+        self.tunnels: Callable[[], Mapping[str, dict[str, Any] | None]] = dict
         #: The time at which each member entered its state, by the wall clock and by `linux.events.clock`.
         self._since: dict[tuple[str, str], tuple[float, int]] = {}
         self._listed: dict[str, dict[str, Any]] = table.members()
         #: The entries from before a restart of the router (gossip) process. Each stays until gossip reports it.
         self._inherited = dict(self._listed)
-        #: Cached records of Serf's members, which may be many and rarely change.
-        self._serf_records: dict[str, tuple[Member, dict[str, Any]]] = {}
+        #: Each member's record with the values that it was made of, by kind and name. Few change between two writes.
+        self._records: dict[tuple[str, str], tuple[object, dict[str, Any]]] = {}
+        #: Everything that the last write depended on.
+        self._inputs: object = None
 
     def changed(self, name: str, kind: str = SWITCH) -> None:
         self._since[kind, name] = time.time(), clock.now()
-        if kind == SERF:
-            self._serf_records.pop(name, None)
+        self._records.pop((kind, name), None)
+        self._inputs = None
 
-    def write(self, members: Iterable[Member], mirror: Mirror, serf_members: Iterable[Member] = ()) -> None:
-        """Write the entries that have changed. `serf_members` include the hosts."""
-        self._serf_records = {member.name: self._serf_record(member) for member in serf_members}
-        records = {name: record for name, (_, record) in self._serf_records.items()}
-        records |= {member.name: self._record(member, SWITCH) | self._host_fields(member, mirror) for member in members}
+    def write(
+        self, members: Sequence[Member], gone: Iterable[Member], mirror: Mirror, serf_members: Sequence[Member] = ()
+    ) -> None:
+        """Write the entries that have changed. `gone` have failed or left, and `serf_members` include the hosts."""
+        programs = mirror.programs | {self._own: self._table.program_count()}
+        tunnels = self.tunnels()
+        last_seen = {member.name: mirror.last_seen(member.name) for member in gone}
+        inputs = members, serf_members, programs, tunnels, last_seen
+        if inputs != self._inputs:
+            records = {member.name: self._serf_record(member) for member in serf_members}
+            for member in members:
+                name = member.name
+                records[name] = self._host_record(member, programs.get(name, 0), tunnels.get(name), last_seen.get(name))
+            self._write_records(records)
+        self._inputs = inputs
+
+    def _write_records(self, records: dict[str, dict[str, Any]]) -> None:
         changes: dict[str, dict[str, Any] | None] = {
             name: record
             for name, record in records.items()
             if (listed := self._listed.get(name)) is not record and listed != record
         }
-        changes |= dict.fromkeys(self._listed.keys() - records.keys())
+        for name in self._listed.keys() - records.keys():
+            changes[name] = None
+            for kind in (SWITCH, SERF):
+                self._records.pop((kind, name), None)
+                self._since.pop((kind, name), None)
         if changes:
             self._table.set_members(changes)
             events.add(self._table.directory, [entry for item in changes.items() for entry in self._events(*item)])
@@ -92,11 +110,31 @@ class MemberList:
         before_and_after = self._listed.get(name) or self._inherited.get(name), record
         return event.of_host(name, *(entry if entry and is_switch(entry) else None for entry in before_and_after))
 
-    def _serf_record(self, member: Member) -> tuple[Member, dict[str, Any]]:
-        cached = self._serf_records.get(member.name)
+    def _serf_record(self, member: Member) -> dict[str, Any]:
+        cached = self._records.get((SERF, member.name))
         if cached is not None and cached[0] == member:
-            return cached
-        return member, self._record(member, SERF) | {"tags": tags.unpack(member.meta)}
+            return cached[1]
+        record = self._record(member, SERF) | {"tags": tags.unpack(member.meta)}
+        self._records[SERF, member.name] = member, record
+        return record
+
+    def _host_record(
+        self, member: Member, programs: int, tunnel: dict[str, Any] | None, last_seen: LastSeen | None
+    ) -> dict[str, Any]:
+        values = member, programs, tunnel, last_seen
+        cached = self._records.get((SWITCH, member.name))
+        if cached is not None and cached[0] == values:
+            return cached[1]
+        record = self._record(member, SWITCH) | {
+            "own": member.name == self._own,
+            "version": tags.unpack(member.meta).get(VERSION, ""),
+            "programs": programs,
+            "tunnel": tunnel,
+        }
+        if last_seen is not None:
+            record |= last_seen._asdict()
+        self._records[SWITCH, member.name] = values, record
+        return record
 
     def _record(self, member: Member, kind: str) -> dict[str, Any]:
         inherited = self._inherited.get(member.name)
@@ -115,12 +153,3 @@ class MemberList:
             "kind": kind,
             "tags": {},
         }
-
-    def _host_fields(self, member: Member, mirror: Mirror) -> dict[str, Any]:
-        is_this_host = member.name == self._own
-        return {
-            "own": is_this_host,
-            "version": tags.unpack(member.meta).get(VERSION, ""),
-            "programs": self._table.program_count() if is_this_host else mirror.programs.get(member.name, 0),
-            "tunnel": self.tunnel_of(member.name),
-        } | ({} if member.reachable else mirror.last_seen(member.name)._asdict())

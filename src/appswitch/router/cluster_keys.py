@@ -21,7 +21,6 @@ from appswitch.cluster import keys
 from appswitch.cluster.key_usage import LIMIT, RENEWAL, KeyUsage
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import KeyRefused, Ring
-from appswitch.gossip.member import MemberState
 from appswitch.gossip.node import Node
 from appswitch.model.telemetry.event import of_keys
 from appswitch.router.extension import ClusterSecurity
@@ -127,7 +126,7 @@ class ClusterKeys:
         """Add the packets sealed since the last call, and save or broadcast the counts if that is due."""
         ring = self.changes.ring
         node = self._members.node
-        hosts = sum(member.state != MemberState.LEFT for member in node.members())
+        hosts = node.live_count + len(self._members.failed())
         self._usage.add(ring.primary, node.sealed - self._counted, hosts)
         self._counted = node.sealed
         if (counts := self._usage.to_save(hosts)) is not None:

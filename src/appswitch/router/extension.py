@@ -108,9 +108,9 @@ class ClusterNetwork:
         """Return those of the remembered members that may still return, each at its gossip address."""
         return absent
 
-    def describe_tunnel(self, name: str) -> dict[str, Any] | None:
-        """Return the `tunnel` field of a member's row in `appswitch members`."""
-        return None
+    def describe_tunnels(self) -> dict[str, dict[str, Any] | None]:
+        """Return the `tunnel` field of each member's row in `appswitch members`, by name."""
+        return {}
 
 
 class ClusterSecurity:

@@ -8,8 +8,10 @@ restart and not seen since. A host is on *standby* if its switch has left the cl
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from itertools import islice
+from typing import NamedTuple
 
 from appswitch.channel import messages
 from appswitch.cluster.absent_hosts import MAX_MISSING, AbsentHosts
@@ -27,6 +29,14 @@ from appswitch.table.store import Table
 _MAX_SAVED_ADDRESSES = 8
 #: The key of the replicated `STANDBY` record that lists other members.
 _OTHERS_KEY = "others"
+
+
+class _Gossiped(NamedTuple):
+    """The members that gossip knows: all of them, the other live ones, and those that have failed or left."""
+
+    all: Sequence[Member]
+    others: list[Member]
+    gone: list[Member]
 
 
 class Members:
@@ -48,28 +58,38 @@ class Members:
         self._save = save
         self._records = table.records
         self.listing = MemberList(table, settings.name)
-        self.listing.tunnel_of = network.describe_tunnel
+        self.listing.tunnels = network.describe_tunnels
         self._saved_addresses: list[Address] = []
         self._saved_peers = list(settings.peers)
         self._saved_missing = list(settings.missing)
+        self._last_gossiped = _Gossiped((), [], [])
+        self._peer_inputs: object = None
         self._unseen = AbsentHosts(settings.peers, settings.missing)
         self.expire_absent = self._unseen.expire
         #: Whether `all` includes the absent members yet. After a restart of only the router, they get time to answer.
         self.lists_absent = False
 
-    def all(self) -> list[Member]:
-        """Return the members that gossip knows and, marked as failed, the absent ones."""
-        gossiped = self.node.members()
-        return gossiped + self._still_absent(gossiped) if self.lists_absent else gossiped
+    def _gossiped(self) -> _Gossiped:
+        """Return gossip's members. This is called often, so they are examined only after a change."""
+        if (members := self.node.members()) is not self._last_gossiped.all:
+            others = [member for member in members if member.name != self._own_name and member.reachable]
+            self._last_gossiped = _Gossiped(members, others, [member for member in members if not member.reachable])
+            self._unseen.observe(members)
+        return self._last_gossiped
 
-    def others(self) -> list[Member]:
+    def all(self) -> Sequence[Member]:
+        """Return the members that gossip knows and, marked as failed, the absent ones."""
+        gossiped = self._gossiped().all
+        absent = self._absent() if self.lists_absent else []
+        return [*gossiped, *absent] if absent else gossiped
+
+    def others(self) -> Sequence[Member]:
         """Return the other members that are alive."""
-        return [member for member in self.node.members() if member.name != self._own_name and member.reachable]
+        return self._gossiped().others
 
     def gone(self) -> list[Member]:
         """Return the members that have failed or left, or have not been seen since this router started."""
-        gossiped = self.node.members()
-        return [member for member in gossiped + self._still_absent(gossiped) if not member.reachable]
+        return self._gossiped().gone + self._absent()
 
     def failed(self) -> list[Member]:
         """Return the members that are gone without having left."""
@@ -83,21 +103,18 @@ class Members:
         """Return the addresses of these members outside any WireGuard tunnel."""
         return self._network.outer_addresses(members)
 
-    def write(self, serf_members: Iterable[Member]) -> None:
+    def write(self, serf_members: Sequence[Member]) -> None:
         """Update the table. Save the live members' addresses, and all members but those that have left for good."""
-        gossiped = self.node.members()
-        self._unseen.observe(gossiped)
-        self._apply_removals(gossiped)
-        self.listing.write(self.all(), self._mirror, serf_members)
-        live = self.addresses(self.others())[:_MAX_SAVED_ADDRESSES]
-        left = {member.name for member in gossiped if member.state == MemberState.LEFT}
+        gossiped = self._gossiped()
+        self._apply_removals(gossiped.all)
+        self.listing.write(self.all(), self.gone(), self._mirror, serf_members)
+        addresses = (address for member in gossiped.others for address in self.addresses([member]))
+        live = list(islice(addresses, _MAX_SAVED_ADDRESSES))
+        left = {member.name for member in gossiped.gone if member.state == MemberState.LEFT}
         standby = {name for name in left if self._mirror.last_seen(name).standby}
         self._report_standby(standby - {self._own_name})
         omitted = (left - standby) | {self._own_name}
-        kept = [member for member in gossiped + self._still_absent(gossiped) if member.name not in omitted]
-        # In a large cluster, each host saves the names that follow its own, so that every member is saved somewhere.
-        kept.sort(key=lambda member: (member.name < self._own_name, member.name))
-        peers = sorted(map(_as_peer, kept[:MAX_PEERS]))
+        peers = self._peers_to_save(gossiped.all, self._absent(), omitted)
         missing = list(map(_as_peer, self.missing()))
         has_new_addresses = live and set(live) != set(self._saved_addresses)
         if has_new_addresses or peers != self._saved_peers or missing != self._saved_missing:
@@ -105,6 +122,16 @@ class Members:
             self._saved_peers = peers
             self._saved_missing = missing
             self._save(messages.MembersChanged(live, peers, missing))
+
+    def _peers_to_save(self, gossiped: Sequence[Member], absent: list[Member], omitted: set[str]) -> list[Peer]:
+        previous = self._peer_inputs
+        self._peer_inputs = gossiped, absent, omitted
+        if self._peer_inputs == previous:
+            return self._saved_peers
+        kept = [member for member in (*gossiped, *absent) if member.name not in omitted]
+        # In a large cluster, each host saves the names that follow its own, so that every member is saved somewhere.
+        kept.sort(key=lambda member: (member.name < self._own_name, member.name))
+        return sorted(map(_as_peer, kept[:MAX_PEERS]))
 
     def _report_standby(self, names: Iterable[str]) -> None:
         """Publish which members are on standby, for the benefit of hosts that restart later."""
@@ -129,7 +156,7 @@ class Members:
             raise SwitchError(f"cannot record the removal ({error.strerror}): see `appswitch status`") from None
         self.node.expel(name)
 
-    def _apply_removals(self, gossiped: list[Member]) -> None:
+    def _apply_removals(self, gossiped: Sequence[Member]) -> None:
         """Forget the hosts that any member has removed, and withdraw this host's removal of those that are back."""
         if self._network.gossip_address() is not None:  # in a secure cluster, only an admin's signature counts
             return
@@ -140,10 +167,8 @@ class Members:
                 with suppress(OSError):  # the next call retries
                     self._records.put(FORGOTTEN, "", [name for name in names if name not in back] or None)
 
-    def _still_absent(self, known: list[Member]) -> list[Member]:
-        """Return the absent members that are not among `known`."""
-        if self._unseen.absent:
-            self._unseen.observe(known)
+    def _absent(self) -> list[Member]:
+        """Return the absent members, as of the last call of `_gossiped`."""
         return self._may_return(self._unseen.absent)
 
     def _may_return(self, hosts: list[Member]) -> list[Member]:

@@ -12,7 +12,7 @@ import logging
 import math
 import random
 import socket
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -33,6 +33,8 @@ _COUNT_DELAY = 3.0
 #: Seconds between attempts to write rows into a full table.
 _RETRY_INTERVAL = 1.0
 _RECV_SIZE = 1 << 16
+#: Each event has a format string of its own, because the log summarizes the lines that share one.
+_MEMBER_LINES = {event: f"member %s (%s) {event.value}" for event in MemberEvent}
 
 
 @dataclass(eq=False, repr=False)
@@ -40,7 +42,7 @@ class Replication:
     """The gossip node's delegate: broadcasts local changes, and applies those of other hosts."""
 
     _mirror: Mirror
-    _others: Callable[[], list[Member]]  # the other live members
+    _others: Callable[[], Sequence[Member]]  # the other live members
     _count_refusal: Callable[[], None]  # counts a malformed update
     _spawn: Callable[[Coroutine[Any, Any, object]], None]  # runs a coroutine in the background
     _on_member_change: Callable[[Member, MemberEvent], None]  # called after the mirror has handled the event
@@ -191,7 +193,7 @@ class Replication:
         self._after_receive()
 
     def member_changed(self, member: Member, event: MemberEvent) -> None:
-        log.info("member %s (%s) %s", member.name, member.address, event.value)
+        log.info(_MEMBER_LINES[event], member.name, member.address)
         if event is MemberEvent.JOINED:
             self._mirror.alive(member.name)
             if tags.includes(member.meta, sync_messages.TAG):  # otherwise the member has no rows

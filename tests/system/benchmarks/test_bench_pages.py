@@ -216,7 +216,7 @@ def test_udp_s_page() -> None:
 
 def test_the_page_of_simulated_clusters() -> None:
     run = scale.Run("2000-01-02", {"AppSwitch": "9.8.7"})
-    cells = [("table_costs", {"size": 1000, "sharing": 10}, {"members": 0.1, "name": 2.0})]
+    cells = []
     for size in (10, 1000):
         octets = {"datagram_octets": 100.0, "stream_octets": size}
         cells += [

@@ -22,7 +22,7 @@ _LESS: dict[str, Any] = {"seconds": 1.0, "count": 1, "deaths": 1, "worlds": 1, "
 def small(quick: bool) -> Iterator[scale.Cell]:
     """The smallest cluster of each kind of cell."""
     for name, arguments in CELLS(quick):
-        if arguments["size"] == 10 or name in ("lossy", "slow", "table_costs"):
+        if arguments["size"] == 10 or name in ("lossy", "slow"):
             yield name, {key: _LESS.get(key, value) for key, value in arguments.items()} | {"size": 10}
 
 

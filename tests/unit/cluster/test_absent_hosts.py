@@ -63,7 +63,7 @@ def test_another_member_can_have_a_host_forgotten_only_in_an_unencrypted_cluster
     table.records.of_kind = lambda kind: [HostRecord("other", "", value)] if kind == FORGOTTEN else []
     network.gossip_address = lambda: tunnel_address
     settings = Membership("me", "cluster", Ring.initial(bytes(32)), missing=(("a", "10.0.0.2", 1),))
-    members = Members(settings, table, mock.Mock(), network, lambda _: None)
+    members = Members(settings, table, mock.Mock(programs={}), network, lambda _: None)
     members.node = mock.Mock(members=list, departed=set)
     members.write(())
     assert names(members.missing()) == remaining

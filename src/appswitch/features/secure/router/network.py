@@ -53,5 +53,6 @@ class TunnelNetwork(ClusterNetwork):
         hosts = secure.ledger.members  # only certified hosts count, at their tunnel addresses
         return [replace(member, address=hosts[member.name].address) for member in absent if member.name in hosts]
 
-    def describe_tunnel(self, name: str) -> dict[str, Any] | None:
-        return self._trust.member.describe(name) if self._trust.member else None
+    def describe_tunnels(self) -> dict[str, dict[str, Any] | None]:
+        member = self._trust.member
+        return {name: member.describe(name) for name in member.ledger.members} if member else {}
