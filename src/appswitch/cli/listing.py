@@ -22,6 +22,7 @@ from appswitch.control.requests import HistoryQuery
 from appswitch.model.apps import app_tags
 from appswitch.model.telemetry.flow import DEFAULT_LIMIT, MAX_LIMIT, matches
 from appswitch.text.documents import indented
+from appswitch.text.names import merge_omissions
 from appswitch.text.number import whole
 
 #: Maps column names to the functions that compute their cells.
@@ -198,16 +199,16 @@ def show_history(values: Values, columns: Columns, request: HistoryQuery, repeat
     entries = repeats.merged(reply[kind])[-limit:] if repeats else reply[kind]
     if not values.flag(FOLLOW.name):
         code = print_result(indented(entries) if as_json else columns.table(entries, width(values)))
-        for warning in reply["warnings"]:
+        for warning in merge_omissions(reply["warnings"]):
             warn(warning)
         return code
     table = output.GrowingTable(columns.header.split(), columns.droppable.split(), width(values))
     last_warnings: list[str] = []
     while True:
-        for warning in reply["warnings"]:
+        for warning in merge_omissions(reply["warnings"]):
             if warning not in last_warnings:
                 warn(warning)
-        last_warnings = reply["warnings"]
+        last_warnings = merge_omissions(reply["warnings"])
         if reply["lost"]:
             warn(f"{reply['lost']:,} {kind} were lost: they arrived faster than they were read")
         entries = repeats.unseen(entries) if repeats else entries

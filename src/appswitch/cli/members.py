@@ -5,10 +5,11 @@ from __future__ import annotations
 from appswitch.cli import trust
 from appswitch.cli.ask import ask, ask_own, require_capability
 from appswitch.cli.key_replacement import replace_keys
-from appswitch.cli.main import print_result, print_status, warn
+from appswitch.cli.main import print_result, print_status, print_stderr, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, Values
 from appswitch.cli.output import Row, age_since, printable, report
 from appswitch.cli.subcommands import ParentCommand, Subcommand
+from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListMembers, ManageTrust
 from appswitch.model import capabilities
 
@@ -17,21 +18,42 @@ _DROPPABLE = "KIND PROGRAMS TAGS SINCE SERVICES VERSION"
 
 
 def _remove(values: Values, args: list[str]) -> int:
+    """Remove each named host, even if another one fails. The cluster's key is replaced once, at the end."""
     if keep_token := values.flag("--keep-token"):
         require_capability(values, "--keep-token", capabilities.FLEETS)
-    request = ManageTrust(
-        action="remove", name=args[0], force=values.flag("--force"), keep_token=keep_token, may_forget=True
-    )
-    result = ask_own(values, request)
+    expelled: list[str] = []
+    unconfirmed: dict[str, str] = {}
+    errors: list[SwitchError] = []
+    for name in dict.fromkeys(args):
+        try:
+            result = _remove_one(values, name)
+        except SwitchError as error:
+            errors.append(error)
+            continue
+        if not result.get("forgotten"):
+            expelled.append(result["name"])
+            unconfirmed = result["unconfirmed"]  # a host that confirms one removal has all earlier ones too
+    for text in dict.fromkeys(map(str, errors)):
+        print_stderr(text, 1)
+    if expelled:
+        replace_keys(values, f"appswitch members remove {' '.join(expelled)}{' --keep-token' * keep_token}")
+    exit_code = trust.report_unconfirmed(unconfirmed, f"may still talk to {'them' if len(expelled) > 1 else 'it'}")
+    return 1 if errors else exit_code
+
+
+def _remove_one(values: Values, name: str) -> Row:
+    force = values.flag("--force")
+    keep_token = values.flag("--keep-token")
+    request = ManageTrust(action="remove", name=name, force=force, keep_token=keep_token, may_forget=True)
+    result: Row = ask_own(values, request)
     if result.get("forgotten"):
         print_status(printable(f"Removed {result['name']}. It still has the cluster's key, and can rejoin by itself."))
-        return 0
+        return result
     revoked = " The token that it joined with is revoked." if result["revoked"] else ""
     print_status(printable(f"Removed {result['name']}.{revoked}"))
     if result.get("admin"):
         warn("it was an admin, and its key still controls the cluster: run `appswitch trust rotate`")
-    replace_keys(values, f"appswitch members remove {result['name']}{' --keep-token' * keep_token}")
-    return trust.report_unconfirmed(result["unconfirmed"], "may still talk to it")
+    return result
 
 
 def _list(values: Values, _: list[str]) -> int:
@@ -96,15 +118,15 @@ only to the Serf cluster of `up --serf`; their services and programs are null.""
 )
 _REMOVE = Subcommand(
     "remove",
-    "NAME",
-    "expel a host, or forget one that is gone",
+    "NAME...",
+    "expel hosts, or forget ones that are gone",
     _remove,
-    "Expel a host from a secure cluster, or make an unencrypted cluster forget a host that is gone.",
+    "Expel hosts from a secure cluster, or make an unencrypted cluster forget hosts that are gone.",
     (
         Option("--force", help="remove the host even if it is an admin"),
         Option("--keep-token", help="do not revoke the token that the host joined with"),
     ),
-    examples=("web-3", "web-3 --keep-token"),
+    examples=("web-3 web-4", "web-3 --keep-token"),
     details="""
 In a secure cluster, run this on an admin host. It revokes the token that the host joined with, and replaces the
 cluster's key. After removing an admin, run `appswitch trust rotate`.
@@ -112,6 +134,7 @@ cluster's key. After removing an admin, run `appswitch trust rotate`.
 In an unencrypted cluster, run this on any member that lists the host as failed or missing. The members then stop
 looking for it. It keeps the cluster's key, so it rejoins if it is started again.
 
+Exit code 1: a host could not be removed; this does not keep the others from being removed.
 Exit code 3: done, but the hosts that it names have not confirmed.""",
 )
 COMMAND = ParentCommand(

@@ -11,6 +11,7 @@ from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, either
 from appswitch.cli.output import report
 from appswitch.control.requests import GetTraffic
+from appswitch.text.names import merge_omissions
 
 #: The default and maximum period over which rates and latencies are computed, in seconds.
 DEFAULT_PERIOD, MAX_PERIOD = 10, 3600
@@ -28,7 +29,7 @@ def main(values: Values) -> int:
 
         top_screen.run(traffic, fetch, top_screen.TopScreen(order, seconds))
         return 0
-    for warning in traffic["warnings"]:
+    for warning in merge_omissions(traffic["warnings"]):
         warn(warning)
     services = top_table.sort_rows(traffic["services"], order)
     document = traffic | {"services": services} if values.flag("--sort") else traffic

@@ -22,6 +22,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, GetTrustStatus, ListMembers, ManageTrust
 from appswitch.model import capabilities
 from appswitch.text import saved_text
+from appswitch.text.names import format_each, group_names
 
 _FORCE = Option("--force", help="do it even if some hosts are not ready, and so may be cut off")
 #: The numbers of the last two stages.
@@ -143,9 +144,10 @@ def _rotate(values: Values, _: list[str]) -> int:
 
 
 def report_unconfirmed(hosts: Mapping[str, str], effect: str) -> int:
-    """Warn of each host that has not confirmed a change, and return the exit code. `hosts` maps names to reasons."""
-    for name, reason in hosts.items():
-        warn(printable(f"{name} has not confirmed ({reason}), and {effect} until it reaches another member"))
+    """Warn of the hosts that have not confirmed a change, and return the exit code. `hosts` maps names to reasons."""
+    for reason, names in group_names(hosts).items():
+        subject = format_each(names)
+        warn(printable(f"{subject} has not confirmed ({reason}), and {effect} until it reaches another member"))
     return _EXIT_UNCONFIRMED if hosts else 0
 
 

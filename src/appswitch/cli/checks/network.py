@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import IPv4Network
 from pathlib import Path
+from typing import Any
 
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message, name_sources
 from appswitch.cli.output import Row
@@ -23,6 +24,7 @@ from appswitch.router import membership
 from appswitch.router.membership import GOSSIP_PORT
 from appswitch.switch import address_range
 from appswitch.switch.settings.spec import ClusterSpec, SwitchSpec
+from appswitch.text.names import format_each, group_names
 
 #: The timeout of a probe in seconds, and the maximum number of cluster members that are probed, in parallel.
 PROBE_TIMEOUT, MAX_PROBED_MEMBERS = 3, 64
@@ -117,21 +119,34 @@ def tunnel(facts: HostFacts) -> Iterator[Finding]:
     problems = facts.status.get("trust_problems", ()) if facts.status else _stored_problems(facts)
     yield from (from_message(PROBLEM, problem) for problem in problems)
     own_mtu = next((row["tunnel"].get("mtu") for row in facts.members if row["own"] and row.get("tunnel")), None)
-    for row in rows:
-        state = row["tunnel"]
-        host = f"{row['name']} ({state['endpoint']})"
-        if state.get("fault") in tunnel_health.FAULTS:
-            yield from_message(PROBLEM, tunnel_health.describe(state["fault"], host, state["port"], state["address"]))
-        elif state["state"] == "down":  # a switch of 0.3.0 does not know why
-            yield Finding(PROBLEM, f"the tunnel to {host} is down", "run `appswitch up --upgrade` to learn why")
-        elif own_mtu and (state["mtu"] or own_mtu) < own_mtu:
-            yield Finding(OK, f"the path to {host} carries only small packets, so its tunnel's MTU is {state['mtu']}")
+    yield from _tunnel_findings(
+        {f"{row['name']} ({row['tunnel']['endpoint']})": row["tunnel"] for row in rows}, own_mtu
+    )
     if old := [row["name"] for row in rows if row["tunnel"]["port"] and row["tunnel"].get("probe_port", 1) is None]:
         problem = f"too old to test their tunnels, follow a path's MTU or close their other ports: {', '.join(old[:8])}"
         yield Finding(NOTE, problem, "run `appswitch up --upgrade` there")
     if up := [row["name"] for row in rows if row["tunnel"]["state"] == "up"]:
         more = f" and {len(up) - 8} more" if len(up) > 8 else ""
         yield Finding(OK, f"the tunnel is up to {', '.join(up[:8])}{more}")
+
+
+def _tunnel_findings(tunnels: dict[str, Row], own_mtu: int | None) -> Iterator[Finding]:
+    """Yield one finding for each fault and each small MTU, with the hosts that have it. `tunnels` is by host."""
+    faults: dict[str, tuple[Any, int]] = {}
+    small_mtus = {}
+    for host, state in tunnels.items():
+        if state.get("fault") in tunnel_health.FAULTS or state["state"] == "down":
+            faults[host] = state.get("fault"), state["port"]
+        elif own_mtu and (state["mtu"] or own_mtu) < own_mtu:
+            small_mtus[host] = state["mtu"]
+    for (fault, port), hosts in group_names(faults).items():
+        subject = format_each(hosts)
+        if fault in tunnel_health.FAULTS:
+            yield from_message(PROBLEM, tunnel_health.describe(fault, subject, port, tunnels[hosts[0]]["address"]))
+        else:  # a switch of 0.3.0 does not know why
+            yield Finding(PROBLEM, f"the tunnel to {subject} is down", "run `appswitch up --upgrade` to learn why")
+    for mtu, hosts in group_names(small_mtus).items():
+        yield Finding(OK, f"the path to {format_each(hosts)} carries only small packets, so its tunnel's MTU is {mtu}")
 
 
 def _stored_problems(facts: HostFacts) -> Iterator[str]:
@@ -159,24 +174,28 @@ def firewall(facts: HostFacts) -> Iterator[Finding]:
     tried = sorted(others, key=lambda row: (row["state"] == "alive", random.random()))[:MAX_PROBED_MEMBERS]
     addresses = {row["host"]: row["address"] for row in facts.services if row["address"] and row["protocol"] == "tcp"}
     with ThreadPoolExecutor(MAX_PROBED_MEMBERS) as pool:
-        problems = sorted(filter(None, pool.map(lambda row: _probe_member(row, addresses.get(row["name"])), tried)))
+        found = dict(filter(None, pool.map(lambda row: _probe_member(row, addresses.get(row["name"])), tried)))
+    problems = [each._replace(text=f"{format_each(names)} {each.text}") for each, names in group_names(found).items()]
     text = f"other members answer ({len(tried)} of {len(others)} tried)" if others else "there is no other member"
     yield from problems or [Finding(OK, text)]
 
 
-def _probe_member(member: Row, service_address: str | None) -> Finding | None:
-    """Probe a member's gossip port, and `service_address`, the real "ip:port" of a service. Return any problem."""
+def _probe_member(member: Row, service_address: str | None) -> tuple[str, Finding] | None:
+    """Probe a member's gossip port, and `service_address`, the real "ip:port" of a service.
+
+    Return the subject of any problem, and the problem. Its text lacks the subject, so that members can share it.
+    """
     label, port = f"{member['name']} ({member['address']})", member["port"]
     if reason := _connect_error(member["address"], port):
         fix = f"check that its switch is up, and open TCP and UDP port {port} in the firewall"
-        return Finding(PROBLEM, f"{label} does not answer at TCP port {port} ({reason})", fix)
+        return label, Finding(PROBLEM, f"does not answer at TCP port {port} ({reason})", fix)
     if member["state"] != "alive":
         fix = f"open UDP port {port} in both directions, and compare `appswitch key list`"
-        return Finding(PROBLEM, f"{label} answers by TCP, but counts as {member['state']}", fix)
+        return label, Finding(PROBLEM, f"answers by TCP, but counts as {member['state']}", fix)
     address, _, text = (service_address or "").rpartition(":")
-    if service_address and (reason := _connect_error(address.strip("[]"), port := int(text))):
+    if service_address and (reason := _connect_error(address.strip("[]"), int(text))):
         fix = "start its switch with --port-range LO-HI, and open those ports in the firewall, for TCP and UDP"
-        return Finding(PROBLEM, f"a service on {label} does not answer at TCP port {port} ({reason})", fix)
+        return f"a service on {label} at TCP port {text}", Finding(PROBLEM, f"does not answer ({reason})", fix)
     return None
 
 

@@ -28,7 +28,7 @@ from appswitch.model.policy.verdict import Access
 from appswitch.model.service import program_of
 from appswitch.model.telemetry.flow import ALLOWED, DEFAULT_LIMIT, DENIED, FAILED, MAX_LIMIT, OUTBOUND, PASSED, REFUSED
 from appswitch.switch.policy.inventory import parties
-from appswitch.text.names import format_names
+from appswitch.text.names import describe_each, format_hosts, format_names, group_names, merge_omissions
 
 Ask = Callable[[requests.ControlRequest], Any]
 _MAX_QUERIES = 200
@@ -53,7 +53,8 @@ def observe(ask: Ask, seconds: float) -> tuple[set[ObservedFlow], list[Party], l
 
     connections = ListPrograms(connections=True)
     remote = ask(AskHosts(request=connections.message()))
-    gaps += [f"the open connections of host {host} are omitted: {why}" for host, why in remote["problems"].items()]
+    for why, names in group_names(remote["problems"]).items():
+        gaps.append(f"the open connections of {format_hosts(names)} are omitted: {why}")
     answers = [ask(connections), *remote["answers"].values()]
     ends = [end for answer in answers if isinstance(answer, list) for end in answer]
     # The inventory merges unnamed programs that differ only in their link-local addresses, so add each of them.
@@ -101,7 +102,7 @@ def passed_flows(
     """
     request = request | ListFlows(verdicts=list(PASSED))
     reply, limit = ask(request), request.limit or DEFAULT_LIMIT
-    rows, gaps = _distinct(reply["flows"]), list(reply["warnings"])
+    rows, gaps = _distinct(reply["flows"]), merge_omissions(reply["warnings"])
     if len(reply["flows"]) < limit:
         return rows, gaps
     complete_seconds = time.time() - _unix_time(reply["flows"][0]["time"])
@@ -128,25 +129,31 @@ def _distinct(rows: list[Row]) -> list[Row]:
 
 
 def coverage_gaps(uptime: float, members: list[Row], flows: list[Row], start: float, now: float) -> Iterator[str]:
-    """Yield a warning for each host that has not recorded flows for the whole period since `start`.
+    """Yield warnings about the hosts that have not recorded flows for the whole period since `start`.
 
     Flows survive an upgrade, so the oldest one may show that a host has recorded for longer than its uptime.
     """
+    down = []
+    uptimes = {}
     for host in members or [{"name": None, "own": True, "state": "alive"}]:
         if not member_list.is_switch(host):
             continue
         since = now - uptime if host["own"] else _unix_time(host["since"])
-        subject = f"host {host['name']}" if host["name"] else "this host"
         if host["state"] == "left":
             if since > start or host.get("standby"):
-                yield f"{subject} is down or has left, so its flows are missing"
+                down.append(host["name"])
         elif host["state"] == "alive":
             since = min([since, *(_unix_time(row["time"]) for row in flows if row["client_host"] == host["name"])])
             if since > start:
-                yield (
-                    f"{subject} has been up for only {max(0, now - since):,.0f} s of the last {now - start:,.0f} s, "
-                    "so flows may be missing: exercise your programs first, or use a shorter --since"
-                )
+                uptimes[host["name"]] = round(max(0, now - since))
+    if uptimes:
+        span = " to ".join(f"{each:,}" for each in sorted({min(uptimes.values()), max(uptimes.values())}))
+        gap = (
+            f"has been up for only {span} s of the last {now - start:,.0f} s, so flows may be missing: exercise your "
+            "programs first, or use a shorter --since"
+        )
+        yield from describe_each(dict.fromkeys(uptimes, gap)) if members else [f"this host {gap}"]
+    yield from describe_each(dict.fromkeys(down, "is down or has left, so its flows are missing"))
 
 
 def _unix_time(text: str) -> float:

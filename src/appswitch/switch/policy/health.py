@@ -9,6 +9,7 @@ from appswitch.cluster import policy_heads
 from appswitch.model.capabilities import DOMAINS, OWNERS
 from appswitch.switch.policy import owners
 from appswitch.table.store import Table
+from appswitch.text.names import describe_each
 
 _MAX_HOSTS_LISTED = 3
 
@@ -38,8 +39,7 @@ def problems(policy: Mapping[str, Any], *, is_gateway: bool = False) -> Iterator
         )
     if policy["error"]:
         yield f"this host {policy['error']}"
-    for host, error in sorted(policy["member_errors"].items())[:_MAX_HOSTS_LISTED]:
-        yield f"host {host} {error}"
+    yield from describe_each(policy["member_errors"])[:_MAX_HOSTS_LISTED]
     for id_ in policy["overruled"]:
         yield conflict(id_, policy["id"])
     for feature in (OWNERS, DOMAINS):

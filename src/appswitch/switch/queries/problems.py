@@ -24,6 +24,7 @@ from appswitch.switch.queries.view import Row, View
 from appswitch.switch.registry import SIGNAL_TRACER
 from appswitch.table.containers import blocked_hosts
 from appswitch.table.store import Table
+from appswitch.text.names import describe_each
 
 _MAX_NAMES_LISTED = 3
 
@@ -64,8 +65,8 @@ def _cluster_problems(table: Table, others: dict[str, Row]) -> Iterator[str]:
     yield from _summarize("hosts that do not answer", silent, "members")
     yield from _blocked_hosts(table)
     yield from _summarize("hosts with another policy", other_policy, "members")
-    save_errors = sorted((name, error) for name, error in table.records.save_errors().items() if name in alive)
-    yield from (f"host {name} {error}" for name, error in save_errors[:_MAX_NAMES_LISTED])
+    save_errors = {name: error for name, error in table.records.save_errors().items() if name in alive}
+    yield from describe_each(save_errors)[:_MAX_NAMES_LISTED]
 
 
 def _missing_hosts(view: View) -> Iterator[str]:
