@@ -20,6 +20,9 @@ Files that outlive a switch:
     links to state homes     0.5.0                       control/state_homes.py
     compose.json             0.5.0   COMPOSE_FILE        features/containers/supervisor/local_services.py
     an application's sandbox 0.5.0   SANDBOX_FILE        features/apps/sandbox/store.py
+    the sandbox of a link    0.6.0   SANDBOX_FILE        features/apps/sandbox/store.py
+    a host's set of parts    0.6.0   PART_SET_FILE       features/apps/part_set.py
+    part-hosts.json          0.6.0   PART_HOSTS_FILE     features/apps/supervisor/part_hosts.py
     labels from an image     0.5.0   LABELS_FILE         features/containers/engines/saved_labels.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
@@ -64,6 +67,7 @@ Between hosts:
     replicated rows          0.1.0                       cluster/wire.py
     forgotten hosts          0.6.0                       router/members.py
     notice of an upgrade     0.6.0                       switch/supervisor/upgrade.py
+    parts and singletons     0.6.0                       model/apps/singletons.py
     checksum in an ack       0.5.0                       gossip/checksums.py
     connection header        0.1.0                       header/connection.py
     datagram header          0.1.0   DATAGRAM            header/datagram.py
@@ -88,6 +92,10 @@ SANDBOX_FILE = 1
 COMPOSE_FILE = 1
 #: Written since 0.5.0. For a container that an earlier release has started, the switch writes it when it takes over.
 LABELS_FILE = 1
+#: Written since 0.6.0. For a copy that an earlier release has started, the set begins with the parts that it runs.
+PART_SET_FILE = 1
+#: Written since 0.6.0. Earlier releases do not read the file.
+PART_HOSTS_FILE = 1
 
 #: The format of the keeper's documents, and of everything in the run directory that outlives a process: the table,
 #: `state/`, `stats/`, and the connections in listeners' queues. Increment it when the previous version could not read

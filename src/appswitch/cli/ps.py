@@ -1,10 +1,12 @@
-"""`appswitch ps`: lists the programs under this host's switch, their connections, or the listeners on one port."""
+"""`appswitch ps`: lists the programs of this host or of all, their connections, or the listeners on one port."""
 
 from __future__ import annotations
 
 from appswitch.cli import listing
 from appswitch.cli.ask import ask
+from appswitch.cli.fanout import Fanout
 from appswitch.cli.listing import PART_CELLS, Columns
+from appswitch.cli.main import print_stderr
 from appswitch.cli.options import Command, Option, UsageError, Values
 from appswitch.cli.output import Row, age_since
 from appswitch.control import listings
@@ -45,11 +47,32 @@ _FIRST_KEYS = dict.fromkeys(("id", "pid", "uid", "user"))
 
 
 def main(values: Values) -> int:
+    if values.flag("--all-hosts"):
+        return _list_all_hosts(values)
     if (port := values.one("--port")) is not None:
         return listing.show(values, _PORT_COLUMNS, lambda: _fetch_listeners(values, port))
     if values.flag("--connections"):
         return _list_connections(values)
     return listing.show(values, _PROGRAM_COLUMNS, lambda: _fetch_programs(values), _PROBLEM_COLUMNS)
+
+
+def _list_all_hosts(values: Values) -> int:
+    """List the programs of all hosts. The exit code is 1 if a host has not answered."""
+    for option in filter(values.flag, ("--connections", "--port")):
+        raise UsageError(f"{option} works only for this host: leave out --all-hosts, or use `appswitch services`")
+    problems: list[str] = []
+
+    def fetch() -> list[Row]:
+        fanout = Fanout(values)
+        rows = listings.programs(fanout.ask_all(ListPrograms(), None))
+        problems[:] = fanout.problems
+        return [{"host": None} | _FIRST_KEYS | row for row in rows]
+
+    def with_host(columns: Columns) -> Columns:
+        return columns._replace(header=f"HOST {columns.header}")
+
+    exit_code = listing.show(values, with_host(_PROGRAM_COLUMNS), fetch, with_host(_PROBLEM_COLUMNS))
+    return max([exit_code, *(print_stderr(problem, 1) for problem in problems)])
 
 
 def _list_connections(values: Values) -> int:
@@ -98,6 +121,7 @@ COMMAND = Command(
     "[OPTIONS]",
     "List the programs that are running under the switch.",
     (
+        Option("--all-hosts", "", "list those of all hosts; the exit code is 1 if one is not reached"),
         Option("--connections", "", "list their connections instead, with each end that is on this host"),
         Option("--port", "PORT", "list the processes that listen on this TCP or UDP port, or are published at it"),
         *listing.OPTIONS,
@@ -110,6 +134,7 @@ application, else null. The table shows GENERATOR (how calls are trapped) unless
 `fenced` is why a program has its own worker, or null. A program that needs attention also has a `problem`. One that
 has outlived its switch must be restarted: it has a `problem`, and its id is null.
 A program whose allow list is enforced also has `allow_list`: [text], and ALLOW shows the first entries.
+With --all-hosts, each program also has its `host`.
 With --connections: [{program (id), name, part, local, peer, peer_part (as shop/api, or null), side: client | server,
 transport: unix | tcp | remote | egress | ingress | kernel | fallback}]; local and peer have virtual IPs, as
 "ip:port". The table's PEER_NAME names programs of this host, and services of all hosts.

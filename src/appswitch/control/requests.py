@@ -81,6 +81,23 @@ class GetApp(ControlRequest, op="app"):
     names: Sequence[str]
 
 
+class GetPartHosts(ControlRequest, op="part_hosts"):
+    """Returns whether the caller's parts have had `names` on other hosts, and which of those have their singletons.
+
+    With `forget`, the switch then forgets the former.
+    """
+
+    names: Sequence[str]
+    forget: bool = False
+
+
+class AssignSingletons(ControlRequest, op="assign_singletons"):
+    """Assigns the singletons with these labels to this host. With `release`, it gives them up once they have exited."""
+
+    labels: Sequence[str]
+    release: bool = False
+
+
 class ForgetPorts(ControlRequest, op="forget_ports"):
     """Forgets that the application with the digest `file` has bound `ports`, and what others than `parts` bound."""
 

@@ -14,6 +14,7 @@ from appswitch.control.requests import (
     AskHosts,
     ChangeTags,
     Drain,
+    GetApp,
     GetTraffic,
     ListEvents,
     ListFlows,
@@ -25,7 +26,16 @@ from appswitch.model.apps import app_tags
 from appswitch.table.store import Table
 
 #: The only operations that one host may request of another.
-OPERATIONS = (Drain.op, ChangeTags.op, ListEvents.op, ListFlows.op, ListPrograms.op, ListServices.op, GetTraffic.op)
+OPERATIONS = (
+    Drain.op,
+    ChangeTags.op,
+    ListEvents.op,
+    ListFlows.op,
+    ListPrograms.op,
+    ListServices.op,
+    GetTraffic.op,
+    GetApp.op,
+)
 #: The operations that change the other host. In a secure cluster they need an admin's signature.
 ADMIN_OPERATIONS = (Drain.op, ChangeTags.op)
 #: Seconds to wait for a host's first response.

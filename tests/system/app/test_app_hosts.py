@@ -53,14 +53,14 @@ def test_the_same_file_runs_on_two_hosts(hosts, folder_on, python):
         front.app("run", "--", python, "-c", SEND)
         wait_until(lambda: "| counted" in back.app("logs", "stats").stdout, lambda: "the datagram")
     assert [line.split()[0] for line in migrating.errors().splitlines() if "its UDP port" in line] == ["syslog"]
-    assert "already runs on" in front.app("up", "-d", status=1).stderr
+    assert "only this host's parts start: api, web" in front.app("up", "-d").stderr
     assert "db does not run on this host" in front.app("restart", "db", status=1).stderr
     lab[1].cli("stop", "migrate.ready.shop")
     wait_until(lambda: any(row["name"] == "migrate.ready.shop" for row in lab[1].ask("ps")), lambda: "a new marker")
     front.app("restart")
     assert front.events("started") == ["api", "web"] * 2
     front.app("down")
-    assert "already runs on" in front.app("up", "-d", status=1).stderr
+    assert "already runs on" in front.app("up", "-d", "--forget-parts", status=1).stderr
     back.app("down")
     assert lab[1].ask("ps") == []
 

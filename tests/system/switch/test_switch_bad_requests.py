@@ -202,6 +202,8 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
         "resolve": {"target": "x"},
         "app": {"file": "x", "names": []},
         "forget_ports": {"file": "x", "parts": [], "ports": []},
+        "part_hosts": {"names": []},
+        "assign_singletons": {"labels": []},
         "may_control_apps": {"cookie": 1},
         "focus": {"file": "x"},
         "inherit_rank": {"file": "", "successor": ""},

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 
-from appswitch.cli.app import attach, focus, inside, sandbox, start, stop, units, view
+from appswitch.cli.app import attach, focus, hosts, inside, sandbox, start, stop, units, view
 from appswitch.cli.app.output import OutputClosed
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, Values
@@ -38,7 +38,9 @@ _UP = Subcommand(
     "Start these parts and what they need, or all parts.",
     (
         Option("--detach", "", "return when all parts are ready, and leave them running", short="-d"),
-        Option("--only", "", "start only the named parts; the others run on other hosts"),
+        Option("--only", "", "start only the named parts, and remember them; the others run on other hosts"),
+        hosts.FORGET,
+        hosts.FORCE,
         _ALL_AT_ONCE,
         _READY_TIMEOUT,
         _ENV_FILE,
@@ -47,12 +49,15 @@ _UP = Subcommand(
     ),
     examples=("", "-d", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
     option_groups={
-        "Options": "--detach --only --all-at-once --timeout --env-file --host-ports",
+        "Options": "--detach --only --forget-parts --force --all-at-once --timeout --env-file --host-ports",
         "Sandbox options": " ".join(option.name for option in sandbox.OPTIONS),
     },
     details="""
 Without -d, it shows the output until Ctrl-C. Run again, it restarts the parts that have changed. It replaces the
 folder's copy if that was renamed, has lost its switch, or runs in a folder that was moved or removed.
+
+Once this host has seen the application on another, `up` starts only the parts that --only has named here. It refuses a
+part with `singleton = true` that another host has. That guards against mistakes, and is no lock.
 
 After --sandbox, all parts and every `app run` in that folder are confined as by `appswitch run --sandbox`. Each of
 its options is remembered until you give it again. `up` then refuses edits that would widen the sandbox. Inside,
@@ -68,6 +73,7 @@ _DOWN = Subcommand(
     "Stop these parts, or all parts, in the reverse order of their start.",
     (Option("--all", "", "stop all your copies of all applications", short="-a"), _STOP_TIMEOUT),
     examples=("", "worker", "--as review.shop", "--all"),
+    details="It acts only on this host. The named parts are also removed from those that `up --only` has remembered.",
 )
 _PRUNE = Subcommand(
     "prune",
@@ -126,9 +132,16 @@ _PS = Subcommand(
     "list the parts, their states, ports and links",
     view.ps,
     "List the parts of this folder's copy, with their states, ports and links.",
-    (Option("--all", "", "list all your copies of all applications", short="-a"), OUTPUT),
+    (
+        Option("--all", "", "list all your copies of all applications", short="-a"),
+        Option("--all-hosts", "", "include the parts of other hosts in JSON and with --all"),
+        OUTPUT,
+    ),
     examples=("", "--all", "-o json"),
     details="""
+If the application is spread over several hosts, the table has the parts of all hosts. A part that runs on none of them
+is `missing`. JSON has those rows, and the key `host`, only with --all-hosts.
+
 JSON: [{app, folder, folder_gone, part, name, state, outdated, detail, pid, ports, links, focused, localhost}].""",
 )
 _FOCUS = Subcommand(
@@ -187,6 +200,7 @@ _EXPORT = Subcommand(
     "Write a systemd unit for each of these parts and what they need, or for all parts.",
     (
         Option("--only", "", "export only the named parts; the others run on other hosts"),
+        hosts.FORCE,
         Option("--to", "DIR", "where to write the units (default: systemd's folder)"),
         Option("--user", "USER", "write system units that run as this user"),
         _ENV_FILE,

@@ -20,7 +20,7 @@ from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import discovery, reconcile, session
 from appswitch.features.apps.discovery import Copy
-from appswitch.features.apps.file import document, env_files, loader
+from appswitch.features.apps.file import document, env_files, loader, releases
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.launch import confine
@@ -40,32 +40,48 @@ def load(values: Values) -> Plan:
     return load_with_confiner(values, is_up=False)[0]
 
 
+def load_for_units(values: Values) -> Plan:
+    """Like `load`, but keep a `current` link in the path even while the application runs under its real path."""
+    file = _require_file(values)
+    file = (releases.through_link(file.parent, _typed_path(values)) or file.parent) / file.name
+    confiner = Confiner(values, file, _typed_path(values))
+    return _load(values, file, _chosen_name(values) or confiner.default_name(), confiner)
+
+
 def load_with_confiner(values: Values, *, is_up: bool) -> tuple[Plan, Confiner]:
     """Like `load`, but also return what has applied the folder's sandbox. With `is_up`, the options change that."""
     file = _require_file(values)
-    confiner = Confiner(values, file, _search_start(values), is_up=is_up)
+    confiner = Confiner(values, file, _typed_path(values), is_up=is_up)
     return _load(values, file, _chosen_name(values) or confiner.default_name(), confiner), confiner
 
 
 def load_running(values: Values) -> Plan:
     """Like `load`, but without --as prefer a running copy of this file, even if it has another name."""
     file = _require_file(values)
-    confiner = Confiner(values, file, _search_start(values))
+    confiner = Confiner(values, file, _typed_path(values))
     name = _chosen_name(values) or confiner.default_name()
-    live = discovery.of_file(live_copies(values), file)
+    live = discovery.of_file(live_copies(values), file, name)
     if live and not values.flag("--as"):
         copy, record = _preferred(live, name)[0]
-        origin = discovery.origin_of(copy, record)
-        if not (origin.has_default_name and discovery.is_folder_gone(record, origin)):  # else it is named anew
+        existing = discovery.describe(copy, record, file, name)
+        has_left_folder = existing.is_folder_gone or existing.is_pinned_release
+        if not (existing.origin.has_default_name and has_left_folder):  # else it is named anew
             name = record.name
     return _load(values, file, name, confiner)
+
+
+def load_outline(values: Values, copy: StateDir) -> Plan:
+    """Load a copy's plan only to learn its parts: without env files, and without warnings. Raises SwitchError."""
+    record = copy.read()
+    file = Path(record.file) if record and is_live(copy, record) else _require_file(values)
+    return Confiner(values, file, file).load(copy.name, environment(), loader.LoadOptions(env_files=[]))
 
 
 def _load(values: Values, file: Path, name: str, confiner: Confiner) -> Plan:
     """Load a plan and print its warnings. Without --env-file, a running copy keeps the files that it was given."""
     running = _running_copy(values, file, name)
-    notice = None if running or values.flag("--file") else loader.unused_file_message(file, _search_start(values))
-    if notice:
+    is_chosen = running or values.flag("--file")
+    if not is_chosen and (notice := loader.unused_file_message(loader.canonical(file), _search_start(values))):
         print_stderr(notice)
     files = chosen_env_files(values)
     if files is None and (files := _env_files_of(running, file)) is not None:
@@ -82,7 +98,7 @@ def kept_env_files(values: Values, plan: Plan) -> list[Path] | None:
 
 def _running_copy(values: Values, file: Path, name: str) -> Copy | None:
     """Return the copy with a runner that `name` continues, which may have been renamed or moved."""
-    running = discovery.of_file([each for each in known_copies(values) if each[0].has_runner()], file)
+    running = discovery.of_file([each for each in known_copies(values) if each[0].has_runner()], file, name)
     renamed = [] if values.flag("--as") else [each for each in running if discovery.origin_of(*each).has_default_name]
     return next((each for each in running if each[1].name == name), renamed[0] if renamed else None)
 
@@ -105,11 +121,17 @@ def chosen_env_files(values: Values) -> list[Path] | None:
         )
     except ValueError as error:
         raise UsageError(f"--env-file {error}") from None
-    files = [Path(os.path.abspath(os.path.expanduser(name))) for name in names]
+    files = [_env_file_path(os.path.expanduser(name)) for name in names]
     for path in files:
         if not os.path.lexists(path) and not env_files.is_optional(path):
             raise SwitchError(f"--env-file: {path} does not exist: give an existing file, or none")
     return files
+
+
+def _env_file_path(text: str) -> Path:
+    """Return the absolute path of an env file. One behind a `current` link follows that to the next release."""
+    path = releases.absolute(text)
+    return path if releases.link_in(path.parent) else Path(os.path.abspath(text))
 
 
 def create_folders(plan: Plan, keys: Iterable[str]) -> None:
@@ -137,8 +159,8 @@ def find_all(values: Values) -> list[Copy]:
     elif file is not None:
         matches = discovery.of_file(known, file)
     else:
-        start = _search_start(values)
-        matches = [(copy, each) for copy, each in known if start in (Path(each.file), Path(each.file).parent)]
+        starts = {_search_start(values), _typed_path(values)}
+        matches = [(copy, each) for copy, each in known if starts & {Path(each.file), Path(each.file).parent}]
     live = [each for each in matches if is_live(*each)]
     if len({record.name for _, record in live or matches}) == 1:
         return live or matches[:1]
@@ -146,7 +168,9 @@ def find_all(values: Values) -> list[Copy]:
         raise SwitchError(f"no application is called {name}: `appswitch app ps --all` lists those that run")
     file = _require_file(values)
     name = name or loader.default_name(file, opener_for(values, file))
-    if live:
+    if live := live or [
+        each for each in discovery.of_file(known, file, name) if each[1].name == name and is_live(*each)
+    ]:
         return _preferred(live, name)
     never_started = StateDir(switches.run_dirs(values)[0], name, paths.user_state(os.environ))
     ended = (each for each in matches if each[1].name == name)
@@ -158,7 +182,7 @@ def _named(known: list[Copy], name: str, file: Path | None) -> list[Copy]:
     matches = [(copy, record) for copy, record in known if record.name == name]
     if file is None:
         return matches
-    if own := discovery.of_file(matches, file):
+    if own := discovery.of_file(matches, file, name):
         return own
     for copy, record in matches:
         if os.path.lexists(record.file) and not discovery.is_folder_gone(record, discovery.origin_of(copy, record)):
@@ -210,7 +234,8 @@ def check_other_copies(values: Values, plan: Plan, replaced: Collection[StateDir
     leaving = {copy.path for copy in replaced}
     for copy, record in live_copies(values):
         record = _relocated(copy, record, folder)
-        if Path(record.file).is_relative_to(folder) and record.digest != plan.digest and copy.path not in leaving:
+        is_inside = loader.canonical(Path(record.file)).is_relative_to(releases.real(folder))
+        if is_inside and record.digest != plan.digest and copy.path not in leaving:
             raise SwitchError(
                 f"{record.name} runs from {record.file}, which the sandbox could rewrite: stop it first, with "
                 f"`appswitch app down --file {shlex.quote(record.file)} --as {record.name}`"
@@ -233,8 +258,13 @@ def _chosen_name(values: Values) -> str | None:
 
 def _search_start(values: Values) -> Path:
     """Return the real path where the search for the application file starts."""
+    return releases.real(_typed_path(values))
+
+
+def _typed_path(values: Values) -> Path:
+    """Return the absolute path of --file or of the current folder, with its links."""
     try:
-        return Path(os.path.realpath(values.one("--file") or "."))
+        return releases.absolute(values.one("--file") or ".")
     except OSError:
         raise SwitchError("the current folder was removed: change to another") from None
 
@@ -250,10 +280,10 @@ def _require_file(values: Values) -> Path:
 def _find_file(values: Values, *, or_ended: bool = False) -> Path | None:
     """Return the application file. Another Procfile needs no --file while it runs, nor with `or_ended` after."""
     given, start = values.one("--file"), _search_start(values)
-    path = loader.find_file(start) if given is None else loader.locate(Path(os.path.abspath(given)))
+    path = loader.find_file(start) if given is None else loader.locate(_typed_path(values))
     if path is None:
         return None
-    path = loader.canonical(path)
+    path = _identifying_path(values, loader.canonical(path))
     if given is not None:
         return path
     name = _chosen_name(values)
@@ -266,6 +296,18 @@ def _find_file(values: Values, *, or_ended: bool = False) -> Path | None:
     records = [record for copy, record in known if is_live(copy, record)]
     files = {record.file for record in records or [record for _, record in known if or_ended]}
     return Path(files.pop()) if len(files) == 1 else path
+
+
+def _identifying_path(values: Values, file: Path) -> Path:
+    """Choose between a file's real path and that through a `current` link: the one in use, or else the typed one."""
+    typed = releases.through_link(file.parent, _typed_path(values))
+    if (linked := typed or releases.find_link(file.parent)) is None:
+        return file
+    choices = [linked / file.name, file] if typed else [file, linked / file.name]
+    folders = {Path(record.file).parent for _, record in live_copies(values)}
+    run_dir = switches.run_dirs(values)[0]
+    in_use = (path for path in choices if path.parent in folders or discovery.has_programs(run_dir, path))
+    return next(in_use, choices[0])
 
 
 def _stands_in_for(path: Path, copy: StateDir, record: CopyRecord, name: str | None) -> bool:

@@ -41,7 +41,8 @@ def run(name: str, values: Values, args: list[str]) -> int:
 
 def _ps(values: Values, _: list[str]) -> int:
     with closing(_open_session()) as session:
-        return view.report_parts(values, session.ask("ps"), view.COLUMNS)
+        rows = session.ask("ps", if_spread=view.wants_other_hosts(values), all_hosts=values.flag("--all-hosts"))
+        return view.report_parts(values, rows, view.COLUMNS)
 
 
 def _logs(values: Values, args: list[str]) -> int:

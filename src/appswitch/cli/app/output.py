@@ -18,7 +18,7 @@ _COLORS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)
 _STATE_COLORS = {
     **dict.fromkeys((status.READY, status.RUNNING, status.DONE), 32),
     **dict.fromkeys((status.WAITING, status.STARTING, status.RESTARTING, status.STOPPING, DRAINING), 33),
-    **dict.fromkeys((status.STOPPED, status.EXITED), 2),
+    **dict.fromkeys((status.STOPPED, status.EXITED, status.UNKNOWN), 2),
 }
 
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import deploy, old_switches, stop, switches
+from appswitch.cli.app import deploy, hosts, old_switches, stop, switches
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import Values
 from appswitch.control import client, paths, state_homes
@@ -39,7 +39,7 @@ class CopyPlacement:
         self._origin = discovery.origin_for(Path(plan.file))
         if self._origin.folder is None:
             raise SwitchError(f"the folder of {plan.file} was removed just now: make it again")
-        self._lock = folder_lock.acquire(self._origin.folder)
+        self._lock = folder_lock.acquire(discovery.lasting_folder(Path(plan.file)) or self._origin.folder)
         old_switches.free_run_dir(values)
 
         self._live = app_copy.live_copies(values)
@@ -68,6 +68,7 @@ class CopyPlacement:
         self._origin = target.origin._replace(run_dir=run_dir.path)
         if decision.keep is not None and existing[decision.keep].origin.has_default_switch:
             self._origin = self._origin._replace(has_default_switch=True)  # even if this command has named it
+        self.host_parts = hosts.HostParts(values, plan, self.state, self.previous_record())
 
     @property
     def replaced(self) -> list[Copy]:
@@ -107,8 +108,9 @@ class CopyPlacement:
                 raise SwitchError(stop.survivors_message(survivors))
         old_switches.free_ports(self._values, self._plan, self.state.run_dir, self._live)
 
-    def save(self) -> None:
-        """Store how the copy was started, and let shells with another environment find it."""
+    def save(self, keys: Sequence[str]) -> None:
+        """Store how the copy was started and with which parts, and let shells with another environment find it."""
+        self.host_parts.save(keys)
         self.state.write_origin(self._origin)
         is_lasting = self._origin.has_default_switch or self._origin.is_sandboxed
         state_homes.record(self.state.home, self.state.run_dir, permanently=is_lasting)
@@ -119,7 +121,7 @@ class CopyPlacement:
     def _describe(self, copy: StateDir, record: CopyRecord) -> Existing:
         has_runner = copy.has_runner()
         is_cut_off = has_runner and record.digest == self._plan.digest and discovery.is_cut_off(copy, record)
-        existing = discovery.describe(copy, record, Path(self._plan.file))
+        existing = discovery.describe(copy, record, Path(self._plan.file), self._plan.name)
         return existing._replace(has_runner=has_runner, is_cut_off=is_cut_off)
 
     def _target(self, existing: Sequence[Existing], command: str) -> Wanted:

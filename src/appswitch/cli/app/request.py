@@ -109,6 +109,8 @@ class StartRequest:
             if not self.is_quiet:
                 on_lines(key, lines)
 
+        if not (self._for_command and self.state.has_runner()):
+            self._placement.host_parts.check(self.keys)
         if self._placement.replaced:  # nothing is stopped for a copy that cannot start
             self._check_names(self._placement.without_replaced(self._ask_switch()), distributed=self._distributed)
         self._placement.make_room()
@@ -148,7 +150,7 @@ class StartRequest:
             session.send("hold")  # keeps the copy up while the command runs
             self.keys = [row.key for row in session.rows if row.state != status.STOPPED]
         else:
-            self._placement.save()
+            self._placement.save(self.keys)
             app_copy.create_folders(self.plan, self.keys)
             send = partial(
                 session.send,

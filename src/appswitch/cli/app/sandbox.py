@@ -15,7 +15,7 @@ from appswitch.cli.options import Option, UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import host_ports as plan_ports
-from appswitch.features.apps.file import loader
+from appswitch.features.apps.file import loader, releases
 from appswitch.features.apps.file.document import EXTERNAL, format_names
 from appswitch.features.apps.file.reading import Opener, display_path
 from appswitch.features.apps.plan import Plan
@@ -53,15 +53,21 @@ OPTIONS = (
 class Confiner:
     """Loads an application file under the confinement of its folder, if it has one. The methods raise SwitchError.
 
-    `start` is where the search for `file` has begun. With `is_up`, the command's options change the confinement.
+    `start` is where the search for `file` has begun, with its links. With `is_up`, the command's options change the
+    confinement.
     """
 
     def __init__(self, values: Values, file: Path, start: Path, *, is_up: bool = False) -> None:
         self._values = values
-        self._file = file
+        self._path = file
+        self._file = loader.canonical(file)
+        folder = self._file.parent
+        self._release_link = file.parent if file != self._file else releases.find_link(folder)
+        typed = (each for each in (start, *start.parents) if each != folder and releases.real(each) == folder)
+        self._link = self._release_link or next(typed, None)
         self._is_up = is_up
         self._store = ConfinementStore(switches.state_homes(values))
-        self._stored = self._find_stored(start)
+        self._stored = self._find_stored(releases.real(start))
         self._wanted = self._updated() if is_up else self._stored
         self._added: list[Permission] = []
         self._visible = _visible_files(values, self._wanted.sandbox) if self._wanted else None
@@ -72,20 +78,20 @@ class Confiner:
         return self._stored is None and self._wanted is not None
 
     def default_name(self) -> str:
-        return loader.default_name(self._file, self._opener())
+        return loader.default_name(self._path, self._opener())
 
     def load(self, name: str, shell: Mapping[str, str], options: loader.LoadOptions) -> Plan:
         """Return the plan of the copy `name`, with its host ports and its sandbox."""
-        options = options._replace(opener=self._opener(map(str, options.env_files or ())))
+        options = options._replace(opener=self._opener(map(str, options.env_files or ())), real_file=self._file)
         wanted = self._wanted
         if wanted is None or self._visible is None:
-            plan = loader.load(self._file, name, shell, options._replace(on_include=self._check_include))
+            plan = loader.load(self._path, name, shell, options._replace(on_include=self._check_include))
             return host_ports.apply(self._values, plan)
         if wanted.password_file:
             self._visible.check_secret(_PASSWORD_FILE, wanted.password_file)
         sandbox = wanted.sandbox
         passed = sandbox._replace(pass_env=[*sandbox.pass_env, "PORT"]).passed(shell)  # a Procfile's first port
-        plan = loader.load(self._file, name, passed, options._replace(withheld=shell.keys() - passed.keys()))
+        plan = loader.load(self._path, name, passed, options._replace(withheld=shell.keys() - passed.keys()))
         for part in plan.parts.values():
             self._visible.check(part.folder, part.folder)
         given_lists = {value: self._read_allow_list(value) for value in wanted.egress_allow}
@@ -100,12 +106,12 @@ class Confiner:
     def save(self, name: str) -> None:
         """Store the confinement that `load` has checked, and tell the user of it."""
         if self._wanted is None:
-            if self._stored is not None:
-                self._store.remove(self._file.parent)
+            if self._stored is not None or self._had_sandbox(self._link):
+                self._store.remove(self._file.parent, self._link)
                 print_stderr(f"{name} runs without a sandbox")
             return
         if self._wanted != self._stored:
-            self._store.write(self._wanted)
+            self._store.write(self._wanted, self._link)
         print_stderr(f"{name} runs in a sandbox (remembered until `{_OFF}`)")
         if shown := [str(each) for each in self._added if not self.is_new or each != permissions.NO_TAGS]:
             print_stderr(f"accepted from its files: {', '.join(shown)}")
@@ -125,12 +131,22 @@ class Confiner:
                 f"{confined} is in a sandbox, and {display_path(self._file)} is not its application: use the file of "
                 f"that folder, {advice if is_below else 'or change to the other folder'}"
             )
-        if self._store.confined_folder(folder) is None:
+        is_inherited = self._release_link is not None and self._store.has_link(self._release_link)
+        if self._store.confined_folder(folder) is None and not is_inherited:
+            if self._had_sandbox(self._link) and not (self._values.flag(_ON) or self._values.flag(_OFF)):
+                raise SwitchError(
+                    f"the application at {self._link} had a sandbox, whose settings {folder} does not have: run "
+                    f"`appswitch app up` with {_ON} and its options, or with {_OFF}"
+                )
             return None
-        stored = self._store.read(folder)
+        stored = self._store.read(folder, self._release_link)
         if os.geteuid() != 0:  # root may have the user's HOME, but must not create files there
-            self._store.write(stored)  # a folder that was moved or made again has only one of its two files
+            self._store.write(stored, self._link)  # a folder that is new or was moved has only some of its files
         return stored
+
+    def _had_sandbox(self, link: Path | None) -> bool:
+        """Return whether a path with a link may have led to a confined folder before."""
+        return link is not None and (self._store.has_link(link) or self._store.confined_release(link) is not None)
 
     def _updated(self) -> Confinement | None:
         """Return the stored confinement, in which each option that is given has replaced its earlier values."""
@@ -170,7 +186,9 @@ class Confiner:
 
     def _check_include(self, file: Path) -> None:
         confined = self._store.confined_folder(file.parent)
-        if confined not in (None, self._file.parent):
+        if confined is None and (link := releases.find_link(file.parent)) and self._had_sandbox(link):
+            confined = link
+        if confined not in (None, self._link, self._file.parent):
             raise SwitchError(
                 f"{display_path(self._file)} includes {file}, which would then run outside the sandbox of {confined}: "
                 'start it there, and write app = { name = "NAME" }'
@@ -210,7 +228,7 @@ class Confiner:
 def opener_for(values: Values, file: Path) -> Opener:
     """Return the function with which to open an application file whose plan is not needed. Raises SwitchError."""
     store = ConfinementStore(switches.state_homes(values))
-    folder = store.confined_folder(file.parent)
+    folder = store.confined_folder(releases.real(file.parent))
     return os.open if folder is None else _visible_files(values, store.read(folder).sandbox).opener()
 
 

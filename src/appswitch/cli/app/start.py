@@ -15,7 +15,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import host_ports, plain_links, stop
+from appswitch.cli.app import host_ports, hosts, plain_links, stop
 from appswitch.cli.app.deploy import DeployOptions
 from appswitch.cli.app.output import Printer
 from appswitch.cli.app.placement import CopyPlacement
@@ -25,6 +25,7 @@ from appswitch.cli.options import UsageError, Values
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import diagnosis, readiness, status
 from appswitch.features.apps.command import become, run_command
+from appswitch.features.apps.file import releases
 from appswitch.features.apps.keyboard import Keyboard
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import APP_VARIABLE, Plan, select_instances
@@ -45,6 +46,9 @@ def up(values: Values, args: list[str]) -> int:
     keys = plan.select(args, with_needs=not distributed)
     placement = CopyPlacement(values, plan, "up")
     plan = host_ports.follow_move(values, plan, placement.former_repository())
+    if placement.host_parts.is_limited and not distributed:
+        keys, distributed = placement.host_parts.select(args), True
+        placement.host_parts.announce(keys)
     keys = _with_replaced_parts(plan, keys, placement, distributed=distributed)
     request = StartRequest(
         placement, plan, keys, options, distributed=distributed, env_files=_env_files(values, plan, placement)
@@ -99,6 +103,11 @@ def restart(values: Values, args: list[str]) -> int:
     if not args:
         in_use = running if running and not record.ended else started
         selected = [key for key in selected if key in in_use] or selected
+    if placement.host_parts.is_limited:
+        own = placement.host_parts.select(selected if args else [])
+        selected = [key for key in selected if key in own] or own
+        record = record._replace(distributed=True)
+        started.update(own)
     if record.distributed:
         observed = readiness.observe(run_dir, plan.digest, readiness.names_of(plan))
         moved = {key for key in set(selected) - running if readiness.other_hosts(plan.parts[key], observed)}
@@ -127,6 +136,8 @@ def run(values: Values, command: list[str]) -> int:
     if placement.replaced_keys:
         distributed = placement.previous_record().distributed
         keys = _with_replaced_parts(plan, [], placement, distributed=distributed) or keys
+    elif placement.host_parts.is_limited and not placement.state.has_runner():
+        keys, distributed = placement.host_parts.select([]), True
     env_files = _env_files(values, plan, placement)
     request = StartRequest(
         placement, plan, keys, options, distributed=distributed, for_command=True, env_files=env_files
@@ -136,7 +147,7 @@ def run(values: Values, command: list[str]) -> int:
     )
     argv = run_command(run_dir, launch.options, command)
     env = launch.env
-    if plan.sandbox:
+    if plan.sandbox or releases.link_in(Path(plan.file).parent):  # the shell may be in an earlier release
         os.chdir(launch.folder)
     if not request.state.has_runner() and any(
         diagnosis.is_part(program) and not program.managed
@@ -164,9 +175,10 @@ def run(values: Values, command: list[str]) -> int:
 def _command_folder(plan: Plan) -> str:
     """Return the current folder for a command of `app run`, or the application's if its sandbox lacks that."""
     with suppress(OSError):
-        if plan.sandbox is None or plan.sandbox.shows(os.getcwd()):
-            return os.getcwd()
-    return os.path.dirname(plan.file)
+        folder = os.path.realpath(releases.absolute("."))
+        if plan.sandbox is None or plan.sandbox.shows(folder):
+            return folder
+    return os.path.realpath(os.path.dirname(plan.file))
 
 
 def _start_detached(request: StartRequest, *, outlive_foreground: bool = True) -> int:
@@ -211,6 +223,7 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
     links = (link_url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
     pending_links = "".join(f"{link}\n" for link in dict.fromkeys(links))
     interrupt_times: list[float] = []
+    signums: set[int] = set()
     listed: dict[str, str] = {}
     printed_at, own_keys, has_warned = 0.0, set(request.keys), False
     keys = None if all_parts else request.keys
@@ -221,7 +234,8 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
         printer.lines(lines)
         pending_links, printed_at = "", time.monotonic()
 
-    def on_interrupt(*_: object) -> None:
+    def on_interrupt(signum: int, _: object) -> None:
+        signums.add(signum)
         interrupt_times.append(time.monotonic())
         timeout = 0 if interrupt_times[-1] - interrupt_times[0] > REPEAT_DELAY else None
         session.send_down(keys, timeout)
@@ -272,6 +286,8 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
     if session.is_closed and not session.has_ended:  # the runner was killed
         stop.stop_without_runner(request.state, None, timeout=None)
         raise runner_died_error(request.state)
+    if signal.SIGINT in signums and not session.survivors:  # a host that shuts down sends SIGTERM, and keeps them
+        hosts.release_singletons(request.state.run_dir, plan.digest, [plan.parts[key].label for key in own_keys])
     request.errors.print_failures(session.rows)
     failed = any(row.has_failed or row.state == status.BLOCKED for row in session.rows)
     return max(int(failed), stop.report_survivors(session.survivors))

@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import switches
+from appswitch.cli.app import hosts, switches
 from appswitch.cli.app.output import Printer
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.options import UsageError, Values
@@ -46,6 +46,8 @@ def down(values: Values, args: list[str]) -> int:
         survivors += stop_copy(copy, record, keys, timeout)
         if is_live and (message := idle_message(record, keys)):
             print_stderr(message)
+        if _has_name(copy, record):
+            hosts.after_down(values, copy, record, keys)
     return report_survivors(survivors)
 
 
@@ -94,6 +96,7 @@ def _stop_all(copies: Sequence[Copy], timeout: float | None, message_if_none: st
     for copy, record in copies:
         survivors += (remaining := stop_copy(copy, record, None, timeout))
         if not remaining:
+            hosts.release_singletons(copy.run_dir, record.digest, [row.label for row in record.parts])
             print_status(f"stopped {record.name} ({os.path.dirname(record.file)})")
     return report_survivors(survivors)
 

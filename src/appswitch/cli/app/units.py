@@ -15,16 +15,16 @@ from contextlib import suppress
 from pathlib import Path
 
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import host_ports, switches
+from appswitch.cli.app import host_ports, hosts, switches
 from appswitch.cli.autostart import own_command
 from appswitch.cli.main import print_status, print_stderr
 from appswitch.cli.options import UsageError, Values
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import discovery, readiness, systemd
+from appswitch.features.apps import discovery, readiness, remote_parts, systemd
 from appswitch.features.apps.command import become, run_command
-from appswitch.features.apps.file import procfile
+from appswitch.features.apps.file import procfile, releases
 from appswitch.features.apps.file.document import EXTERNAL, ONCE
 from appswitch.features.apps.plan import Part, Plan, identity_options
 from appswitch.features.apps.readiness import Observation
@@ -46,7 +46,7 @@ def export(values: Values, args: list[str]) -> int:
         raise UsageError("the only format is systemd: appswitch app export systemd [--only PART...]")
     if values.flag("--only") and not args[1:]:
         raise UsageError("--only needs the parts that run on this host")
-    plan, settings = app_copy.load(values), _unit_settings(values)
+    plan, settings = app_copy.load_for_units(values), _unit_settings(values)
     if plan.sandbox:
         raise SwitchError(
             f"{plan.name} runs in a sandbox, which is stored for you alone, so units could lose it: use `appswitch app "
@@ -54,7 +54,10 @@ def export(values: Values, args: list[str]) -> int:
         )
     if settings.user is not None and (ports := host_ports.chosen(values, plan)):  # that user cannot read our file
         settings = settings._replace(host_ports=show_ports(ports))
-    units = systemd.units(plan, plan.select(args[1:], with_needs=not values.flag("--only")), settings)
+    keys = plan.select(args[1:], with_needs=not values.flag("--only"))
+    units = systemd.units(plan, keys, settings)
+    run_dir = switches.run_dirs(values)[0]
+    taken = _check_other_hosts(values, run_dir, plan, keys)
     config = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     folder = Path(values.one("--to") or ("/etc/systemd/system" if settings.is_system else f"{config}/systemd/user"))
     if too_long := next((name for name in units if len(name) > _MAX_UNIT_NAME), None):
@@ -71,6 +74,7 @@ def export(values: Values, args: list[str]) -> int:
             (folder / name).unlink()
     except OSError as error:
         raise SwitchError(f"cannot write to {folder} ({error.strerror}): choose another folder with --to") from None
+    hosts.take_singletons(run_dir, taken)
     for name in units:
         print_status(str(folder / name))
     for name in sorted(previous - units.keys()):
@@ -81,11 +85,21 @@ def export(values: Values, args: list[str]) -> int:
     return print_stderr(f"start it with `{'; '.join(f'{systemctl} {step}' for step in steps)}`")
 
 
+def _check_other_hosts(values: Values, run_dir: RunDir, plan: Plan, keys: list[str]) -> list[str]:
+    """Like `hosts.check_parts`, but accept all parts if no switch answers. Each unit checks again when it starts."""
+    try:
+        cluster = remote_parts.find(run_dir, plan)
+    except SwitchError:
+        return []
+    return hosts.check_parts(values, run_dir, plan, keys, cluster)
+
+
 def _earlier_export(plan: Plan, folder: Path) -> set[str]:
     """Return the unit names of an earlier export. Raises SwitchError if they are from another existing file."""
     files = {path.name: file for path in folder.glob(f"{plan.name}[-.]*") if (file := _exported_from(path, plan.name))}
     for name, file in sorted(files.items()):
-        if file != plan.file and os.path.lexists(file):
+        is_own = file == plan.file or releases.release_of(Path(file).parent, Path(plan.file).parent)
+        if not is_own and os.path.lexists(file):
             raise SwitchError(
                 f"{folder / name} was exported from {file}: choose another name with --as, or remove those units"
             )
@@ -148,6 +162,7 @@ def exec_part(values: Values, args: list[str]) -> int:
         command = ["sleep", "2147483647"]  # forever
     else:
         _wait_for_parts(run_dir, plan, lambda observed: _unmet_needs(run_dir, plan, part, observed))
+        hosts.check_parts(values, run_dir, plan, keys, remote_parts.find(run_dir, plan, ask_hosts=part.is_singleton))
         open_options = [f"--open={procfile.expected_port(part.command, part.env['PORT'])}"] if part.opens_any else []
         options = [*part.arguments(), *open_options]
         command = args[1:] or part.command

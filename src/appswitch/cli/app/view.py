@@ -14,7 +14,7 @@ from functools import partial
 from itertools import islice
 
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import stop
+from appswitch.cli.app import hosts, stop
 from appswitch.cli.app.focus import warn_of_taken_ports
 from appswitch.cli.app.output import Printer, has_color
 from appswitch.cli.app.tables import parts_table
@@ -40,7 +40,7 @@ def ps(values: Values, _: list[str]) -> int:
         columns = ["app", *columns[:-1], "folder"]
     else:
         copies = [app_copy.find(values)]
-    rows = [row for copy, record in copies for row in _rows(copy, record)]
+    rows = [row for copy, record in copies for row in _with_other_hosts(values, copy, _rows(copy, record))]
     if not rows and values.one("--output") != "json":
         if values.flag("--all"):
             return print_stderr("no application is running")
@@ -58,7 +58,33 @@ def report_parts(values: Values, rows: list[Row], columns: list[str]) -> int:
     """Print the rows of `ps`."""
     if values.one("--output") == "json":
         return _report_columns(values, rows, [])
+    if any("host" in row for row in rows):
+        position = columns.index("state")
+        columns = [*columns[:position], "host", *columns[position:]]
     return _report_columns(values, [row | _cells(row) for row in rows], columns)
+
+
+def wants_other_hosts(values: Values) -> bool:
+    """Return whether `ps` lists the parts of other hosts, if there are any."""
+    return values.flag("--all-hosts") or not (values.one("--output") == "json" or values.flag("--all"))
+
+
+def _with_other_hosts(values: Values, copy: StateDir, rows: list[Row]) -> list[Row]:
+    """Add the rows of a copy's parts that do not run here, if they are wanted, and warn of duplicate singletons."""
+    if (found := hosts.find_parts(values, copy, ask_hosts=wants_other_hosts(values))) is None:
+        return [row | {"host": None} for row in rows] if values.flag("--all-hosts") else rows
+    plan, cluster = found
+    for part in listing.duplicate_singletons(plan, cluster):
+        places = [cluster.observed.host or "this host"] * cluster.runs_here(part.label) + cluster.hosts_of(part.label)
+        warn(
+            f"{part.key} is a singleton, but runs on {' and '.join(sorted(places))}, which divide its writes: run "
+            f"`appswitch app down {part.key}` on all hosts but one"
+        )
+    record = copy.read()
+    is_spread = cluster.was_seen or (record is not None and record.distributed)
+    if values.flag("--all-hosts") or (is_spread and wants_other_hosts(values)):
+        return listing.with_other_hosts(rows, plan, cluster)
+    return rows
 
 
 def _cells(row: Row) -> Row:
@@ -94,6 +120,7 @@ def show_logs(values: Values, args: list[str]) -> int:
     record = app_copy.current_record(copy, record)
     keys = stop.select_parts(values, record, args)
     printer = Printer((row.name for row in record.parts if row.key in keys), 1)
+    hosts.name_hosts(hosts.find_parts(values, copy), keys, "logs")
     if not record.parts:
         return print_stderr(f"{record.name} has no logs: `appswitch app up` has not started it", 1)
 

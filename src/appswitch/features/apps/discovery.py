@@ -14,8 +14,9 @@ from pathlib import Path
 from appswitch.control import client, paths, state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import readiness, reconcile, state
-from appswitch.features.apps.file import loader
+from appswitch.control.requests import ListPrograms
+from appswitch.features.apps import plan, readiness, reconcile, state
+from appswitch.features.apps.file import loader, releases
 from appswitch.features.apps.reconcile import Existing, Origin
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.linux import folder_id
@@ -47,13 +48,16 @@ def copies(environ: Mapping[str, str], run_dirs: Sequence[RunDir], *, other_defa
     return list(found.values())
 
 
-def of_file(candidates: Sequence[Copy], file: Path) -> list[Copy]:
-    """Return those of the copies that run this file, under any name, and even if it was moved or renamed."""
+def of_file(candidates: Sequence[Copy], file: Path, name: str | None = None) -> list[Copy]:
+    """Return those of the copies that run this file, under any name, and even if it was moved or renamed.
+
+    The `name` that the command means, if it is known, helps to recognize a copy of an earlier release.
+    """
     origin = origin_for(file)
-    return [each for each in candidates if reconcile.runs_file(describe(*each, file), str(file), origin)]
+    return [each for each in candidates if reconcile.runs_file(describe(*each, file, name), str(file), origin)]
 
 
-def describe(copy: StateDir, record: CopyRecord, file: Path) -> Existing:
+def describe(copy: StateDir, record: CopyRecord, file: Path, name: str | None = None) -> Existing:
     """Return what the files tell of a copy, for a command on `file`. Neither its runner nor its switch is asked."""
     origin = origin_of(copy, record)
     return Existing(
@@ -62,7 +66,34 @@ def describe(copy: StateDir, record: CopyRecord, file: Path) -> Existing:
         origin,
         is_folder_gone=is_folder_gone(record, origin),
         is_file_gone=not os.path.lexists(file.with_name(os.path.basename(record.file))),
+        is_pinned_release=_is_pinned_release(record, origin, file, name),
     )
+
+
+def _is_pinned_release(record: CopyRecord, origin: Origin, file: Path, name: str | None) -> bool:
+    """Return whether a copy has the real path of one of the file's releases, as all copies up to 0.5.0 have."""
+    if (release := releases.release_of(Path(record.file).parent, file.parent)) is None:
+        return False
+    return record.name == name or (origin.has_default_name and release.parent.name == releases.RELEASES_FOLDER)
+
+
+def has_programs(run_dir: RunDir, file: Path) -> bool:
+    """Return whether a switch has programs of a file under exactly this path, such as those of exported units."""
+    with suppress(SwitchError):
+        for row in client.request(run_dir, ListPrograms())["result"]:
+            labels = (row["name"] or "").split(".")  # a part may have a subdomain of its copy's name
+            digests = {plan.digest(str(file), ".".join(labels[start:])) for start in range(len(labels))}
+            if row["uid"] == os.geteuid() and digests & app_tags.file_digests(app_tags.pairs(row["tags"])):
+                return True
+    return False
+
+
+def lasting_folder(file: Path) -> FolderId | None:
+    """Return the identity of a file's folder, or of the one with its `current` link. Return None if that is gone."""
+    link = releases.link_in(file.parent)
+    with suppress(OSError):
+        return folder_id.of((link or file).parent)
+    return None
 
 
 def origin_for(file: Path) -> Origin:
@@ -90,6 +121,8 @@ def is_folder_gone(record: CopyRecord, origin: Origin) -> bool:
         current = folder_id.of(os.path.dirname(record.file))
     except OSError as error:
         return isinstance(error, FileNotFoundError | NotADirectoryError)
+    if releases.link_in(Path(record.file).parent):  # another folder there is the next release
+        return False
     return origin.folder is not None and not origin.folder.matches(current)
 
 

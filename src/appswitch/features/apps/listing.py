@@ -8,9 +8,13 @@ from typing import Any
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import diagnosis, readiness
+from appswitch.features.apps import diagnosis, readiness, status
+from appswitch.features.apps.file.document import EXTERNAL, ONCE
+from appswitch.features.apps.plan import Part, Plan
 from appswitch.features.apps.readiness import Observation
+from appswitch.features.apps.remote_parts import ClusterParts, RemoteInstance
 from appswitch.features.apps.state import CopyRecord
+from appswitch.features.apps.status import InstanceStatus
 
 
 def observe(run_dir: RunDir, record: CopyRecord) -> Observation | None:
@@ -52,3 +56,45 @@ def rows(
         }
         for row in diagnosis.diagnose_copy(record, observed, has_runner=has_runner)
     ]
+
+
+def with_other_hosts(local: list[dict[str, Any]], plan: Plan, cluster: ClusterParts) -> list[dict[str, Any]]:
+    """Add to this host's rows those of other hosts and of the parts that run nowhere, and give each its `host`."""
+    elsewhere = {instance.label for instance in cluster.instances}
+    combined = [
+        row | {"host": cluster.observed.host}
+        for row in local
+        if row["state"] != status.STOPPED or row["name"] not in elsewhere  # a part that has moved is listed once
+    ]
+    listed = elsewhere | {row["name"] for row in local}
+    parts = {part.label: part for part in plan.parts.values() if part.kind != EXTERNAL}
+    absent = [_absent_instance(part, cluster) for label, part in parts.items() if label not in listed]
+    combined += [_remote_row(plan, parts.get(each.label), each) for each in (*cluster.instances, *absent)]
+    for part in duplicate_singletons(plan, cluster):
+        for row in (row for row in combined if row["name"] == part.label):
+            row["detail"] = "; ".join(filter(None, ["this singleton runs more than once", row["detail"]]))
+    order = {label: index for index, label in enumerate(parts)}
+    return sorted(combined, key=lambda row: (order.get(row["name"], len(order)), row["host"] or ""))
+
+
+def duplicate_singletons(plan: Plan, cluster: ClusterParts) -> list[Part]:
+    """Return the singletons that run on several hosts."""
+    marked = (part for part in plan.parts.values() if part.is_singleton or part.label in cluster.remembered.singletons)
+    return [part for part in marked if len(cluster.hosts_of(part.label)) + cluster.runs_here(part.label) > 1]
+
+
+def _absent_instance(part: Part, cluster: ClusterParts) -> RemoteInstance:
+    if part.kind == ONCE and part.marker is None:
+        return RemoteInstance(part.label, "", state=status.UNKNOWN, detail="only its host knows whether it has run")
+    detail = "no host has finished it" if part.kind == ONCE else "it runs on no host"
+    if holder := cluster.remembered.singletons.get(part.label):
+        detail += f"; {holder} had it last"
+    return RemoteInstance(part.label, "", state=status.MISSING, detail=detail)
+
+
+def _remote_row(plan: Plan, part: Part | None, instance: RemoteInstance) -> dict[str, Any]:
+    """Return a row with the keys of a local one. `part` is None if only the other host's file has it."""
+    key = part.key if part else instance.label.partition("/")[2]
+    row = InstanceStatus(key, key, instance.label, (), instance.state, instance.detail, instance.pid)
+    [fields] = rows(CopyRecord(plan.name, plan.file, ended=True, parts=[row]), None, has_runner=False)
+    return fields | {"ports": list(instance.ports), "host": instance.host or None}

@@ -6,6 +6,7 @@ A plan describes one *copy*, which is an application file run under one name, su
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -50,10 +51,15 @@ class Part(NamedTuple):
     is_needed: bool  # another part depends on it
     # A runner up to 0.5.0 takes none of the following fields, so they have defaults and are sent by name.
     stop_timeout: float | None = None  # seconds from its stop signal to SIGKILL, if the file sets them
+    is_scalable: bool = False  # its file has `instances`, so it may run on several hosts
 
     @property
     def has_exclusive_ports(self) -> bool:
         return "--exclusive-ports" in self.options
+
+    @property
+    def is_singleton(self) -> bool:
+        return f"--tag={app_tags.SINGLETON}=true" in self.options
 
     @property
     def label(self) -> str:
@@ -147,7 +153,8 @@ class Plan(NamedTuple):
 
     @property
     def sandbox_digest(self) -> str:
-        return self.sandbox.digest if self.sandbox else ""
+        """A text that differs between sandboxes, but not between the releases behind a `current` link."""
+        return self.sandbox.at(os.path.dirname(self.file)).digest if self.sandbox else ""
 
     @property
     def digest(self) -> str:

@@ -73,6 +73,8 @@ class Observation(NamedTuple):
     stopped: tuple[int, ...] = ()  # the numbers of the programs that `appswitch stop` has ended
     focused: bool = False
     taken: tuple[tuple[int, str], ...] = ()  # the ports of the host that the focus could not give it, and why
+    host: str | None = None  # this host's name in its cluster
+    parts: tuple[tuple[str, str], ...] = ()  # the labels and hosts of the parts that run in the cluster
 
     def listeners_of(self, program: ObservedProgram) -> list[ObservedListener]:
         return [listener for listener in self.listeners if not listener.host and listener.program == program.number]
@@ -93,6 +95,8 @@ def observe(run_dir: RunDir, copy_digest: str, names: Iterable[str] = ()) -> Obs
         tuple(reply["stopped"]),
         focus.get("focused", False),
         tuple((port, why) for port, why in focus.get("taken", ())),
+        host=reply.get("host"),
+        parts=tuple((label, host) for label, host in reply.get("parts", ())),
     )
 
 

@@ -45,11 +45,13 @@ class Existing(NamedTuple):
     is_folder_gone: bool = False  # its path leads to no folder, or to another one
     is_file_gone: bool = False  # the target's folder has no file of that name
     is_cut_off: bool = False  # its switch is gone or unreachable, and the next one cannot adopt its parts
+    is_pinned_release: bool = False  # it runs under the real path of a release, and the target is the `current` link
 
 
 class Misfit(Enum):
     """Why a copy is replaced. The values complete a message."""
 
+    PINNED_RELEASE = "it was started from one release, and follows the `current` link from now on"
     MOVED = "its folder was moved"
     FOLDER_GONE = "the folder in which it was started is gone"
     OTHER_FILE = "the folder has another application file now"
@@ -93,7 +95,8 @@ def is_same_folder(one: FolderId | None, other: FolderId | None) -> bool:
 
 def runs_file(copy: Existing, file: str, origin: Origin) -> bool:
     """Return whether a copy is one of this file, under any name, and even if the folder or the file was renamed."""
-    if os.path.dirname(copy.file) != os.path.dirname(file) and not is_same_folder(copy.origin.folder, origin.folder):
+    has_same_path = os.path.dirname(copy.file) == os.path.dirname(file)
+    if not (has_same_path or copy.is_pinned_release or is_same_folder(copy.origin.folder, origin.folder)):
         return False
     return (
         os.path.basename(copy.file) == os.path.basename(file)
@@ -114,6 +117,7 @@ def _misfit(copy: Existing, target: Wanted) -> Misfit | None:
     """Return why a copy of the target's application cannot be kept, or None if it can."""
     has_other_path = os.path.dirname(copy.file) != os.path.dirname(target.file)
     checks = (
+        (copy.is_pinned_release, Misfit.PINNED_RELEASE),
         (has_other_path and is_same_folder(copy.origin.folder, target.origin.folder), Misfit.MOVED),
         (copy.is_folder_gone, Misfit.FOLDER_GONE),
         (copy.file != target.file, Misfit.OTHER_FILE),

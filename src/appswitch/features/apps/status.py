@@ -14,6 +14,8 @@ WAITING, BLOCKED, STARTING, READY, RESTARTING = "waiting", "blocked", "starting"
 STOPPING, STOPPED, DONE, EXITED, FAILED = "stopping", "stopped", "done", "exited", "failed"
 #: Only `diagnosis` sets these. In order: the runner was killed; the part has no switch; the runner did not start it.
 ORPHANED, DISCONNECTED, RUNNING = "orphaned", "disconnected", "running"
+#: Only `listing` sets these. In order: no host runs the part; no host reports whether the step has run.
+MISSING, UNKNOWN = "missing", "unknown"
 
 #: A part that keeps restarting counts as failed after this many starts.
 MAX_FAILED_STARTS = 3

@@ -21,7 +21,9 @@ FILE = "app.file"
 MANAGED = "app.managed"
 #: Marks a program whose opened ports admit only its own user.
 PRIVATE = "app.private"
-KEYS = (PART, NEEDS, FILE, MANAGED, PRIVATE)
+#: Marks a part that must run only once in its cluster.
+SINGLETON = "app.singleton"
+KEYS = (PART, NEEDS, FILE, MANAGED, PRIVATE, SINGLETON)
 #: The process name of a runner, which is the parent of the programs that `app up` starts.
 RUNNER = "appswitch-app"
 

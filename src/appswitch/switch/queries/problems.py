@@ -11,7 +11,7 @@ from appswitch.cluster import member_list, policy_heads
 from appswitch.linux.process import procfs, vitals
 from appswitch.model import states, switch_health
 from appswitch.model.address import unpack
-from appswitch.model.apps import app_tags
+from appswitch.model.apps import app_tags, singletons
 from appswitch.model.marks import DRAIN, HOST
 from appswitch.model.secure import tunnel_health
 from appswitch.model.service import Service
@@ -83,6 +83,7 @@ def _program_problems(view: View, table: Table, rows: list[Service]) -> Iterator
     unused_ports = [entry.identity.label for entry in view.entries if published_ports.problem(entry, rows, time.time())]
     yield from _summarize("programs that claim what the policy reserves for others", denied, "denials")
     yield from _summarize("names that the applications of two folders have", _contested_names(view, table), "ps")
+    yield from _summarize("singletons that run more than once", _duplicate_singletons(view, table), "app ps")
     yield from _summarize("services that are not up", not_up, "services")
     yield from _summarize("programs with a published port that does not work", unused_ports, "ps")
     yield from _summarize("programs that were killed because their tracer died", view.killed_with_tracer, "logs")
@@ -120,6 +121,17 @@ def _tunnel_faults(members: dict[str, Row]) -> Iterator[str]:
     for fault, affected in names.items():
         first = members[affected[0]]["tunnel"]
         yield tunnel_health.describe(fault, _list_names(affected), first["port"], first["address"])
+
+
+def _duplicate_singletons(view: View, table: Table) -> Iterator[str]:
+    """Yield each singleton that runs on several hosts, with those. Hosts up to 0.5.0 report only its listeners."""
+    parts = singletons.running_parts(table.records.of_kind(singletons.PART_RECORD))
+    for label in {part.label for part in parts if part.is_singleton}:
+        vip = table.vip_of(app_tags.split(label)[0])
+        hosts = {part.host for part in parts if part.label == label}
+        hosts |= {row.host for row in (table.under(vip) if vip else ()) if row.remote and row.label == label}
+        if len(hosts) > 1:
+            yield f"{label} (on {_list_names(host or view.host or '' for host in hosts)})"
 
 
 def _contested_names(view: View, table: Table) -> list[str]:

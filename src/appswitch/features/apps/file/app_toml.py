@@ -38,6 +38,7 @@ _PART_KEYS = (
     "env",
     "env-file",
     "instances",
+    "singleton",
     "restart",
     "ready",
     "stop-signal",
@@ -160,6 +161,8 @@ def _parse_entry(path: str, name: str, line: int, table: dict[str, Any], lines: 
             _convert(key, lambda given: _set_entry_key(entry, key, given), value)  # noqa: B023  # (called immediately)
         except ValueError as error:
             raise FileError(path, entry.lines[key], str(error)) from None
+    if entry.singleton and entry.instances > 1:
+        raise FileError(path, entry.lines["singleton"], "a singleton has only one instance: remove one of the two keys")
     return entry
 
 
@@ -179,7 +182,9 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
         raise ValueError("does not apply to an application that runs already: remove it")
     if entry.kind == INCLUDE and key not in _INCLUDE_KEYS:
         raise ValueError("does not apply to an included application: set it in that application's file")
-    if entry.kind == ONCE and (key in ("instances", "ready", "health") or (key, value) == ("restart", "always")):
+    if entry.kind == ONCE and (
+        key in ("instances", "singleton", "ready", "health") or (key, value) == ("restart", "always")
+    ):
         raise ValueError("does not apply to a step that runs once: remove it, or use run")
     match key, value:
         case "run" | "once", str(text) if text.strip():
@@ -206,6 +211,10 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
             entry.instances = count
         case "instances", _:
             raise ValueError(f"takes a whole number from 1 to {document.MAX_INSTANCES}, not {format_value(value)}")
+        case "singleton", bool(singleton):
+            entry.singleton = singleton
+        case "singleton", _:
+            raise ValueError(f"takes true or false, not {format_value(value)}")
         case "restart", str(word) if word.lower() in document.RESTARTS:
             entry.restart = word.lower()
         case "restart", _:

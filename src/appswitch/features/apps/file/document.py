@@ -51,6 +51,7 @@ class AppEntry:
     env: dict[str, str] = field(default_factory=dict)
     env_files: list[str] | None = None  # None stands for those of its file
     instances: int = 1
+    singleton: bool = False
     restart: str = NEVER
     stop_signal: int = signal.SIGTERM
     stop_timeout: float | None = None

@@ -11,7 +11,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps.file import allow_lists, app_toml, copy_variables, env_files, foreman_options, procfile
+from appswitch.features.apps.file import (
+    allow_lists,
+    app_toml,
+    copy_variables,
+    env_files,
+    foreman_options,
+    procfile,
+    releases,
+)
 from appswitch.features.apps.file.document import (
     INCLUDE,
     MAX_PARTS,
@@ -53,7 +61,8 @@ class LoadOptions(NamedTuple):
     """`env_files` replaces those of the outermost file. `warn` gets warnings, and `on_wait` explains a delay.
 
     The others are for sandboxes. `opener` opens every file, and `on_include` gets each included one before that. Both
-    may raise SwitchError. `withheld` has the variables that no env file may use.
+    may raise SwitchError. `withheld` has the variables that no env file may use. `real_file` is where the
+    application's path led when its sandbox was chosen, because a link may change at any moment.
     """
 
     env_files: Sequence[Path] | None = None
@@ -62,14 +71,18 @@ class LoadOptions(NamedTuple):
     opener: Opener = os.open
     on_include: Callable[[Path], object] = lambda _: None
     withheld: Collection[str] = ()
+    real_file: Path | None = None
 
 
 def load(path: Path, name: str | None, environment: Mapping[str, str], options: LoadOptions | None = None) -> Plan:
     """Return the plan of the application at `path`, under `name` if given. Raises SwitchError, such as FileError."""
-    path = canonical(path)
     options = options or LoadOptions()
+    real_file = options.real_file or canonical(path)
+    path = path if releases.link_in(path.parent) else real_file
     name = name or default_name(path, options.opener)
-    return Planner(_Loader(environment, options).read(path, name, ()), str(path), name).plan()
+    source = _Loader(environment, options).read(real_file, name, ())
+    source = source._replace(name=source.document.name or checkout(path.parent).name)
+    return Planner(source, str(path), name).plan()
 
 
 def default_name(path: Path, opener: Opener = os.open) -> str:
@@ -150,6 +163,8 @@ def _nearest(start: Path, file_in: Callable[[Path], Path | None]) -> Path | None
 
 def checkout(folder: Path) -> Checkout:
     """Derive a folder's names from git's own files (gitrepository-layout(5)), so that git need not be installed."""
+    if link := releases.link_in(folder):  # the name must be the same in each release
+        return Checkout(_application_name(link.parent.name if link == folder else folder.name))
     if (worktree := _linked_worktree(folder)) is None:
         return Checkout(_application_name(folder.name))
     root, git_dir, common_dir = worktree
@@ -181,6 +196,8 @@ def _worktree_warning(folder: Path) -> str | None:
 
 def repository(folder: Path) -> Path:
     """Return the git directory that all worktrees of the folder's repository share, or else the folder."""
+    if releases.link_in(folder):  # each release may be a clone of its own
+        return folder
     if worktree := _linked_worktree(folder):
         return worktree[2]
     git_dirs = (root / ".git" for root in (folder, *folder.parents))

@@ -181,6 +181,7 @@ class Planner:
         links = {alias: name for alias, name in links.items() if alias not in explicit_aliases}
         tags = [f"{app_tags.PART}={host}/{entry.name}", f"{app_tags.FILE}={self._digest}"]
         tags += [f"{app_tags.PRIVATE}=true"] if entry.opens_privately else []
+        tags += [f"{app_tags.SINGLETON}=true"] if entry.singleton else []
         for target in dict.fromkeys(_reachable_targets(scope, entry)):
             tags.append(f"{app_tags.NEEDS}={target if target.endswith('*') else target.removeprefix(f'{host}/')}")
         arguments = [] if entry.kind == EXTERNAL else _run_arguments(document.path, entry, options, tags, links)
@@ -199,6 +200,7 @@ class Planner:
             links=links,
             needs=needs,
             instances=entry.instances,
+            is_scalable=entry.instances > 1 or "instances" in entry.lines,
             restart=entry.restart,
             stop_signal=entry.stop_signal,
             ready=LISTEN if isinstance(entry.ready, int) or (entry.ready == AUTO and is_server) else entry.ready,

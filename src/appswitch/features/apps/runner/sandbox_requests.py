@@ -1,7 +1,7 @@
 """Answers the commands that run inside a copy's sandbox. Their requests are untrusted, and carry no plan and no path.
 
     watch    {follow}; only subscribes to events
-    ps       answers with the rows of `app ps`
+    ps       {all_hosts, if_spread}; answers with the rows of `app ps`, on request also those of other hosts
     logs     {keys, tail, until}; answers with the first stored lines of these parts
     more     answers with the next stored lines, or with none at their end
     restart  {keys, numbers, all_at_once}; restarts these parts, or some of their instances, as they were planned
@@ -16,7 +16,7 @@ from itertools import islice
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import listing, logs
+from appswitch.features.apps import listing, logs, remote_parts
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.runner.runner import Runner
 from appswitch.features.apps.runner.turns import Turns
@@ -45,7 +45,11 @@ class SandboxRequests:
                 return None
             case {"op": "ps"}:
                 record = CopyRecord(runner.plan.name, runner.plan.file, boot=procfs.boot_id(), parts=runner.rows())
-                return listing.rows(record, listing.observe(self._state.run_dir, record), has_runner=True)
+                rows = listing.rows(record, listing.observe(self._state.run_dir, record), has_runner=True)
+                if message.get("all_hosts") or (message.get("if_spread") and runner.distributed):
+                    cluster = remote_parts.find(self._state.run_dir, runner.plan, ask_hosts=False)  # that could block
+                    return listing.with_other_hosts(rows, runner.plan, cluster)
+                return rows
             case {"op": "logs", "keys": list(keys), "tail": int() | None as tail, "until": float(until)}:
                 limit = None if tail is None else min(max(tail, 0), _MAX_TAIL)
                 self._lines = logs.read(self._state.logs, self._known(keys), limit, until)

@@ -33,6 +33,14 @@ class SandboxSettings(NamedTuple):
     def writable(self) -> list[str]:
         return [self.folder, *self.write]
 
+    def at(self, folder: str) -> SandboxSettings:
+        """Return the settings with another path for their folder, and for all that lies in it."""
+
+        def moved(paths: Sequence[str]) -> tuple[str, ...]:
+            return tuple(folder + path[len(self.folder) :] if contains(self.folder, path) else path for path in paths)
+
+        return self._replace(folder=folder, read=moved(self.read), write=moved(self.write), hide=moved(self.hide))
+
     def may_write(self, path: str) -> bool:
         """Return whether a program in the sandbox may have written this real path."""
         return any(contains(folder, path) for folder in self.writable)

@@ -1,7 +1,8 @@
 """Stores the confinement of an application's folder in the user's state directory, where no sandbox can write.
 
 It belongs to the folder, because a confined program can change the file's name and the copy's. It is stored twice:
-under the folder's path, for a folder that is made again there, and under its identity, which follows a move.
+under the folder's path, for a folder that is made again there, and under its identity, which follows a move. If the
+folder was reached through a link, it is stored under that path too, so that changing the link does not end it.
 """
 
 from __future__ import annotations
@@ -16,11 +17,15 @@ from typing import Any, NamedTuple
 
 from appswitch import formats
 from appswitch.control.errors import SwitchError
+from appswitch.features.apps.file import releases
 from appswitch.features.apps.sandbox.permissions import Permission
 from appswitch.features.apps.sandbox.settings import SandboxSettings
 from appswitch.linux import folder_id, storage
 from appswitch.model.options import host_ports
 from appswitch.model.options.host_ports import HostPorts
+
+#: The suffix of an empty file, whose time says when the user has ended the sandbox of a `current` link.
+_ENDED = ".ended"
 
 
 class Confinement(NamedTuple):
@@ -72,9 +77,27 @@ class ConfinementStore:
         """Return the nearest confined folder at or above a real path."""
         return next((folder for folder in (path, *path.parents) if self._files(folder)), None)
 
-    def read(self, folder: Path) -> Confinement:
-        """Return the confinement of a confined folder, which may be damaged or of a later version."""
-        files = self._files(folder) or [self._directories[0] / _file_names(folder)[0]]
+    def has_link(self, link: Path) -> bool:
+        """Return whether a path with a link has led to a confined folder."""
+        return bool(self._named([_path_name(link)]))
+
+    def confined_release(self, link: Path) -> Path | None:
+        """Return a release of a `current` link that was confined since the user last ended the link's sandbox."""
+        ended_at = max(map(_written_at, self._named([_path_name(link) + _ENDED])), default=0)
+        for file in (file for directory in self._directories for file in directory.glob("*.json")):
+            with suppress(OSError, ValueError, LookupError, TypeError):
+                folder = Path(json.loads(file.read_bytes())["folder"])
+                if releases.release_of(folder, link) and _written_at(file) > ended_at:
+                    return folder
+        return None
+
+    def read(self, folder: Path, link: Path | None = None) -> Confinement:
+        """Return the confinement of a confined folder, or that of its `current` link if that is newer."""
+        files = self._files(folder)
+        inherited = self._named([_path_name(link)]) if link else []
+        if inherited and (not files or _written_at(inherited[0]) > _written_at(files[0])):
+            files = [*inherited, *files]
+        files = files or [self._directories[0] / _file_names(folder)[0]]
         try:
             return _decode(json.loads(files[0].read_bytes())).moved_to(folder)
         except (OSError, ValueError, LookupError, TypeError, AttributeError):
@@ -83,21 +106,27 @@ class ConfinementStore:
                 f"remove {' and '.join(map(str, files))}, and run `appswitch app up --sandbox` with all its options"
             ) from None
 
-    def write(self, confinement: Confinement) -> None:
-        """Store a folder's confinement under its present path and identity, unless it is there already."""
+    def write(self, confinement: Confinement, link: Path | None = None) -> None:
+        """Store a folder's confinement under its present path, identity and `link`, unless it is there already."""
         folder = Path(confinement.sandbox.folder)
         data = json.dumps(_encode(confinement), indent=2).encode()
         for directory in {file.parent for file in self._files(folder)} or self._directories[:1]:
             paths = [directory / name for name in _file_names(folder)]
+            paths += [directory / _path_name(link)] if link else []
             try:
                 outdated = [path for path in paths if not path.exists() or path.read_bytes() != data]
                 storage.write_all([storage.File(str(path), data, 0o600) for path in outdated], suffix=f".{os.getpid()}")
             except OSError as error:
                 raise _error("store", directory, error) from None
 
-    def remove(self, folder: Path) -> None:
-        """End a folder's confinement."""
-        for file in self._files(folder):
+    def remove(self, folder: Path, link: Path | None = None) -> None:
+        """End the confinement of a folder, and of the link that leads to it."""
+        if link and self.confined_release(link):
+            try:
+                storage.write_atomically(str(self._directories[0] / (_path_name(link) + _ENDED)), b"")
+            except OSError as error:
+                raise _error("store", self._directories[0], error) from None
+        for file in self._files(folder) + self._named([_path_name(link)] if link else []):
             try:
                 storage.remove_durably(str(file))
             except OSError as error:
@@ -105,8 +134,12 @@ class ConfinementStore:
 
     def _files(self, folder: Path) -> list[Path]:
         """Return the files that confine a folder. The one that applies comes first: by identity, then the newest."""
+        return self._named(_file_names(folder))
+
+    def _named(self, names: Sequence[str]) -> list[Path]:
+        """Return the existing files of these names, in that order, and the newest of each name first."""
         ranks = {}
-        for rank, name in enumerate(_file_names(folder)):
+        for rank, name in enumerate(names):
             for directory in self._directories:
                 try:
                     ranks[directory / name] = rank, -(directory / name).lstat().st_mtime
@@ -124,7 +157,21 @@ def _file_names(folder: Path) -> list[str]:
     with suppress(OSError):
         if (identity := folder_id.of(folder)).handle:  # an inode number alone may pass to an unrelated folder
             keys.insert(0, json.dumps(identity).encode())
-    return [f"{hashlib.sha256(key).hexdigest()[:32]}.json" for key in keys]
+    return list(map(_file_name, keys))
+
+
+def _path_name(path: Path) -> str:
+    return _file_name(os.fsencode(path))
+
+
+def _file_name(key: bytes) -> str:
+    return f"{hashlib.sha256(key).hexdigest()[:32]}.json"
+
+
+def _written_at(file: Path) -> int:
+    with suppress(OSError):
+        return file.lstat().st_mtime_ns
+    return 0
 
 
 def _error(action: str, directory: Path, error: OSError) -> SwitchError:

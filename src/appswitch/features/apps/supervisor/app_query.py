@@ -12,7 +12,7 @@ from appswitch.control.requests import CheckNamespace, ForgetPorts, GetApp
 from appswitch.control.validation import malformed
 from appswitch.linux.isolation import namespace
 from appswitch.linux.sockets import sock_diag
-from appswitch.model.apps import app_tags
+from appswitch.model.apps import app_tags, singletons
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.apps.link_names import assigned_host
 from appswitch.model.marks import CHECK
@@ -35,8 +35,11 @@ def application(view: View, table: Table, request: GetApp) -> Row:
     with sock_diag.open_socket() as netlink:
         listening = sock_diag.unix_listeners(netlink) if rows else {}
     focus = FocusState.from_document(table.focus())
+    parts = singletons.running_parts(table.records.of_kind(singletons.PART_RECORD))
     return {
         "cluster": view.cluster is not None,
+        "host": view.host,
+        "parts": [(part.label, part.host) for part in parts if app_tags.split(part.label)[0] in vips],
         "programs": [
             _program_row(table, entry, focus)
             | {"port_warnings": list(published_ports.withheld(entry, focus, view.entries).values())}

@@ -10,6 +10,7 @@ from appswitch.control import requests
 from appswitch.features.apps.supervisor import app_query, runner_request
 from appswitch.features.apps.supervisor.focus import Focus
 from appswitch.features.apps.supervisor.open_request import OpenRequests
+from appswitch.features.apps.supervisor.part_hosts import PartHosts
 from appswitch.features.apps.supervisor.program_ports import ProgramPorts
 from appswitch.features.sandbox.supervisor.extension import Sandboxes
 from appswitch.model.options.exposure import Exposure
@@ -28,11 +29,15 @@ class Applications(SupervisorExtension):
 
     def __init__(self, context: SupervisorContext, programs: ProgramControl, sandboxes: Sandboxes) -> None:
         self._program_ports = ProgramPorts(context, programs.save)
+        self._part_hosts = PartHosts(context)
         self._focus = Focus(context, programs.save, self._program_ports.update)
         sandboxes.on(requests.ConnectToRunner, partial(runner_request.handle, context))
         self._open_requests = OpenRequests(context, programs.save, programs.remove, self._focus.update)
 
     def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
+        self._part_hosts.membership_path = membership_path
+        dispatcher.on(requests.GetPartHosts, self._part_hosts.describe)
+        dispatcher.on(requests.AssignSingletons, self._part_hosts.assign)
         dispatcher.on(requests.OpenPort, self._open_requests.handle)
         dispatcher.on(requests.SetFocus, self._focus.handle)
         dispatcher.on(requests.InheritRank, self._focus.inherit_rank)
@@ -43,6 +48,7 @@ class Applications(SupervisorExtension):
 
     def start(self, *, is_takeover: bool) -> None:
         self._focus.open()
+        self._part_hosts.open()
         self._program_ports.update()
 
     def withheld_ports(self, entry: ProgramEntry) -> dict[Exposure, str]:
@@ -50,6 +56,7 @@ class Applications(SupervisorExtension):
 
     def on_programs_changed(self, entries: list[ProgramEntry]) -> None:
         self._focus.on_change(entries)
+        self._part_hosts.on_programs_changed(entries)
         if any(entry.options.forward for entry in entries):
             self._program_ports.update()
 

@@ -1,0 +1,146 @@
+"""An application on several hosts: what each host starts, refuses and shows."""
+
+import json
+
+import pytest
+
+from appswitch.control.requests import GetApp, GetPartHosts
+from support import released
+from support.hosts import PATIENCE
+from support.program import wait_until
+from system.app.fixtures import folder_on
+from system.hosts.conftest import hosts
+
+__all__ = ["folder_on", "hosts"]
+
+pytestmark = pytest.mark.slow
+REMEMBERED, RUNNING = GetPartHosts(names=["shop"]), GetApp(file="", names=["shop"])
+SHOP = """
+    [db]
+    run = "SERVE 6379"
+    singleton = true
+    [jobs]
+    run = "sleep 1000"
+    ready = "start"
+    [web]
+    run = "SERVE 80"
+    instances = 1
+    [mail]
+    run = "SERVE 25"
+"""
+
+
+def cluster(hosts, count):
+    lab = hosts(count)
+    lab[0].up("--node-interface", "eth0", "--node-name", "a")
+    lab[1].up("--join", lab[0].token(), "--node-name", "b")
+    return lab
+
+
+def await_part(host, label, other):
+    def is_known():
+        return [label, other] in host.request(RUNNING)["parts"]
+
+    wait_until(is_known, lambda: f"{label} on {other}")
+
+
+def everywhere(folder):
+    rows = json.loads(folder.app("ps", "--all-hosts", "-o", "json").stdout)
+    return {(row["part"], row["host"]): row["state"] for row in rows}
+
+
+def test_each_host_keeps_to_its_parts_and_shows_all(hosts, folder_on):
+    lab = cluster(hosts, 2)
+    a, b = (folder_on(host, "shop", SHOP) for host in lab)
+    a.app("up", "-d", "--only", "web")
+    assert "warning" not in b.app("up", "-d", "--only", "db", "jobs", "web").stderr
+    lab.await_same_tables()
+    await_part(lab[0], "shop/jobs", "b")
+    assert everywhere(a) == {
+        ("db", "b"): "ready",
+        ("jobs", "b"): "running",
+        ("web", "a"): "ready",
+        ("web", "b"): "ready",
+        ("mail", None): "missing",
+    }
+    assert list(a.ps()) == ["web"]
+    assert ["db", "b", "ready"] in [line.split()[:3] for line in a.app("ps").stdout.splitlines()]
+    assert ("jobs", "b") in {(row["part"], row["host"]) for row in lab[0].cli("ps", "--all-hosts", "-o", "json")}
+    for command in ("logs", "down"):
+        assert "jobs runs on b" in a.app(command, "jobs").stderr
+
+    refusal = a.app("up", "-d", "--only", "db", status=1).stderr
+    assert all(words in refusal for words in ("already runs on b", "--force", "no lock"))
+    assert "jobs already runs on b, so its clients" in a.app("up", "-d", "--only", "jobs").stderr
+    a.app("down", "web")
+    a.app("down")
+    assert "only this host's parts start: jobs " in a.app("up", "-d").stderr
+
+    b.app("down", "db")
+    a.app("up", "-d", "--only", "db")
+    await_part(lab[1], "shop/db", "a")
+    b.app("up", "-d", "--only", "db", "--force")
+    assert "db is a singleton, but runs on a and b" in b.app("ps").stderr
+    assert "more than once: shop/db (on a, b)" in str(lab[1].ask("status")["problems"])
+
+
+def test_an_absent_host_keeps_its_singleton(hosts, folder_on):
+    lab = cluster(hosts, 3)
+    a, b, c = (folder_on(host, "shop", SHOP) for host in lab)
+    a.app("up", "-d", "--only", "web")
+    unit = b.start("up", "--only", "db")
+    wait_until(lambda: lab[0].request(REMEMBERED)["singletons"], lambda: "the assignment")
+    assert unit.terminate() == 0  # as in a shutdown, the part ends before its switch
+    lab[1].cli("down")
+    a.app("down")
+    lab[0].cli("down")
+    lab[0].up()
+    assert "only this host's parts start: web " in a.app("up", "-d").stderr
+
+    lab[2].up("--join", lab[0].token(), "--node-name", "c")  # it has never met b
+    wait_until(lambda: lab[2].request(REMEMBERED)["singletons"], lambda: "the assignment", PATIENCE)
+    assert "b had it when" in c.app("up", "-d", "--only", "db", status=1).stderr
+    c.app("up", "-d", "--only", "db", "--force")
+    lab[1].up()
+    wait_until(lambda: lab[1].request(REMEMBERED)["singletons"], lambda: "the new host", PATIENCE)
+    assert "db is a singleton" in b.app("exec", "db", status=125).stderr
+
+
+def test_a_lone_host_starts_everything_and_the_set_can_be_forgotten(hosts, folder_on):
+    lab = cluster(hosts, 2)
+    a, b = (folder_on(host, "shop", SHOP) for host in lab)
+    a.app("up", "-d", "--only", "web")
+    a.app("up", "-d")
+    assert len(a.ps()) == 4
+    a.app("down", "db")
+    b.app("up", "-d", "--only", "db")
+    await_part(lab[0], "shop/db", "b")
+    a.app("down")
+    b.app("down")
+    wait_until(lambda: not lab[0].request(RUNNING)["hosts"], lambda: "the name's end")
+    a.app("run", "true")
+    a.app("restart")
+    assert a.events("started").count("db") == 1
+    a.app("up", "-d", "--forget-parts")
+    assert a.ps()["db"]["state"] == "ready"
+    assert "only this host's" not in a.app("up", "-d").stderr
+
+
+def test_beside_and_after_a_released_version(hosts, folder_on, appswitch_command, public):
+    lab = hosts(2)
+    released.use(lab[1], released.Versions(appswitch_command, public, "0.5.0").released)
+    lab[0].up("--node-interface", "eth0", "--node-name", "a")
+    lab[1].up("--join", lab[0].token(), "--node-name", "b")
+    a, b = (folder_on(host, "shop", SHOP.replace("singleton = true", "")) for host in lab)
+    a.app("up", "-d", "--only", "web")
+    b.app("up", "-d", "--only", "db", "jobs")
+    lab.await_same_tables()
+    assert everywhere(a).items() >= {("db", "b"): "ready", ("jobs", "b"): "running"}.items()
+    assert lab[0].request(REMEMBERED)["seen"]
+    assert "db already runs on b" in a.app("up", "-d", "--only", "db").stderr
+
+    released.use(lab[1], appswitch_command)
+    assert ("web", "a") in everywhere(b)
+    lab[1].up("--upgrade")
+    b.app("down")
+    assert "only this host's parts start: db, jobs " in b.app("up", "-d").stderr

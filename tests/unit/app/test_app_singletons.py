@@ -1,0 +1,60 @@
+"""The key `singleton`, and what hosts tell each other about parts."""
+
+import random
+
+import pytest
+
+from appswitch.features.apps import remote_parts
+from appswitch.features.apps.file import app_toml
+from appswitch.features.apps.file.document import FileError
+from appswitch.features.apps.plan import Plan
+from appswitch.features.apps.readiness import Observation
+from appswitch.model.apps import singletons
+from appswitch.model.apps.singletons import Assignment
+from appswitch.table import codec
+from appswitch.table.cluster.records import MAX_VALUE_SIZE
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ('run = "x"\nsingleton = true\ninstances = 2', "only one instance"),
+        ('run = "x"\nsingleton = "yes"', "true or false"),
+        ('once = "x"\nsingleton = true', "does not apply to a step"),
+    ],
+)
+def test_the_key_is_checked(text, reason):
+    with pytest.raises(FileError, match=reason):
+        app_toml.parse("app.toml", f"[db]\n{text}")
+
+
+def test_hosts_agree_in_any_order():
+    draw = random.Random(1)
+    for _ in range(100):
+        views = [
+            {f"shop/{draw.choice('xy')}": Assignment(draw.randint(1, 3), draw.choice(["", "a", "b"]), 0)}
+            for _ in range(5)
+        ]
+        merged = {}
+        for view in draw.sample(views, len(views)):
+            merged = singletons.merge([merged, view])
+        assert merged == singletons.merge(views)
+
+
+def test_past_the_limit_released_parts_go_first_and_the_record_fits():
+    held = {f"{n:0197}/db": Assignment(1 << 62, "h" * 128, 1 << 31) for n in range(1, singletons.MAX_ASSIGNMENTS + 1)}
+    assert singletons.merge([{"0/db": Assignment(1, "", 0)}, held]) == held
+    packed = codec.pack(singletons.encode("cluster", held))
+    assert len(packed) <= MAX_VALUE_SIZE
+    assert singletons.decode("cluster", codec.unpack(packed)) == held
+    assert singletons.decode("another", codec.unpack(packed)) == {}
+
+
+@pytest.mark.parametrize(
+    "value", [None, 1, [], {"label": 1}, ["shop", 1, "a", 0], ["shop/db", 1 << 63, "a", 0], ["shop/db", 1, "\x1b", 0]]
+)
+def test_malformed_values_of_other_hosts_are_ignored(value):
+    assert singletons.decode("cluster", value) == singletons.decode("cluster", ["cluster", [value]]) == {}
+    assert singletons.running_parts([("b", "shop/db", value)]) == []
+    answers = {"a": value, "b": [value], "c": {"programs": value}}
+    assert remote_parts.combine(Plan("shop", "", {}, {}, []), Observation(), answers) == ()
