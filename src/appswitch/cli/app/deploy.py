@@ -90,6 +90,12 @@ def warn_of_ignored_stop_timeouts(plan: Plan, keys: Collection[str]) -> None:
         warn(f"an older version of AppSwitch started {plan.name}, so stop-timeout has no effect: {_NEW_RUNNER_ADVICE}")
 
 
+def keys_to_await(session: Session) -> list[str]:
+    """Return the parts that `app run` waits for. A halted deploy may have left one that serves, but never settles."""
+    serving = {row.key for row in session.rows if row.state == status.READY} if session.deploy.halt_reason else set()
+    return [row.key for row in session.rows if row.state != status.STOPPED and row.key not in serving]
+
+
 def wait(session: Session, keys: Collection[str], options: DeployOptions, is_interrupted: Callable[[], bool]) -> None:
     """Wait until the parts are ready or have failed. At a timeout or an interruption, halt the deploy."""
     remaining = options.timeout

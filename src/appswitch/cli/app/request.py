@@ -148,7 +148,7 @@ class StartRequest:
         session = self.session
         if self._for_command and self.has_joined:
             session.send("hold")  # keeps the copy up while the command runs
-            self.keys = [row.key for row in session.rows if row.state != status.STOPPED]
+            self.keys = deploy.keys_to_await(session)
         else:
             self._placement.save(self.keys)
             app_copy.create_folders(self.plan, self.keys)

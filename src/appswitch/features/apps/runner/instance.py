@@ -165,7 +165,7 @@ class PartProcess:
             self._on_lines(lines)
 
 
-class Update(NamedTuple):
+class InstanceUpdate(NamedTuple):
     """What an outdated instance is to be replaced with. Without a `part`, it is to be removed."""
 
     part: Part | None
@@ -196,7 +196,7 @@ class PartInstance:
     hints: tuple[str, ...] = ()
     observed: ObservedProgram | None = None  # what the switch last said about its process
     ready_at: float = 0.0  # when it last became ready, or 0
-    update: Update | None = None  # set while it is outdated
+    update: InstanceUpdate | None = None  # set while it is outdated
     is_on_trial: bool = False  # a rolling restart relies on it, and has not finished
 
     @property

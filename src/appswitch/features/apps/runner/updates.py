@@ -8,7 +8,7 @@ from typing import NamedTuple
 from appswitch.features.apps import status
 from appswitch.features.apps.file.document import ONCE
 from appswitch.features.apps.plan import Plan, needed
-from appswitch.features.apps.runner.instance import PartInstance, Update
+from appswitch.features.apps.runner.instance import InstanceUpdate, PartInstance
 
 
 class DeployRequest(NamedTuple):
@@ -25,19 +25,19 @@ class DeployRequest(NamedTuple):
         return key in self.start and (key not in self.numbers or number in self.numbers[key])
 
 
-def update_for(instance: PartInstance, request: DeployRequest) -> Update | None:
+def update_for(instance: PartInstance, request: DeployRequest) -> InstanceUpdate | None:
     """Return what an instance should become, or None if it is up to date."""
     key, earlier = instance.part.key, instance.update
     part = request.plan.parts.get(key)
     shell = (earlier or instance).shell if request.shell is None else request.shell
     if part is None or instance.number > part.instances:
-        return Update(None, shell, None)
+        return InstanceUpdate(None, shell, None)
     is_named = key in request.restart and request.covers(key, instance.number)
     is_broken = (instance.is_on_trial and not instance.is_healthy) or instance.status().has_failed
     is_retried = is_broken and not request.restart and part.kind != ONCE
     if is_named or is_retried or (earlier and earlier.is_forced):
-        return Update(part, shell, request.plan.sandbox, is_forced=True)
-    return None if instance.part.runs_like(part) else Update(part, shell, request.plan.sandbox)
+        return InstanceUpdate(part, shell, request.plan.sandbox, is_forced=True)
+    return None if instance.part.runs_like(part) else InstanceUpdate(part, shell, request.plan.sandbox)
 
 
 def replaces(request: DeployRequest, instance: PartInstance) -> bool:
