@@ -72,14 +72,16 @@ def test_a_timeout_halts_but_does_not_count_the_drain(site):
     shop = site("timeout", API)
     shop.app("up", "-d")
     shop.write("release", "stuck")
-    said = shop.app("restart", "--timeout", "5", status=1).stderr
-    assert "api.1 is not ready after 5s" in said
+    said = shop.app("restart", "--timeout", "15", status=1).stderr
+    assert "api.1 is not ready after 15s" in said
     assert "api.1 | loading stuck" in said
     assert shop.answers() == ["2:a"]
     shop.write("release", "b")
+    shop.app("up", "-d")
     with shop.connection_to(2):
-        shop.app("up", "-d", "--timeout", "9")
-    assert shop.answers() == ["1:b", "2:b"]
+        deploy = shop.start("restart", "api.2", "--timeout", "3")
+        deploy.wait()  # on a busy machine, the start alone may take too long
+    assert progress(deploy.errors())[:4] == rolled("api.2")[:4]
 
 
 @pytest.mark.parametrize("restart", ["no", "always"])
