@@ -8,7 +8,7 @@ SHELL := /bin/bash
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
-  bench-all bench-testing test-example bench-detection bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
+  bench-all bench-testing test-example bench-detection bench-fleet bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -62,7 +62,7 @@ In depth   make compat | suites | differential       Compare with native sockets
 Measure    make bench               Run host and, as root, workloads (gunicorn, PHP-FPM, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app testing
-             as root: workloads busy cluster secure gateway containers kubernetes kernel health approaches detection sandbox
+             as root: workloads busy cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox
            make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
 Release    make packages            Build a deb, an rpm, a wheel and an sdist into dist/
            make test-packages | test-distro          Try them on bare Debian; on an emulated one with AppArmor (root)
@@ -352,7 +352,7 @@ fuzz-traps: core
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
 BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  detection workloads busy sandbox
+  detection fleet workloads busy sandbox
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 	@$(if $(filter-out $(BENCHMARKS),$(or $(WHAT),none)),$(error WHAT must be one of: $(BENCHMARKS)),:)
 
@@ -426,6 +426,11 @@ bench-policy: core
 bench-detection: core
 	@tools/debian-packages.sh iproute2 iptables nftables >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.detection $(BENCH_ARGS)
+
+# Measure what ordinary events cost 40 hosts, beside release 0.5.0 (as root); writes docs/results/fleet.md.
+bench-fleet: core
+	@tools/debian-packages.sh iproute2 nftables wireguard-go >/dev/null
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.fleet $(BENCH_ARGS)
 
 # Measure a sandbox beside a native program and sandbox-runtime (as root); writes docs/results/sandbox-benchmarks.md.
 bench-sandbox: core

@@ -29,6 +29,7 @@ TARGETS = (
     "bench-containers",
     "bench-kubernetes",
     "bench-detection",
+    "bench-fleet",
     "sim",
     "sim-signing",
     "compat",

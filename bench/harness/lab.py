@@ -48,10 +48,12 @@ class Settings:
     """The number of new listeners whose propagation to all hosts of a cluster is timed."""
     deaths: int = 3
     """The maximum number of runs of each case of failure detection."""
+    hosts: int = 40
+    """The number of real switches in the fleet benchmark."""
 
 
 FULL = Settings()
-QUICK = Settings(rounds=3, transfer_s=0.15, transactions=500, starts=10, idle_s=4.0, listeners=10, deaths=1)
+QUICK = Settings(rounds=3, transfer_s=0.15, transactions=500, starts=10, idle_s=4.0, listeners=10, deaths=1, hosts=8)
 
 
 @dataclass

@@ -20,7 +20,7 @@ from .paths import PAGES_DIR, RESULTS_DIR, ROOT
 from .procs import Procs, Unavailable
 from .record import Run
 
-MAX_ROUNDS, MAX_SECONDS = 1000, 20
+MAX_ROUNDS, MAX_SECONDS, MAX_HOSTS = 1000, 20, 100
 
 
 @dataclass(frozen=True)
@@ -37,6 +37,8 @@ class Page:
     """The page's file name, if this benchmark writes only one section of it."""
     networks: Sequence[str] = ()
     """The networks among which `--networks` chooses, if the benchmark allows that."""
+    has_hosts: bool = False
+    """Whether `--hosts` sets the size of its cluster."""
 
     @property
     def file(self) -> str:
@@ -46,7 +48,7 @@ class Page:
 def main(page: Page, argv: Sequence[str] | None = None) -> int:
     """Run the command line. Return 0 if everything was measured, 1 if not or unreliably, and 130 if interrupted."""
     args = _parser(page).parse_args(argv)
-    is_full_run = not (args.quick or args.only or args.networks or args.rounds or args.seconds)
+    is_full_run = not (args.quick or args.only or args.networks or args.rounds or args.seconds or args.hosts)
     results_file = RESULTS_DIR / f"{page.name}{'' if is_full_run else '-part'}.json"
     if not args.again:
         try:
@@ -90,7 +92,7 @@ def main(page: Page, argv: Sequence[str] | None = None) -> int:
 def _parser(page: Page) -> argparse.ArgumentParser:
     description = f"Measures, and writes {page.file}. A partial or shortened run prints the page instead."
     parser = argparse.ArgumentParser(description=description)
-    parser.set_defaults(networks=[])
+    parser.set_defaults(networks=[], hosts=None)
     parser.add_argument("--quick", action="store_true", help="a short, rough run")
     for option, metavar, names in (("--only", "CASE,…", page.cases), ("--networks", "NAME,…", page.networks)):
         if names:
@@ -101,6 +103,9 @@ def _parser(page: Page) -> argparse.ArgumentParser:
         ("--seconds", MAX_SECONDS, "the length of a run of requests; transfers grow in proportion"),
     ):
         parser.add_argument(option, type=partial(_parse_count, limit), metavar="N", help=f"{text} (1 to {limit})")
+    if page.has_hosts:
+        text = f"the number of hosts (1 to {MAX_HOSTS})"
+        parser.add_argument("--hosts", type=partial(_parse_count, MAX_HOSTS), metavar="N", help=text)
     parser.add_argument("--again", action="store_true", help="measure nothing: the page of the last whole run")
     output = parser.add_mutually_exclusive_group()
     output.add_argument("--write", type=Path, metavar="DIR", help="where the page goes (of a whole run: docs)")
@@ -128,7 +133,7 @@ def _settings(args: argparse.Namespace) -> Settings:
     if args.seconds:
         transfer_s = settings.transfer_s * args.seconds / settings.requests_s
         settings = replace(settings, requests_s=args.seconds, transfer_s=transfer_s)
-    return replace(settings, rounds=args.rounds or settings.rounds)
+    return replace(settings, rounds=args.rounds or settings.rounds, hosts=args.hosts or settings.hosts)
 
 
 def _measure_to_json(page: Page, cases: Sequence[str], networks: Sequence[str], settings: Settings) -> str:

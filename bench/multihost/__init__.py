@@ -7,5 +7,6 @@ The benchmarks are:
     kernel     new connections under the kernel generator
     gateway    a gateway compared with HAProxy
     detection  how soon the hosts notice that one of them has failed
+    fleet      what ordinary events cost a cluster of 40 hosts
     health     how soon a failing instance is skipped, and the request rate with a slow or hanging one
 """

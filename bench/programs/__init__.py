@@ -6,6 +6,7 @@ The programs are:
     peer.py     the same in Python, which needs no compiler
     udp.c       clients and servers of datagrams
     lookup.c    a client of name lookups
+    fleet.py    clients of closed ports and of a name's instances, and their server
     link.c      an emulated link with latency
     floor.c     runs a command under the bare traps
     flows.c     times the compiled core's recording of a flow

@@ -341,6 +341,12 @@ class Hosts:
 
             yield packets
 
+    def sent(self) -> tuple[int, int]:
+        """Return the bytes and the packets that all hosts together have sent to the first bridge."""
+        lines = self._bridges[0].call(Path("/proc/thread-self/net/dev").read_text).splitlines()
+        ports = [line.partition(":")[2].split() for line in lines if line.lstrip().startswith("port")]
+        return sum(int(fields[0]) for fields in ports), sum(int(fields[1]) for fields in ports)
+
     def heal(self) -> None:
         """Everybody hears everybody again."""
         for host in self._hosts:
