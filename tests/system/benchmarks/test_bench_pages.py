@@ -18,7 +18,7 @@ from bench.harness import cpu, machine, page
 from bench.harness.lab import FULL, Lab
 from bench.harness.procs import Unavailable
 from bench.harness.record import Run
-from bench.multihost import cluster, detection
+from bench.multihost import cluster, detection, fleet
 from bench.report import scale, scale_plot
 
 NATIVE, BRIDGE, OWN = "native loopback", "veth + bridge", "AppSwitch"
@@ -189,6 +189,18 @@ def test_a_cluster_s_page() -> None:
     assert row(text, "connect(), µs; one core") == ["50.0", "300", "6.00", "400 (8.00)"]
     assert row(text, "new listener") == ["50.0", "99.0", "100", "100"]
     assert "2.0 (1.0 to 3.0) ms" in text
+
+
+def test_the_fleet_page_has_a_column_for_each_version() -> None:
+    run = run_of(
+        ("fleet", "unnamed", "0.5.0", [480]),
+        ("fleet", "unnamed", "current", [9]),
+        ("fleet", "few instances", "current", [1, 2, 3]),
+        ("fleet", "many instances", "current", [5]),
+    )
+    text = fleet.PAGE.write(run)["fleet.md"]
+    assert row(text, "each of 100 unnamed") == ["480", "9"]
+    assert row(text, "40 ÷ 10") == ["not measured", "2.5"]
 
 
 def test_the_detection_page_has_a_row_for_each_case() -> None:
