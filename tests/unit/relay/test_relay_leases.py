@@ -7,7 +7,7 @@ import pytest
 from appswitch.linux.events.timers import Timers
 from appswitch.model.address import ANY, LOOPBACK6, pack
 from appswitch.model.cluster import refusal_lease
-from appswitch.model.cluster.refusal_lease import DURATION, LeaseMessage, ServicePort, Step
+from appswitch.model.cluster.refusal_lease import DURATION, LeaseMessage, LeaseStep, ServicePort
 from appswitch.model.service import TCP, UDP, PeerEndpoint
 from appswitch.relay.other_hosts import granted_leases, held_leases
 from appswitch.relay.other_hosts.granted_leases import GrantedLeases
@@ -45,10 +45,10 @@ class Network:
     def deliver(self, index=0):
         message = self.in_flight.pop(index)
         handler, sender = {
-            Step.REQUEST: (self.granted.on_request, CLIENT),
-            Step.GRANT: (self.held.on_grant, SERVER),
-            Step.WITHDRAW: (self.held.on_withdrawal, SERVER),
-            Step.RELEASE: (self.granted.on_release, CLIENT),
+            LeaseStep.REQUEST: (self.granted.on_request, CLIENT),
+            LeaseStep.GRANT: (self.held.on_grant, SERVER),
+            LeaseStep.WITHDRAW: (self.held.on_withdrawal, SERVER),
+            LeaseStep.RELEASE: (self.granted.on_release, CLIENT),
         }[message.step]
         handler(sender, message)
 
@@ -141,7 +141,7 @@ def test_a_lease_covers_one_port_protocol_address_and_relay(network):
 def test_a_withdrawal_is_repeated_until_its_holder_confirms_it(network):
     assert network.gets_lease()
     network.open_port()
-    release = network.in_flight.pop()._replace(step=Step.RELEASE)
+    release = network.in_flight.pop()._replace(step=LeaseStep.RELEASE)
     network.granted.on_release(STRANGER, release)
     network.granted.on_release(CLIENT, release._replace(number=release.number - 1))
     network.clock.advance(RETRY_INTERVAL)
@@ -152,7 +152,7 @@ def test_a_withdrawal_is_repeated_until_its_holder_confirms_it(network):
 
 def test_a_host_grants_only_for_itself(network):
     network.request()
-    network.held.on_grant(STRANGER, network.in_flight.pop()._replace(step=Step.GRANT))
+    network.held.on_grant(STRANGER, network.in_flight.pop()._replace(step=LeaseStep.GRANT))
     relays = {"server": SERVER, "stranger": STRANGER}
     assert network.held.to_ask(PORT, ANY, relays) == relays
 
@@ -179,7 +179,7 @@ def test_a_port_that_was_forgotten_at_the_limit_is_asked_about_again(network, mo
 
 
 def test_malformed_messages_are_rejected():
-    message = LeaseMessage(Step.GRANT, 1, PORT, ANY)
+    message = LeaseMessage(LeaseStep.GRANT, 1, PORT, ANY)
     valid = refusal_lease.encode(message)
     unknown = message._replace(step=0), message._replace(step=5), message._replace(port=PORT._replace(proto=1))
     for payload in (refusal_lease.MARKER, valid[:-1], valid + b"\0", *map(refusal_lease.encode, unknown)):

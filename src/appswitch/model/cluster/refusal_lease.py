@@ -29,7 +29,7 @@ class ServicePort(NamedTuple):
     proto: int
 
 
-class Step(IntEnum):
+class LeaseStep(IntEnum):
     """The holder sends REQUEST, and confirms a withdrawal with RELEASE. A request that is declined gets no answer."""
 
     REQUEST = 1
@@ -45,7 +45,7 @@ class LeaseMessage(NamedTuple):
     UDP it is zero, and the lease covers all addresses.
     """
 
-    step: Step
+    step: LeaseStep
     number: int
     port: ServicePort
     address: bytes
@@ -60,6 +60,6 @@ def decode(payload: bytes) -> LeaseMessage | None:
     if len(payload) != len(MARKER) + _FIELDS.size:
         return None
     step, number, vip, port, proto, address = _FIELDS.unpack_from(payload, len(MARKER))
-    if not Step.REQUEST <= step <= Step.RELEASE or proto not in (TCP, UDP):
+    if not LeaseStep.REQUEST <= step <= LeaseStep.RELEASE or proto not in (TCP, UDP):
         return None
-    return LeaseMessage(Step(step), number, ServicePort(vip, port, proto), address)
+    return LeaseMessage(LeaseStep(step), number, ServicePort(vip, port, proto), address)

@@ -12,7 +12,7 @@ from functools import partial
 from typing import NamedTuple
 
 from appswitch.linux.events.timers import Timers
-from appswitch.model.cluster.refusal_lease import DURATION, LeaseMessage, ServicePort, Step
+from appswitch.model.cluster.refusal_lease import DURATION, LeaseMessage, LeaseStep, ServicePort
 from appswitch.model.service import PeerEndpoint
 from appswitch.relay.other_hosts.host_queries import RETRY_INTERVAL
 from appswitch.table.cluster.lease_expiries import LeaseExpiries, slot_of
@@ -73,7 +73,7 @@ class GrantedLeases:
         timer = self._timers.call_at(now + DURATION, partial(self._end, port, key))
         self._ports.setdefault(port, _PortState()).leases[key] = _Lease(sender, request, timer)
         self._count += 1
-        self._send(sender, request._replace(step=Step.GRANT))
+        self._send(sender, request._replace(step=LeaseStep.GRANT))
 
     def withdraw(self, port: ServicePort, on_done: Callable[[], object]) -> None:
         """Withdraw the leases for a port that has opened, and call `on_done` when no host relies on one any more."""
@@ -97,7 +97,7 @@ class GrantedLeases:
     def _send_withdrawals(self, state: _PortState) -> None:
         state.retry_timer = self._timers.call_later(RETRY_INTERVAL, partial(self._send_withdrawals, state))
         for lease in state.leases.values():
-            self._send(lease.holder, lease.request._replace(step=Step.WITHDRAW))
+            self._send(lease.holder, lease.request._replace(step=LeaseStep.WITHDRAW))
 
     def _end(self, port: ServicePort, key: _Key) -> None:
         state = self._ports[port]

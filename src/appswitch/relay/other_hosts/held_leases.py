@@ -13,7 +13,7 @@ from itertools import count
 from math import inf
 
 from appswitch.limits.bounded_dict import BoundedDict
-from appswitch.model.cluster.refusal_lease import DURATION, LeaseMessage, ServicePort, Step
+from appswitch.model.cluster.refusal_lease import DURATION, LeaseMessage, LeaseStep, ServicePort
 from appswitch.model.service import PeerEndpoint
 
 #: Seconds between the requests for one port. A lease that is in use is renewed before it expires.
@@ -56,7 +56,7 @@ class HeldLeases:
             state.awaited = {relay.incarnation for relay in relays.values()}
             state.expiries = {epoch: expiry for epoch, expiry in state.expiries.items() if expiry > now}
             for relay in relays.values():
-                self._send(relay, LeaseMessage(Step.REQUEST, state.number, port, address))
+                self._send(relay, LeaseMessage(LeaseStep.REQUEST, state.number, port, address))
         return {host: relay for host, relay in relays.items() if state.expiries.get(relay.incarnation, -inf) <= now}
 
     def on_grant(self, sender: PeerEndpoint, grant: LeaseMessage) -> None:
@@ -69,4 +69,4 @@ class HeldLeases:
         if (state := self._ports.get((withdrawal.port, withdrawal.address))) is not None:
             state.awaited.discard(sender.incarnation)
             state.expiries.pop(sender.incarnation, None)
-        self._send(sender, withdrawal._replace(step=Step.RELEASE))
+        self._send(sender, withdrawal._replace(step=LeaseStep.RELEASE))

@@ -11,7 +11,7 @@ from appswitch.header.datagram import ASK, Datagram
 from appswitch.linux.events.timers import Timers
 from appswitch.model.address import ANY
 from appswitch.model.cluster import refusal_lease
-from appswitch.model.cluster.refusal_lease import LeaseMessage, ServicePort, Step
+from appswitch.model.cluster.refusal_lease import LeaseMessage, LeaseStep, ServicePort
 from appswitch.model.service import TCP, UDP, PeerEndpoint
 from appswitch.relay.other_hosts.granted_leases import GrantedLeases
 from appswitch.relay.other_hosts.held_leases import HeldLeases
@@ -36,10 +36,10 @@ class RefusalLeases:
         self.held = HeldLeases(self._timers.now, self._send)
         self.granted = GrantedLeases(self._timers, LeaseExpiries(self._table.directory), self._is_closed, self._send)
         self._handlers = {
-            Step.REQUEST: self.granted.on_request,
-            Step.GRANT: self.held.on_grant,
-            Step.WITHDRAW: self.held.on_withdrawal,
-            Step.RELEASE: self.granted.on_release,
+            LeaseStep.REQUEST: self.granted.on_request,
+            LeaseStep.GRANT: self.held.on_grant,
+            LeaseStep.WITHDRAW: self.held.on_withdrawal,
+            LeaseStep.RELEASE: self.granted.on_release,
         }
 
     def on_datagram(self, received: Datagram, address: tuple[str, int]) -> None:
