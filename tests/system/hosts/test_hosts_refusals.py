@@ -67,7 +67,8 @@ class Application:
     def queries_for_refusals(self, attempts=5):
         before = self.here.counters()["udp_asked"]
         assert self.client(f"[{self.attempt} for _ in range({attempts})]") == ["ECONNREFUSED"] * attempts
-        return self.here.counters()["udp_asked"] - before
+        self.last_counters = self.here.counters()
+        return self.last_counters["udp_asked"] - before
 
     def await_lease(self):
         wait_until(lambda: self.queries_for_refusals() == 0, lambda: "refusals without a query")
@@ -75,9 +76,11 @@ class Application:
     @contextmanager
     def opening_the_port(self):
         """Check that the first attempt after the block succeeds, although the new row has not been published."""
-        with stopped(self.there.role("router")):
+        router = self.there.role("router")
+        self.queries_for_refusals()  # this renews the lease, which must not expire before the attempt
+        before = self.last_counters
+        with stopped(router):
             yield
-            before = self.here.counters()
             self.client.begin(self.attempt)
             wait_until(
                 lambda: self.here.counters()["udp_asked"] > before["udp_asked"] or not self.client.still_busy(0),
