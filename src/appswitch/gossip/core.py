@@ -249,6 +249,9 @@ class Core:
         self._roster.leave(now)
         return self._finish(now)
 
+    def forget(self, name: str) -> None:
+        self._roster.forget(name)
+
     def expel(self, name: str, now: float) -> list[Effect]:
         """Mark another member as having left; see `Roster.expel`."""
         self._roster.expel(name, now)

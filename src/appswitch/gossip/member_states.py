@@ -189,6 +189,13 @@ class Roster:
         if (record := self.records.get(name)) is not None and record is not self.local:
             self.dead(Dead(record.incarnation, name, name), now)
 
+    def forget(self, name: str) -> None:
+        """Drop a member that is gone. Unlike `expel`, this tells no peer, which may still reach it."""
+        if (record := self.records.get(name)) is not None and not record.reachable and record is not self.local:
+            self.order.remove(record)
+            del self.records[name]
+            self.revision += 1
+
     def merge(self, members: Iterable[MemberEntry], now: float, *, urgent: bool = False) -> None:
         """Merge a peer's member list. Its dead members only become suspects here, because they may have recovered."""
         for entry in members:
@@ -322,9 +329,7 @@ class Roster:
         gone = [record for record in self.order if not record.reachable]
         if not gone:
             return False
-        oldest = min(gone, key=lambda record: record.since)
-        self.order.remove(oldest)
-        del self.records[oldest.name]
+        self.forget(min(gone, key=lambda record: record.since).name)
         return True
 
     def _may_reclaim(self, record: MemberRecord, now: float) -> bool:

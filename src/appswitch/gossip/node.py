@@ -227,6 +227,10 @@ class Node:
         if self.local.address == address:  # otherwise the address has changed again meanwhile
             self.set_address(address)
 
+    def forget(self, name: str) -> None:
+        """Drop a member from this one's list, unless it is alive."""
+        self._core.forget(name)
+
     def expel(self, name: str) -> None:
         self._apply(self._core.expel(name, self._loop.time()))
 

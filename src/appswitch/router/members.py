@@ -8,6 +8,7 @@ restart and not seen since. A host is on *standby* if its switch has left the cl
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -24,6 +25,8 @@ from appswitch.router.extension import ClusterNetwork
 from appswitch.router.membership import MAX_PEERS, Address, Membership, Peer
 from appswitch.table.cluster.records import FORGOTTEN, STANDBY
 from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.router")
 
 #: The maximum number of addresses that the supervisor saves for rejoining.
 _MAX_SAVED_ADDRESSES = 8
@@ -105,8 +108,8 @@ class Members:
 
     def write(self, serf_members: Sequence[Member]) -> None:
         """Update the table. Save the live members' addresses, and all members but those that have left for good."""
+        self._apply_removals()
         gossiped = self._gossiped()
-        self._apply_removals(gossiped.all)
         self.listing.write(self.all(), self.gone(), self._mirror, serf_members)
         addresses = (address for member in gossiped.others for address in self.addresses([member]))
         live = list(islice(addresses, _MAX_SAVED_ADDRESSES))
@@ -154,16 +157,19 @@ class Members:
             self._records.put(FORGOTTEN, "", [*(other for other in earlier if other != name), name][-MAX_MISSING:])
         except OSError as error:
             raise SwitchError(f"cannot record the removal ({error.strerror}): see `appswitch status`") from None
-        self.node.expel(name)
+        log.info("host %s was removed, so the members stop looking for it", name)
 
-    def _apply_removals(self, gossiped: Sequence[Member]) -> None:
+    def _apply_removals(self) -> None:
         """Forget the hosts that any member has removed, and withdraw this host's removal of those that are back."""
         if self._network.gossip_address() is not None:  # in a secure cluster, only an admin's signature counts
             return
         for author, _, value in self._records.of_kind(FORGOTTEN):
             names = _names(value)
+            for name in names:
+                self.node.forget(name)
+            live = self.others()  # first, because this takes the members that gossip has dropped for missing
             self._unseen.forget(names)
-            if not author and (back := {member.name for member in gossiped if member.reachable}.intersection(names)):
+            if not author and (back := {member.name for member in live}.intersection(names)):
                 with suppress(OSError):  # the next call retries
                     self._records.put(FORGOTTEN, "", [name for name in names if name not in back] or None)
 

@@ -94,3 +94,16 @@ def test_a_host_finds_a_released_member_although_all_its_seeds_stay_off(hosts, a
     lab.await_members([two, three])
     two.cli("members", "remove", "h1")
     assert [row["name"] for row in two.members()] == ["h2", "h3"]
+
+
+def test_a_removal_during_a_partition_makes_the_other_side_drop_no_neighbour(hosts):
+    one, two, three = lab = hosts(3)
+    start(lab)
+    lab.split([one], [two, three])
+    wait_until(lambda: len(one.members("failed")) == 2, one.describe, PATIENCE)
+    one.cli("members", "remove", "h2", "h3")
+    assert [row["name"] for row in one.members()] == ["h1"]  # gossip would spread any verdict that it still has
+    wait_until(lambda: two.members("failed"), two.describe, PATIENCE)
+    lab.heal()
+    lab.await_members()
+    assert ") left" not in two.describe() + three.describe()

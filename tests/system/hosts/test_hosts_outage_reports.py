@@ -38,7 +38,8 @@ def test_the_log_and_the_commands_after_many_hosts_have_joined_and_failed(hosts)
     assert len(lines_with(warnings, "are omitted: it has failed")) == 1
 
     assert "no host is named typo" in using.refusal(host, "members", "remove", failed[0], "typo", *failed[1:])
-    assert {row["name"] for row in host.members("left")} == set(failed)
+    assert {row["name"] for row in host.members()}.isdisjoint(failed)
+    assert not host.ask("status")["cluster"]["missing"]
 
 
 def test_several_hosts_are_expelled_together(hosts):
