@@ -284,6 +284,7 @@ soak: dev
 	  tests/system/secure/long_secure_model.py tests/system/secure/long_secure_health.py \
 	  tests/system/hosts/long_hosts_upgrade.py tests/system/hosts/test_hosts_placement.py --applications 30 \
 	  tests/system/app/test_app_model.py --events 300 tests/system/app/long_app_reconcile.py \
+	  tests/system/hosts/long_hosts_ageing.py \
 	  tests/system/switch/test_switch_restarts.py::test_memory_stays_flat_over_restarts --restarts 1000 $(SOAK_ARGS)
 	@$(if $(SOAK_ARGS),,$(MAKE) --no-print-directory test-no-core NO_CORE_TESTS='other_mode or same_without_core')
 

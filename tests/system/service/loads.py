@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -43,6 +44,12 @@ def status(switch: Switch) -> dict[str, Any]:
 
 def roles(switch: Switch) -> dict[str, int]:
     return {process["role"]: process["pid"] for process in status(switch)["processes"]}
+
+
+def footprint(pid: int) -> tuple[int, int]:
+    """Return a process's resident anonymous memory in KiB, and the number of its descriptors."""
+    memory = re.findall(r"RssAnon:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
+    return int(memory[0]), len(os.listdir(f"/proc/{pid}/fd"))
 
 
 def cluster_of_one() -> list[str]:

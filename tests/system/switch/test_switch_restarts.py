@@ -4,7 +4,6 @@
 """
 
 import os
-import re
 import shutil
 import signal
 from collections.abc import Callable
@@ -18,7 +17,7 @@ from support.program import wait_until
 from support.released import Versions, use
 from support.switch import Switch
 from support.upgrading import install, up
-from system.service.loads import roles, status
+from system.service.loads import footprint, roles, status
 
 pytestmark = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
 
@@ -68,12 +67,6 @@ def serve(switch: Switch, python: str) -> None:
 
 def assert_served(switch: Switch) -> None:
     switch.check(["curl", "-fsS", "http://web/"], status=0)
-
-
-def footprint(pid: int) -> tuple[int, int]:
-    """Return a process's resident anonymous memory in KiB, and the number of its descriptors."""
-    memory = re.findall(r"RssAnon:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
-    return int(memory[0]), len(os.listdir(f"/proc/{pid}/fd"))
 
 
 @pytest.mark.timeout(0)
