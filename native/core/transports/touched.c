@@ -48,8 +48,10 @@ void touched_add(Object program, Object cookie, int name)
     if (!options)
         no_exception(PyObject_SetItem(touched, cookie, options = keep(PySet_New(NULL))));
     no_exception(PySet_Add(options, TUPLE(integer(IPPROTO_TCP), integer(name))));
-    if (length(touched) > as_int(SUPPORT(MAX_TRACKED_SOCKETS)))
+    if (length(touched) > as_int(SUPPORT(MAX_TRACKED_SOCKETS))) {
         C_METHOD(touched, popitem, Py_False);
+        count(OPTIONS_EVICTED);
+    }
 }
 
 static bool are_all_of_tcp(Object keys)

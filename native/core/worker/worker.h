@@ -28,6 +28,7 @@ enum counter {
     ACCEPTED,
     ARRIVED,
     ARRIVED_BY_CORE,
+    OPTIONS_EVICTED,
     COUNTER_COUNT
 };
 

@@ -29,7 +29,7 @@ _TRAFFIC_COUNTERS = {
     *("unix", "tcp", "remote", "egress", "arrived", "exposed", "gateway_in", "gateway_out", "conversations"),
 }
 #: These counters are listed first, however small they are, because they count state that was lost at a limit.
-_LOSS_COUNTERS = {"udp_evicted", "udp_evicted_unconfirmed"}
+_LOSS_COUNTERS = {name for name in counters.DESCRIPTIONS if "_evicted" in name}
 #: These counters appear only with --all.
 _DETAIL_COUNTERS = {
     *("traps", "accepted", "core_calls", "core_arrivals", "dns_answered", "dns_forwarded", "dns_cached"),

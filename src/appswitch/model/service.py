@@ -22,6 +22,11 @@ def instance_number(program: int, serial: int = 0) -> int:
     return program << _SERIAL_BITS | serial & (1 << _SERIAL_BITS) - 1
 
 
+def listener_path(instance: int) -> str:
+    """Return the path of an instance's Unix listener, relative to the run directory."""
+    return f"l/{instance:x}"
+
+
 def program_of(instance: int) -> int:
     """Return the number of the program that created the instance. A TCP listener may have passed to another since."""
     return instance >> _SERIAL_BITS

@@ -19,7 +19,6 @@ from typing import NamedTuple, TypeVar
 
 from appswitch.channel import messages
 from appswitch.launch.namespace_setup import DEVICE
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.firewall.udp_diversion import UdpDiversion
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.network import device, ethernet
@@ -40,12 +39,12 @@ from appswitch.model.identity import vip_behind
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import UDP, Service, instance_number
+from appswitch.relay.dont_fragment import DontFragmentOptions
 from appswitch.relay.packets import batches, fragments, packets
 from appswitch.relay.packets.packets import FourTuple, Packet, Reason, packed, table_form
 
 _T = TypeVar("_T")
 _UDP_HEADER_SIZE = 8
-_MAX_DONT_FRAGMENT = 4096
 
 
 class Socket(NamedTuple):
@@ -94,8 +93,7 @@ class RelayProgram:
         self.max_segment = batches.MAX_JOINED_SIZE if device.has_vnet_header(self.kind) else 0
         #: The kernel's ids of the UDP sockets that it bound to an explicit port.
         self.explicit_cookies: set[int] = set()
-        #: The options that forbid fragments on its latest UDP sockets, as the socket's id and the option's number.
-        self.dont_fragment = BoundedDict[tuple[int, int], bool](_MAX_DONT_FRAGMENT)
+        self.dont_fragment = DontFragmentOptions()
         #: Whether its health check is failing.
         self.failing = False
         #: The last iteration of the event loop in which it sent packets.

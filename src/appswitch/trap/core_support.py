@@ -56,7 +56,7 @@ from appswitch.trap import memory as worker_memory
 from appswitch.trap import options, sockets
 from appswitch.trap import program as trapped_program
 from appswitch.trap.addresses import link_local
-from appswitch.trap.addresses.port_range import SourcePorts
+from appswitch.trap.addresses.source_ports import SourcePorts
 from appswitch.trap.answering import answers, new_descriptors, waiting_calls
 from appswitch.trap.answering.backlog_waiters import BacklogWaiters
 from appswitch.trap.answering.table_waiters import TableWaiters
@@ -113,7 +113,7 @@ COUNTERS = [
     counters.INDEX[name]
     for name in (
         "traps", "core_calls", "core_assisted", "python_events", "unix", "tcp", "remote", "egress", "accepted",
-        "arrived", "core_arrivals",
+        "arrived", "core_arrivals", "tcp_options_evicted",
     )
 ]  # fmt: skip
 ARRIVAL_MS = handoff.ARRIVAL_MS

@@ -24,7 +24,8 @@ log = logging.getLogger("appswitch.worker")
 #: Seconds after which a busy worker that has not completed a loop iteration counts as stuck (see `Watchdog`).
 WATCHDOG_TIMEOUT = 1.0
 _WATCHDOG_RESET_INTERVAL = WATCHDOG_TIMEOUT / 2
-_FIRST_HANDLE = 1 << 24  # smaller handles are the descriptors of seccomp listeners
+#: Smaller handles are the descriptors of seccomp listeners. Python's epoll returns a handle as a signed 32-bit number.
+_HANDLES = range(1 << 24, 1 << 31)
 
 
 class Events(Timers):
@@ -35,7 +36,8 @@ class Events(Timers):
         self._counters = counters
         self._epoll = select.epoll()
         self._callbacks: Final[dict[int, Callable[[int], object]]] = {}
-        self._handles = itertools.count(_FIRST_HANDLE)
+        endless = itertools.chain.from_iterable(itertools.repeat(_HANDLES))
+        self._handles = itertools.filterfalse(self._callbacks.__contains__, endless)
         # This descriptor occupies the reserved number of a watch while no real file is placed there.
         self._placeholder = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
         self._first_reserved_number = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2

@@ -277,6 +277,7 @@ class WorkerLoop:
                 self._handlers[program.number] = handlers
         self._worker.programs[program.number] = program
         self._recovery.attach(program, again=message.again)
+        program.on_touched_evicted = partial(self._worker.counters.add, "tcp_options_evicted")
         if program.options.allows_signal_tracer:
             program.failed_calls.watch(partial(self._on_failed_call, program), self._worker.pending.is_handling)
         if message.signal_tracer is not None:

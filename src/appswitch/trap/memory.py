@@ -5,9 +5,10 @@ An OOM kill would not help, because the next worker loads the same connections a
 
 from __future__ import annotations
 
+import gc
 import logging
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sized
 from contextlib import suppress
 
 from appswitch.channel import messages
@@ -30,6 +31,9 @@ _CHECK_INTERVAL = 0.05
 MANY_ENDS = 8192
 FIRST_SWEEP_DELAY = 10.0
 _MAX_SWEEP_DELAY = 600.0
+#: Garbage is collected after this many programs have exited, and one more for each _ENDS_PER_EXIT connections.
+_EXITS_PER_COLLECTION = 64
+_ENDS_PER_EXIT = 256
 
 
 def first_low(limits: Iterable[Headroom]) -> Headroom | None:
@@ -99,3 +103,24 @@ class MemoryReclaimer:
             self._supervisor.send(messages.Renew())
         self._delay = min(2 * self._delay, _MAX_SWEEP_DELAY)
         self.schedule()
+
+
+class ExitCollector:
+    """Frees what exited programs leave behind: their cached routes, and their records, which have reference cycles.
+
+    The worker's garbage collector runs too rarely for that, above all for a program that has outlived a collection.
+    """
+
+    def __init__(self, ends: Sized, programs: Sized, forget_routes: Callable[[], None]) -> None:
+        self._ends = ends
+        self._programs = programs
+        self._forget_routes = forget_routes
+        self._exits = 0
+
+    def on_exit(self) -> None:
+        """Count an exit. A collection takes longer the more is alive, so it then waits for more exits."""
+        self._exits += 1
+        if self._exits >= _EXITS_PER_COLLECTION + len(self._programs) + len(self._ends) // _ENDS_PER_EXIT:
+            self._exits = 0
+            self._forget_routes()
+            gc.collect()

@@ -78,11 +78,19 @@ def read_options(sock: View, options: Iterable[tuple[int, int]]) -> dict[tuple[i
     return values
 
 
-def remember(cookies: set[int], cookie: int) -> None:
-    """Add a socket to a set. A full set is emptied first, because closed sockets are never removed from it."""
-    if len(cookies) >= MAX_TRACKED_SOCKETS:
-        cookies.clear()
-    cookies.add(cookie)
+class RecentSockets(BoundedDict[int, None]):
+    """A set of the latest sockets' cookies. It needs a limit, because closed sockets are never removed from it."""
+
+    __slots__ = ()
+
+    def __init__(self) -> None:
+        super().__init__(MAX_TRACKED_SOCKETS)
+
+    def add(self, cookie: int) -> None:
+        self[cookie] = None
+
+    def discard(self, cookie: int) -> None:
+        self.pop(cookie, None)
 
 
 class Failure(Exception):
@@ -158,10 +166,11 @@ class TrappedProgram:
         self.touched: OrderedDict[int, set[tuple[int, int]]] = OrderedDict()
         #: Called with the cookie, level and name of each such option, to record it for the next worker.
         self.on_touch: Callable[[int, int, int], None] = lambda cookie, level, name: None
+        self.on_touched_evicted: Callable[[], None] = lambda: None
         #: The log that `on_touch` writes. The C extension appends to it directly.
         self.touched_log: RecordLog | None = None
         #: Sockets whose non-blocking connect() was refused. The next connect() reports that.
-        self.refused: set[int] = set()
+        self.refused = RecentSockets()
         #: The local ports of sockets that we give SO_REUSEADDR (`bound_ports`, `visible_listeners`). If `is_recovered`,
         #: an earlier worker served the program, and there may be more.
         self.connection_ports: set[int] = set()
@@ -182,11 +191,11 @@ class TrappedProgram:
         #: The TCP socket of each thread's latest bind().
         self.last_bound: dict[int, int] = {}
         #: Sockets that we bound for a call that was interrupted before its answer.
-        self.bound_unanswered: set[int] = set()
+        self.bound_unanswered = RecentSockets()
         #: Unix sockets that were set to reset before their server accepted them (`peer.unix_reset`).
-        self.requested_reset: set[int] = set()
+        self.requested_reset = RecentSockets()
         #: Other programs' listeners on which it has called accept().
-        self.foreign_listeners: set[int] = set()
+        self.foreign_listeners = RecentSockets()
         #: (Connection, peer address) accepted in a nested namespace for an interrupted call, by listener cookie.
         self.undelivered: dict[int, tuple[int, bytes]] = {}
         #: The program's epoll in `AcceptedSockets`, which also closes it, or -1 until it is needed.
@@ -411,6 +420,7 @@ class TrappedProgram:
         self.touched.setdefault(cookie, set()).add((level, name))
         if len(self.touched) > MAX_TRACKED_SOCKETS:
             self.touched.popitem(last=False)
+            self.on_touched_evicted()
         self.on_touch(cookie, level, name)
 
     def touched_options(self, cookie: int, sock: Borrowed) -> dict[tuple[int, int], bytes]:

@@ -43,7 +43,7 @@ from appswitch.table.telemetry.outcomes import Outcomes
 from appswitch.trap.addresses.bound_ports import BoundClients
 from appswitch.trap.addresses.machine_ports import MachinePorts
 from appswitch.trap.addresses.port_claims import PortClaims
-from appswitch.trap.addresses.port_range import SourcePorts
+from appswitch.trap.addresses.source_ports import SourcePorts
 from appswitch.trap.answering.backlog_waiters import BacklogWaiters
 from appswitch.trap.answering.table_waiters import TableWaiters
 from appswitch.trap.answering.waiting_calls import PendingBinds, PendingCalls
@@ -54,7 +54,7 @@ from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
 from appswitch.trap.inspection.live_ends import LiveEnds
 from appswitch.trap.inspection.namespaces import NestedNamespace, is_nested
 from appswitch.trap.listeners.listeners import Listeners
-from appswitch.trap.memory import MemoryReclaimer
+from appswitch.trap.memory import ExitCollector, MemoryReclaimer
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
 from appswitch.trap.other_hosts.handshakes import Handshake, Handshakes
@@ -188,7 +188,8 @@ class Worker:
             self.diag, self.accepted.all_cookies, lambda: [settings.ends, *self.settings.others_ends]
         )
         self.balancer: Final = ProgramBalancer(self.hosts, connections)
-        self.source_ports = SourcePorts(settings.index, settings.workers)
+        self.source_ports = SourcePorts(settings.index, settings.workers, self.ends)
+        self._exit_collector = ExitCollector(self.ends, self.programs, self.decisions.forget)
         self.last_reference: Final = epoll.LastReference()  # tells whether a close() was a socket's last one
         self.epoll_reader: Final = EpollReader(settings.epoll_reader) if settings.epoll_reader >= 0 else None
         self.option_oracle: Final = OptionOracle()  # tries socket options on a real TCP socket
@@ -200,7 +201,7 @@ class Worker:
 
     def set_worker_count(self, workers: int) -> None:
         self.settings = replace(self.settings, workers=workers)
-        self.source_ports = SourcePorts(self.settings.index, workers)
+        self.source_ports = SourcePorts(self.settings.index, workers, self.ends)
         self.is_only_worker = not self.settings.others_ends
 
     def retag(self, program: TrappedProgram, tags: Tags) -> None:
@@ -287,7 +288,11 @@ class Worker:
         self.accepted.forget_program(program.number)
         self.bound_clients.forget_program(program)
         self.port_claims.forget_program(program)
-        self.source_ports.forget(program.identity.vip)
+        identity = program.identity
+        if not any(other.identity.vip == identity.vip for other in self.programs.values()):
+            self.source_ports.forget(identity.source4)
+            self.source_ports.forget(identity.source6)
+        self._exit_collector.on_exit()
 
     def end_of(self, cookie: int, sock: Borrowed) -> End | None:
         """Return any worker's record of a socket, or None. Raises NestedNamespace if a program made its namespace."""

@@ -33,6 +33,7 @@ def test_grants_outlive_restarts_and_are_evicted_by_last_use(internet, client_on
         client(f"look_up_all([[str(n), 'flood', 'test'] for n in range({start}, {start + 400})])")
         assert client(f"echoes(connected({CDN!r}, 8))") == "ok"  # from the worker's cache, which counts as use
     assert client(f"[reach({CDN!r}), [echoes(each) for each in held]]") == [DENIED, OPEN]
+    assert host.counters()["grants_evicted"] >= 100
     restart(host, "worker-0")
     restart(host, "relay")
     host.cli("up", "--upgrade")

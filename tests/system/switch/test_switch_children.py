@@ -76,3 +76,11 @@ def test_workers_that_come_and_go_do_not_push_the_others_out(tmp_path: Path) -> 
         ring.add(pid)
         ring.retire(pid)
     assert entered(tmp_path / "pids") >= {FIRST, *range(FIRST + 4900, FIRST + 5000)}
+
+
+def test_a_worker_that_keeps_restarting_does_not_push_a_running_one_out(tmp_path: Path) -> None:
+    ring = PidRing()
+    ring.open(str(tmp_path / "pids"))
+    for pid in range(FIRST, FIRST + 5000):
+        ring.add(pid, running={FIRST, pid})
+    assert entered(tmp_path / "pids") == {FIRST, *range(FIRST + 5000 - 4095, FIRST + 5000)}

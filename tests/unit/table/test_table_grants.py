@@ -116,7 +116,11 @@ def test_an_answer_grants_only_the_addresses_of_its_question():
 
 def test_an_answer_follows_its_grant_and_fails_without_it(table, monkeypatch):
     table.put_program(1, {"options": {"egress_allow": "a.test"}})
-    grants, message, seen = DnsGrants(Mock(), table, DEFAULT_RANGE), answer("a.test", "a.test 1 A 192.0.2.1"), []
+    grants, message, seen = (
+        DnsGrants(Mock(), table, DEFAULT_RANGE, Mock()),
+        answer("a.test", "a.test 1 A 192.0.2.1"),
+        [],
+    )
     grants.grant_and_deliver(1, 1, "a.test", message, lambda _: seen.append(names(table, 1, A)), message)
 
     def full(*_):
@@ -149,5 +153,5 @@ def test_a_namespace_keeps_its_grants_across_a_restart_when_its_first_program_ha
     for program in (1, 2):
         writer.add(program, "a.test", [A])
     table.put_program(3, {"grantee": 1})
-    DnsGrants(Mock(), table, DEFAULT_RANGE)
+    DnsGrants(Mock(), table, DEFAULT_RANGE, Mock())
     assert (names(table, 1, A), names(table, 2, A)) == (["a.test"], [])

@@ -13,7 +13,7 @@ from functools import lru_cache, partial
 
 from appswitch.dns import addresses
 from appswitch.dns import message as dns
-from appswitch.dns.forward import OnAnswer
+from appswitch.dns.forward import OnAnswer, Stats
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timers
 from appswitch.linux.sockets.sockopt import DNS_PORT
@@ -91,7 +91,8 @@ def _reused_grant(question: bytes, body: bytes) -> tuple[str, list[bytes]]:
 
 
 class DnsGrants:
-    def __init__(self, timers: Timers, table: Table, virtual_range: str) -> None:
+    def __init__(self, timers: Timers, table: Table, virtual_range: str, stats: Stats) -> None:
+        self._stats = stats
         self._timers = timers
         self._table = table
         self._virtual_range = span_of(virtual_range)
@@ -102,7 +103,7 @@ class DnsGrants:
             self._try(lambda: self._open().keep_only(grantees))
 
     def _open(self) -> GrantWriter:
-        self._writer = self._writer or GrantWriter(self._table.grants)
+        self._writer = self._writer or GrantWriter(self._table.grants, partial(self._stats.add, "grants_evicted"))
         return self._writer
 
     def grant_and_deliver(

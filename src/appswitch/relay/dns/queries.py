@@ -61,7 +61,7 @@ class DnsQueries:
         self._stats = stats
         self._filter = dns_filter
         self._resolver_file = resolver_file
-        self._grants = DnsGrants(timers, table, virtual_range)
+        self._grants = DnsGrants(timers, table, virtual_range, stats)
         self._log_limiter = LogLimiter()
         self._views = NameViews(directory, table, decide)
         self.recording = DnsRecording(timers, table)

@@ -18,6 +18,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+from appswitch.dns.forward import Stats
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.sockets.udp_diag import UdpSocket
 from appswitch.model.cluster import relay_messages
@@ -65,12 +66,14 @@ class BoundPorts:
         relays: PeerRelays,
         flows: FlowTable,
         leases: GrantedLeases,
+        stats: Stats,
         on_query: Callable[[WhoListens | WhoLacks, Callable[[RelayAnswer], None]], None],
         on_ports: Callable[[RelayProgram, list[Socket], list[Socket]], None],
         on_bind: Callable[[RelayProgram, Socket], None],
         owner_for: Callable[[int], RelayProgram | None],
     ) -> None:
         self._loop, self._table, self._relays, self._flows = loop, table, relays, flows
+        self._stats = stats
         self._on_query, self._on_ports, self._on_bind, self._owner_for = on_query, on_ports, on_bind, owner_for
         self._leases = leases
         self._tracked: set[RelayProgram] = set()
@@ -143,10 +146,7 @@ class BoundPorts:
                 case Bound() as bound if (program := self._tracked_for(bound.program)) is not None:
                     self._note_bind(program, bound)
                 case DontFragment() as change if (program := self._tracked_for(change.program)) is not None:
-                    if change.is_set:
-                        program.dont_fragment[change.cookie, change.option] = True
-                    else:
-                        program.dont_fragment.pop((change.cookie, change.option), False)
+                    self._note_option(program, change)
                 case ContainerBound() as request:
                     if (program := self._tracked_for(request.program)) is not None:
                         self._note_bind(program, request)
@@ -156,6 +156,19 @@ class BoundPorts:
     def _note_bind(self, program: RelayProgram, bound: Bound | ContainerBound) -> None:
         program.explicit_cookies.add(bound.cookie)
         self._schedule_scan(program)
+
+    def _note_option(self, program: RelayProgram, change: DontFragment) -> None:
+        assert program.diag is not None
+        options = program.dont_fragment
+        options.pop((change.cookie, change.option), None)
+        if not change.is_set:
+            return
+        if options.is_full:
+            cookies = set()
+            with suppress(OSError):  # the kernel cannot list sockets right now
+                cookies = {sock.cookie for sock in program.diag.bound()}
+            self._stats.add("udp_options_evicted", options.make_room(cookies))
+        options[change.cookie, change.option] = None
 
     def _tracked_for(self, program_id: int) -> RelayProgram | None:
         owner = self._owner_for(program_id)

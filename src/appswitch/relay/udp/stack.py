@@ -109,6 +109,7 @@ class UdpStack:
             self._relays,
             self.flows,
             self._leases.granted,
+            stats,
             ListenerQueries(self._host_queries, self._leases.held, table).ask,
             lambda program, served, connected: self.extension.on_ports(program, served, connected),
             lambda program, sock: self.extension.on_bind(program, sock),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from array import array
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -32,7 +32,8 @@ _EVICTED_SHARE = 32
 class GrantWriter:
     """The only writer. Its methods raise OSError, and change nothing, if the disk is full."""
 
-    def __init__(self, grants: Grants) -> None:
+    def __init__(self, grants: Grants, on_evicted: Callable[[int], None] = lambda count: None) -> None:
+        self._on_evicted = on_evicted
         self._grants = grants
         self._load()
         for position in range(len(grants.stamps)):  # the previous writer may have died between a write and its stamp
@@ -79,7 +80,9 @@ class GrantWriter:
 
     def _evict(self, txn: Any, prefix: bytes) -> None:
         grants = self._grants.by_last_use(txn, prefix)
-        self._remove(txn, grants[: len(grants) // _EVICTED_SHARE or 1])
+        count = len(grants) // _EVICTED_SHARE or 1
+        self._remove(txn, grants[:count])
+        self._on_evicted(count)
         txn.put(EVICTED + prefix[:PROGRAM_SIZE], b"")
 
     def _remove(self, txn: Any, grants: Sequence[tuple[bytes, int]]) -> None:

@@ -99,6 +99,9 @@ DESCRIPTIONS = {
     "udp_evicted": "UDP conversations of open sockets lost at a limit",
     "udp_evicted_unconfirmed": "UDP conversations dropped at a limit, whose clients could not be checked",
     "udp_late": "replies dropped: their conversation had been reclaimed",
+    "grants_evicted": "addresses of outside names forgotten at a limit",
+    "udp_options_evicted": "don't-fragment options of open UDP sockets forgotten at a limit",
+    "tcp_options_evicted": "unconnected sockets, open or closed, whose options were forgotten at a limit",
 }
 INDEX = {name: index for index, name in enumerate(DESCRIPTIONS)}
 _FILE_SIZE = 4096

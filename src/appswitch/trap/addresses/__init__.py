@@ -2,7 +2,7 @@
 
 `calls/bind.py` is the caller, and the place to start reading. The kernel finds most conflicts itself, in the program's
 own namespace. `reserved_ports` keeps a listener's port occupied there, `bound_ports` knows those of clients whose
-sockets were replaced, and `port_range` chooses free ones.
+sockets were replaced, and `port_range` chooses free ones. `source_ports` does so for clients that bind none.
 
 With `--exclusive-ports`, a bind() also conflicts with the other programs of the virtual IP: `port_claims` compares the
 sockets of all workers' programs, by the rules in `model/serving/port_conflicts.py`.

@@ -1,6 +1,6 @@
-"""Chooses ephemeral ports: those that a program binds, and the virtual source ports of clients that bind none.
+"""Chooses the ephemeral ports that programs bind.
 
-Bound ports are within ip_local_port_range (ip(7)) and the socket's IP_LOCAL_PORT_RANGE.
+They are within ip_local_port_range (ip(7)) and the socket's IP_LOCAL_PORT_RANGE.
 """
 
 from __future__ import annotations
@@ -11,21 +11,18 @@ import random
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import chain, repeat
 from socket import IPPROTO_IP
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux import libc
 from appswitch.linux.isolation.namespace import CLONE_NEWNET
 from appswitch.linux.process.capabilities import SIOCGSKNS
-from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT, IP_LOCAL_PORT_RANGE, LAST_EPHEMERAL_PORT
+from appswitch.linux.sockets.sockopt import IP_LOCAL_PORT_RANGE
 from appswitch.linux.sockets.view import View
 
 #: An open file shows the range of the namespace in which it was opened.
 _RANGE_FILE = "/proc/sys/net/ipv4/ip_local_port_range"
 LOCAL_PORT_RANGE = (IPPROTO_IP, IP_LOCAL_PORT_RANGE)
 MAX_TRIES = 64
-_MAX_ADDRESSES = 65_536
 
 
 def open_range(socket_fd: int) -> int:
@@ -62,21 +59,3 @@ def candidates(first: int, last: int) -> Iterator[int]:
     else:
         for _ in range(MAX_TRIES):
             yield random.randint(first, last)
-
-
-class SourcePorts:
-    """Hands out source ports in sequence, so that they rarely collide (RFC 6056, 3.3). Workers use disjoint sets."""
-
-    def __init__(self, worker: int, workers: int) -> None:
-        self._ports = range(FIRST_EPHEMERAL_PORT + worker, LAST_EPHEMERAL_PORT + 1, workers)
-        # 127.0.0.0/8 alone has more addresses than the limit.
-        self._by_address = BoundedDict[bytes, Iterator[int]](_MAX_ADDRESSES, evict_all=True)
-
-    def next(self, source: bytes) -> int:
-        if (ports := self._by_address.get(source)) is None:
-            rest = self._ports[random.randrange(len(self._ports)) :]
-            ports = self._by_address[source] = chain(rest, chain.from_iterable(repeat(self._ports)))
-        return next(ports)
-
-    def forget(self, source: bytes) -> None:
-        self._by_address.pop(source, None)

@@ -41,7 +41,7 @@ from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.calls import host_loopback, restarts
 from appswitch.trap.inspection.namespaces import is_nested, is_of_host
 from appswitch.trap.other_hosts import lease_barrier
-from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import name_of, temporary_option
 from appswitch.trap.worker import Worker
 
@@ -215,7 +215,7 @@ def _answer_udp_bind(worker: Worker, program: TrappedProgram, call: Call, cookie
     """Answer a successful bind() once no other host holds a refusal lease for the port."""
     reply = partial(restarts.answer_bind, worker, program, call, cookie)
     if lease_barrier.delay(worker, program, call, ServicePort(program.identity.vip, port, UDP), reply):
-        remember(program.bound_unanswered, cookie)  # a signal may restart the call meanwhile
+        program.bound_unanswered.add(cookie)  # a signal may restart the call meanwhile
     else:
         reply()
 
@@ -227,7 +227,7 @@ def _open_at_engine(worker: Worker, program: TrappedProgram, call: Call, sock: B
     waiting = worker.pending.park(program, call)
     name = name_of(sock)
     reply = partial(_answer_udp_bind, worker, program, call, cookie, name[1])
-    remember(program.bound_unanswered, cookie)  # a signal may restart the call meanwhile
+    program.bound_unanswered.add(cookie)  # a signal may restart the call meanwhile
     waiting.until(time.monotonic() + _RELAY_TIMEOUT, reply)
     if not worker.relay.open_port(program.number, cookie, name, is_dual, lambda _: waiting.resume(reply)):
         waiting.resume(reply)

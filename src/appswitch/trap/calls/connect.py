@@ -51,7 +51,7 @@ from appswitch.trap.answering import answers
 from appswitch.trap.calls import detached_route, host_loopback, host_route, landlock, reconnect, unknown_port, wait_for
 from appswitch.trap.calls.accept import deliver_established
 from appswitch.trap.listeners.listener_options import RECEIVE_BUFFER, read_window
-from appswitch.trap.program import Failure, TrappedProgram, as_int, remember
+from appswitch.trap.program import Failure, TrappedProgram, as_int
 from appswitch.trap.sockets import Listener
 from appswitch.trap.transports import egress, fallback, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address
@@ -311,7 +311,7 @@ def _refuse(attempt: Attempt, destination: bytes) -> NoReturn:
     closed_address = loopback_address(attempt.family, CLOSED_PORT, v4=is_v4(destination))
     code = attempt.connect_native(closed_address) if attempt.is_native else errno.ECONNREFUSED
     if code == errno.EINPROGRESS:
-        remember(attempt.program.refused, attempt.cookie)
+        attempt.program.refused.add(attempt.cookie)
     raise Failure(code if code in _SOCKET_STATE_ERRORS else errno.ECONNREFUSED)
 
 

@@ -37,7 +37,7 @@ from appswitch.trap import options
 from appswitch.trap.inspection import sigpipe
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.listeners import listener_options
-from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 
@@ -91,7 +91,7 @@ def _arrange_reset(worker: Worker, program: TrappedProgram, sock: Borrowed, end:
         # The peer is still in an accept queue, where no process has a descriptor of it. So send it a request, on which
         # the worker that accepts it sends the trigger. A second request would turn the first into data.
         if not end.server and end.cookie not in program.requested_reset:
-            remember(program.requested_reset, end.cookie)
+            program.requested_reset.add(end.cookie)
             unix_reset.send(sock)
         return
     # The worker keeps no copy of the peer, which would hide its close(). sock_diag has given its inode, by which it is

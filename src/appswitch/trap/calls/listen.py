@@ -24,7 +24,7 @@ from appswitch.linux.sockets.sockopt import SO_PRIORITY
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.cluster.refusal_lease import ServicePort
-from appswitch.model.service import Service
+from appswitch.model.service import Service, listener_path
 from appswitch.peer import handoff
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.trap.addresses.port_claims import binding_for
@@ -154,7 +154,7 @@ def _create_listener(
             worker.listeners.reserved_ports.when_free(program, port, call, lambda: worker.handle(listen, program, call))
             return
         instance = worker.listeners.new_instance(program)
-        unix_listener.bind(_path(instance))
+        unix_listener.bind(listener_path(instance))
         unix_listener.listen(backlog)
         if flags & os.O_NONBLOCK:
             fcntl.fcntl(unix_listener.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
@@ -206,10 +206,6 @@ def _other_holder(program: TrappedProgram, call: Call, held: Borrowed, inode: in
     return shared_listeners.find_holder(program, inode, except_pid=program.group(call.tid))
 
 
-def _path(instance: int) -> str:
-    return f"l/{instance:x}"
-
-
 def new_row(
     program: TrappedProgram, instance: int, native: Borrowed, unix_listener: _socket.socket, transport: str
 ) -> Service:
@@ -225,7 +221,7 @@ def new_row(
         tags=identity.tags,
         bound=address,
         dual=is_v6 and not native.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY),
-        listener=_path(instance),
+        listener=listener_path(instance),
         real=("", 0),  # the host's address and port for other hosts, once that port is open
         balance=program.options.balance,
         transport=transport,

@@ -15,7 +15,7 @@ from appswitch.linux.sockets import sockaddr
 from appswitch.linux.syscalls import restarted_call
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.options import PTRACE
-from appswitch.trap.program import TrappedProgram, remember
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
 #: Seconds until a thread is examined again that the worker has preempted on its way to sleep.
@@ -85,6 +85,6 @@ def answer_bind(worker: Worker, program: TrappedProgram, call: Call, cookie: int
             program.bound_unanswered.discard(cookie)
             worker.pending_binds.end(cookie)
         else:
-            remember(program.bound_unanswered, cookie)
+            program.bound_unanswered.add(cookie)
 
     program.reply(call, then=on_sent)

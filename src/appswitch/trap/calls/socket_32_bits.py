@@ -16,8 +16,9 @@ from appswitch.trap.worker import Worker
 #: The calls' numbers. No trapped call of the 64-bit table has one of them.
 NUMBERS = [number for number in (TABLE.socket, TABLE.socketcall) if number]
 _NOTICE = "a 32-bit program cannot use the network here: use its 64-bit build, or run it without AppSwitch"
+_MAX_NOTIFIED = 256
 #: The latest programs that have got the notice.
-_notified: deque[int] = deque(maxlen=256)
+_notified: deque[int] = deque(maxlen=_MAX_NOTIFIED)
 
 
 def refuse(worker: Worker, program: TrappedProgram, call: Call) -> None:

@@ -9,7 +9,7 @@ import errno
 import logging
 
 from appswitch.model.serving.takeover import may_take_over
-from appswitch.trap.program import Failure, TrappedProgram, remember
+from appswitch.trap.program import Failure, TrappedProgram
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 
@@ -20,7 +20,7 @@ def check_accept(worker: Worker, program: TrappedProgram, listener: Listener) ->
     """Raise Failure(EPERM) unless the program may accept on the listener. If it may, it claims the listener."""
     allowed = may_take_over(program.identity, listener.row)
     if listener.cookie not in program.foreign_listeners:
-        remember(program.foreign_listeners, listener.cookie)
+        program.foreign_listeners.add(listener.cookie)
         if allowed:
             worker.listeners.claim(program)
         else:

@@ -31,7 +31,7 @@ from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import View, view
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.routing import balance
-from appswitch.model.service import TCP, Service, instance_number, program_of
+from appswitch.model.service import TCP, Service, instance_number, listener_path, program_of
 from appswitch.model.states import DOWN, UP
 from appswitch.peer.hosts import Hosts
 from appswitch.table.codec import service_key
@@ -212,7 +212,9 @@ class Listeners:
         raise Failure(errno.ENOBUFS)
 
     def new_instance(self, program: TrappedProgram) -> int:
-        return instance_number(program.number, next(self._instances))
+        """Return a number for a new listener. Serials wrap around, so those of open listeners are skipped."""
+        numbers = (instance_number(program.number, serial) for serial in self._instances)
+        return next(number for number in numbers if listener_path(number) not in self._by_path)
 
     def add(self, listener: Listener) -> None:
         """Register a program's new listener. Its row is not in the table yet."""

@@ -29,7 +29,7 @@ class CallState:
                 end.in_progress = False
 
     def restore(self, program: TrappedProgram) -> None:
-        program.refused.update(self._refused.pop(str(program.number), ()))
+        program.refused.update(dict.fromkeys(self._refused.pop(str(program.number), ())))
 
     def save(self) -> None:
         worker = self._worker

@@ -22,7 +22,7 @@ from appswitch.peer.tcp import state_of
 from appswitch.trap.answering import answers
 from appswitch.trap.answering.waiting_calls import WaitingCall
 from appswitch.trap.options import KERNEL
-from appswitch.trap.program import TrappedProgram, as_int, cookie_of, remember
+from appswitch.trap.program import RecentSockets, TrappedProgram, as_int, cookie_of
 from appswitch.trap.worker import Worker
 
 #: Seconds for which a debugger waits for the tracer to detach.
@@ -43,11 +43,11 @@ class SignalTracerLink:
         self._debuggers: dict[TracerPacket, WaitingCall] = {}
         self._serials = itertools.count(time.monotonic_ns())  # answers to the previous worker may still arrive
         #: The cookies of the program's own Unix sockets whose connect() has reached the kernel.
-        self._native_connects: set[int] = set()
+        self._native_connects = RecentSockets()
         #: The cookies for `on_full_queue`. The parked call is no evidence, because a retry may already have ended it.
-        self._queue_waiters: set[int] = set()
+        self._queue_waiters = RecentSockets()
         #: The cookies for `owes_interruption`.
-        self._owed: set[int] = set()
+        self._owed = RecentSockets()
         if program.is_recovered:  # a worker cannot interrupt threads that have a tracer
             protocol.send(self._link, TracerPacket(protocol.RECOVER))
 
@@ -68,12 +68,12 @@ class SignalTracerLink:
         def record() -> None:
             # The kernel reports success for an answer even if a signal has just made the thread discard it.
             if not procfs.signal_masks(call.tid).deliverable and not procfs.is_stopped_by_tracer(call.tid):
-                remember(self._native_connects, cookie)
+                self._native_connects.add(cookie)
 
         answers.queued.append(record)
 
     def on_full_queue(self, cookie: int) -> None:
-        remember(self._queue_waiters, cookie)
+        self._queue_waiters.add(cookie)
 
     def owes_interruption(self, cookie: int) -> bool:
         is_owed = cookie in self._owed
@@ -145,5 +145,5 @@ class SignalTracerLink:
         if was_parked or waited_for_queue:
             if self.owes_interruption(cookie):  # the restart has not begun it either
                 return True
-            remember(self._owed, cookie)  # it waits for a full accept queue, and after EINTR nothing would connect it
+            self._owed.add(cookie)  # it waits for a full accept queue, and after EINTR nothing would connect it
         return False

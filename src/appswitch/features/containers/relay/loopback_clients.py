@@ -57,6 +57,7 @@ class LoopbackClients:
         with suppress(OSError):  # the program has ended, or a buffer is full
             key = sender, to
             client = self._clients.get(program, {}).get(key) or self._open(program, key, host, reply)
+            self._clients[program][key] = self._clients[program].pop(key)  # the least recently used one comes first
             client.idle_timer.start(_IDLE_TIMEOUT)
             client.sock.sendto(payload, (host, port))
 

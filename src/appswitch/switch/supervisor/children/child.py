@@ -13,7 +13,7 @@ import signal
 import socket
 import struct
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NoReturn
@@ -54,16 +54,21 @@ class PidRing:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         reserve(self._fd, _RING_SIZE * _PID.size)
 
-    def add(self, pid: int) -> None:
+    def add(self, pid: int, running: Container[int] = ()) -> None:
+        """Add an ID in place of the oldest one that is not `running`."""
         if len(self._retired) > _MAX_RETIRED_PIDS:
             slot = self._retired.popleft()
         else:
-            slot = self.count % _RING_SIZE
+            while self._pid_at(slot := self.count % _RING_SIZE) in running:
+                self.count += 1
             self.count += 1
             if slot in self._retired:
                 self._retired.remove(slot)
         os.pwrite(self._fd, _PID.pack(pid), slot * _PID.size)
         self._slots[slot] = pid
+
+    def _pid_at(self, slot: int) -> int:
+        return int(_PID.unpack(os.pread(self._fd, _PID.size, slot * _PID.size))[0])
 
     def retire(self, pid: int) -> None:
         """Allow the slot of a worker that exits because it is idle to be reused."""

@@ -94,7 +94,7 @@ class Children:
             return
         assert child.channel is not None
         if child.role.startswith(("worker", "gateway")):  # it makes no connection before it gets its first message
-            self.pid_ring.add(child.pid)
+            self.pid_ring.add(child.pid, running={other.pid for other in self.alive()})
         self._keeper.put(f"child/{child.role}", {"pid": child.pid}, [child.pidfd, child.channel.fileno()])
         self._save()
         self._loop.watch(child.channel.fileno(), select.EPOLLIN, partial(self._on_channel_event, child))

@@ -25,7 +25,7 @@ from functools import partial
 from appswitch.channel import messages
 from appswitch.linux.events.timers import Timer
 from appswitch.model.marks import DRAIN
-from appswitch.model.service import KERNEL_LISTENER, TCP, Service, instance_number
+from appswitch.model.service import KERNEL_LISTENER, TCP, Service, instance_number, listener_path
 from appswitch.model.serving.takeover import may_take_over
 from appswitch.switch import published_ports
 from appswitch.switch.registry import ProgramEntry
@@ -214,7 +214,9 @@ class Takeovers:
     def _revive(self, table: Table, row: Service, holder: Holder) -> None:
         """Publish an orphan as a new instance, because the previous worker may still be deleting the old one."""
         instance = instance_number(holder.entry.number, next(self._serials))
-        row = replace(row, instance=instance, listener=f"l/{instance:x}", real=("", 0), epoch=b"", since=time.time())
+        row = replace(
+            row, instance=instance, listener=listener_path(instance), real=("", 0), epoch=b"", since=time.time()
+        )
         os.link(orphans.socket_path(self._run_dir.path, row.cookie), f"{self._run_dir}/{row.listener}")
         self._put_row(table, row, holder, options.AUTO)
         self._deliver(holder.entry, row.cookie, self._orphans.copy_items(row.cookie))
