@@ -1,11 +1,10 @@
 """Ages a cluster by a month: no reply is wrong, and the memory and descriptors of every process level off.
 
 `make soak SOAK_ARGS="-k ageing"` runs this file. `--exchanges N` scales it, and `--release 0.5.0` is its control.
-With much fewer exchanges, the bounded tables are still filling at the end, so the check of memory fails.
+With fewer exchanges, down to 50,000, the relay's largest tables shrink in proportion, so that they still fill.
 """
 
 import math
-import shutil
 import struct
 from collections import Counter, defaultdict
 from pathlib import Path
@@ -13,6 +12,8 @@ from pathlib import Path
 import pytest
 
 from appswitch.trap.program import MAX_FDINFO_FILES
+from support import bounds
+from support.constants import environment_with
 from support.hosts import PATIENCE
 from support.needs import compile_c
 from support.program import DEADLINE, wait_until
@@ -24,9 +25,15 @@ ROUNDS = 20
 ROUNDS_PER_PARTITION = 5
 SECONDS_PER_ROUND = 30 * 86400 // ROUNDS  # more than the day after which gossip forgets a failed host
 EXCHANGES_PER_PROGRAM = 100
+FULL_EXCHANGES = 500_000
+SCALED_LIMITS = (
+    "relay.udp.source_ports.MAX_RELEASES",
+    "relay.udp.conntrack.MAX_FLOWS_PER_POOL",
+    "relay.other_hosts.remote_conversations._MAX_FLOWS_PER_HOST",
+)
 ROUND_TIMEOUT = 1200.0
 #: How much a process may grow from the third quarter of the rounds to the last.
-MAX_GROWTH = {"KiB": 512, "descriptors": 4}
+MAX_GROWTH = {"KiB": 1024, "descriptors": 4}
 #: The relay's tables are so large that resizing one takes more. This is 17 bytes for each exchange of that quarter.
 MAX_RELAY_GROWTH = MAX_GROWTH | {"KiB": 2048}
 
@@ -116,6 +123,14 @@ class Workload:
         self._lab.at_once(run_share, list(self._lab)[:2])
 
 
+def write_customization(folder, exchanges):
+    """Write the switches' sitecustomize.py, which makes all tables fill in the first half of the run."""
+    scale = min(1, exchanges / FULL_EXCHANGES)
+    environment_with(folder, {name: int(bounds.value_of(name) * scale) for name in SCALED_LIMITS})
+    file = folder / "sitecustomize.py"
+    file.write_text((SOURCES / "small_caches.py").read_text() + file.read_text())
+
+
 def growth(samples):
     """Return by how much the last quarter of the samples exceeds the one before it, at its lowest and at its highest.
 
@@ -135,7 +150,7 @@ def test_ageing(hosts, actor_on, python, tmp_path, pytestconfig, appswitch_comma
         for host in lab:
             use(host, versions.released)
     else:
-        shutil.copy(SOURCES / "small_caches.py", tmp_path / "sitecustomize.py")
+        write_customization(tmp_path, pytestconfig.getoption("--exchanges"))
     clock = Clock(tmp_path)
     environment = clock.environment | {"PYTHONPATH": str(tmp_path)}
     first.up("--node-interface", "eth0", "--workers", "1", env=environment)

@@ -14,6 +14,7 @@ from appswitch.linux.sockets.sockopt import (
     PMTUDISC_PROBE,
     PMTUDISC_WANT,
 )
+from appswitch.relay.dont_fragment import MAX_OPTIONS
 from support import modes
 from support.internet import Internet
 
@@ -88,3 +89,18 @@ def test_an_ordinary_socket_that_takes_over_the_port_loses_nothing(internet, sen
         sender("old.close()")
         assert sender(f"first_datagram_arrives(new := connected({server!r}, port=5000))")
         sender("new.close()")
+
+
+def test_closed_sockets_do_not_displace_the_option_of_an_open_one(internet, sender):
+    server = new_server(internet, V4)
+    sender(f"kept = connected({server!r}, {DO4})")
+    sender(f"ordinary = connected({server!r})")
+    # Each exchange makes the relay read its queue of options, which is short.
+    sender(f"""
+for number in range({MAX_OPTIONS} + 500):
+    connected({server!r}, {DO4}).close()
+    if number % 4 == 0:
+        first_datagram_arrives(ordinary)
+""")
+    assert sender("outcome(kept)") == MTU
+    assert internet[0].counters()["udp_options_evicted"] == 0

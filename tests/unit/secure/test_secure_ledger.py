@@ -242,3 +242,12 @@ def test_the_audit_log_is_bounded_and_refusals_displace_nothing(tmp_path, monkey
         audit_log.record(path, [audit_log.AuditEntry(audit_log.REFUSED, "x" * 5000)], quiet=True)
     assert [entry["subject"] for entry in audit_log.read(path)[:2]] == ["a\nb", "c"]
     assert sum(file.stat().st_size for file in tmp_path.iterdir()) < 4000
+
+
+def test_all_hosts_retain_the_same_latest_revocations(monkeypatch):
+    monkeypatch.setattr("appswitch.features.secure.trust.ledger.MAX_REVOCATIONS", 3)
+    world = World()
+    revocations = [statements.revocation(world.admin, f"token{time}", time) for time in range(8)]
+    for book in world.books.values():
+        book.merge(world.random.sample(revocations * 2, 16))
+        assert book.revoked_tokens() == {"token5", "token6", "token7"}
