@@ -12,6 +12,8 @@ from appswitch.features.apps import drains, plan, status, systemd
 from appswitch.features.apps.file import loader
 from appswitch.features.apps.readiness import Observation, ObservedListener, ObservedProgram
 from appswitch.features.apps.runner.deploy_order import InstanceFacts, PartFacts, Replacement, due
+from appswitch.features.apps.runner.instance import PartInstance
+from appswitch.features.apps.runner.updates import DeployRequest, update_for
 from appswitch.features.apps.status import DeployStatus, InstanceStatus
 
 
@@ -152,3 +154,13 @@ def test_stop_timeout_reaches_the_runner_and_the_units(tmp_path):
 def test_a_wrong_stop_timeout_is_refused(tmp_path, value):
     with pytest.raises(SwitchError, match="stop-timeout takes"):
         load(tmp_path, value)
+
+
+@pytest.mark.parametrize("is_edited", [True, False])
+def test_up_continues_a_halted_restart_unless_its_edit_was_undone(tmp_path, is_edited):
+    old = load(tmp_path, 1)
+    new = old._replace(parts={"job": old.parts["job"]._replace(folder="/next")}) if is_edited else old
+    instance = PartInstance(old.parts["job"], 1, {}, None, status.READY)
+    instance.update = update_for(instance, DeployRequest(new, ["job"], ["job"], {}))
+    assert update_for(instance, DeployRequest(new, ["job"], [], {})) is not None
+    assert (update_for(instance, DeployRequest(old, ["job"], [], {})) is None) == is_edited

@@ -171,7 +171,7 @@ class InstanceUpdate(NamedTuple):
     part: Part | None
     shell: Mapping[str, str]
     sandbox: SandboxSettings | None
-    is_forced: bool = False  # a restart was requested, so undoing an edit of the file does not cancel it
+    is_forced: bool = False  # its restart was requested although its part was unchanged
 
 
 @dataclass(slots=True, eq=False)

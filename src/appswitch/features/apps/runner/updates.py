@@ -35,9 +35,9 @@ def update_for(instance: PartInstance, request: DeployRequest) -> InstanceUpdate
     is_named = key in request.restart and request.covers(key, instance.number)
     is_broken = (instance.is_on_trial and not instance.is_healthy) or instance.status().has_failed
     is_retried = is_broken and not request.restart and part.kind != ONCE
-    if is_named or is_retried or (earlier and earlier.is_forced):
-        return InstanceUpdate(part, shell, request.plan.sandbox, is_forced=True)
-    return None if instance.part.runs_like(part) else InstanceUpdate(part, shell, request.plan.sandbox)
+    is_edited = not instance.part.runs_like(part)
+    is_forced = ((is_named or is_retried) and not is_edited) or bool(earlier and earlier.is_forced)
+    return InstanceUpdate(part, shell, request.plan.sandbox, is_forced) if is_edited or is_forced else None
 
 
 def replaces(request: DeployRequest, instance: PartInstance) -> bool:
