@@ -8,8 +8,9 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from appswitch.features.containers.relay import loopback_clients
+from appswitch.features.containers.relay import loopback_clients, pings
 from appswitch.header.datagram import NOBODY
+from appswitch.linux.arch import NR
 from appswitch.linux.isolation.landlock import ACCESS_NET_CONNECT_TCP
 from appswitch.model.address import ANY, pack
 from appswitch.model.service import listener_path
@@ -26,6 +27,7 @@ from appswitch.trap.calls import landlock
 from appswitch.trap.listeners.listeners import Listeners
 from appswitch.trap.other_hosts import relay_client
 from appswitch.trap.recovery import pending_installs
+from appswitch.trap.signals import interruptions
 
 
 def test_event_handles_wrap_around_and_skip_those_in_use(monkeypatch):
@@ -187,3 +189,32 @@ def test_a_reused_record_of_a_new_descriptor_belongs_to_the_latest_call(monkeypa
         installs.add(1, Mock(id=number, tid=1), cookie=100 + number)
     left_over = pending_installs.PendingInstalls(path).take_left_over(1)
     assert {call.id: cookie for call, cookie in left_over} == {3: 103, 4: 104}
+
+
+def test_a_thread_whose_interrupted_connect_was_evicted_gets_no_result_of_another(monkeypatch):
+    monkeypatch.setattr(interruptions, "MAX_THREADS", 2)
+    lost = interruptions.Interruptions()
+    calls = [Mock(nr=NR.connect, tid=tid, a0=5) for tid in range(3)]
+    for call in calls:
+        lost.note(call, 100 + call.tid)
+    assert list(map(lost.take_connect, calls)) == [None, 101, 102]
+
+
+def test_an_evicted_ping_gets_replies_again_after_its_next_request(monkeypatch):
+    monkeypatch.setattr(pings, "MAX_TARGETS", 2)
+    forwarder, container = pings.Pings(Mock(), Mock(route=lambda _, address, *__: address)), Mock()
+    pinger = pings._Pinger(Mock(proto=pings.ICMP, family=socket.AF_INET), Mock())
+    forwarder._pingers[container, pings.ICMP] = pinger
+
+    def answered_after_pinging(*hosts):
+        for host in hosts:
+            addresses = {"source": bytes([192, 0, 2, 9]), "destination": bytes([192, 0, 2, host])}
+            assert forwarder.forward(container, Mock(protocol=pings.ICMP, transport=b"\x08" + bytes(7), **addresses))
+        replies = [(b"\x45" + bytes(27), (f"192.0.2.{host}", 0)) for host in (1, 2, 3)]
+        pinger.sock.recvfrom.side_effect = [*replies, BlockingIOError]
+        container.write.reset_mock()
+        forwarder._on_reply(container, pinger, 0)
+        return [call.args[0][15] for call in container.write.call_args_list]  # the source address's last byte
+
+    assert answered_after_pinging(1, 2, 3) == [2, 3]
+    assert answered_after_pinging(1) == [1, 3]
