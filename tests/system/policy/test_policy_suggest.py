@@ -117,7 +117,9 @@ def test_a_busy_pair_hides_no_other():
 def test_hosts_that_came_late_or_left_are_named():
     states = {"one": ("alive", 90), "old": ("alive", 0), "new": ("alive", 90), "gone": ("left", 90)}
     members = [{"name": name, "own": name == "one", "state": s, "since": iso(t)} for name, (s, t) in states.items()]
-    assert [text.split()[1] for text in coverage_gaps(10, members, [], 50, 100)] == ["one", "new", "gone"]
+    late, left = coverage_gaps(10, members, [], 50, 100)
+    assert late.startswith("each of the hosts new, one has been up for only 10 s")
+    assert left.startswith("host gone is down")
     assert list(coverage_gaps(60, [], [], 50, 100)) == []
 
 

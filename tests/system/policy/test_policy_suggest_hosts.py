@@ -41,7 +41,8 @@ def test_the_suggested_policy_allows_what_was_seen_and_no_more(hosts, udp_on):
         assert {rule.ports[0][0] for rule in read(only_open).rules} == {81, 90, 7000}, only_open
         assert "Warning" not in only_open
         said = one.control("policy", "suggest", status=0)
-        assert said.stderr.count("up for only") == said.stdout.count("up for only") == 2
+        assert said.stderr.count("up for only") == said.stdout.count("up for only") == 1
+        assert all(row["name"] in said.stderr for row in one.members())
         assert said.stdout.count("[[rule]]") == 7, said.stdout
         assert apply(two, said.stdout).stderr == ""
 

@@ -262,7 +262,7 @@ def test_a_row_that_does_not_fit_is_retried_and_blocks_no_other(hosts, monkeypat
     b.table.put_service(row())
     b.table.records.put("policy", "", 1)
     with monkeypatch.context() as patch:
-        patch.setattr(a.table.records, "apply", no_room)
+        patch.setattr(a.table.records, "apply_all", no_room)
         a.hear(b.mirror.publish_all())
     assert (a.remote(), a.mirror.is_written) == ([("b", 1)], False)
     a.mirror.retry()
