@@ -428,7 +428,7 @@ bench-detection: core
 	@tools/debian-packages.sh iproute2 iptables nftables >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.detection $(BENCH_ARGS)
 
-# Measure what ordinary events cost 40 hosts, beside release 0.5.0 (as root); writes a page in docs/results.
+# Measure what ordinary events cost 40 hosts, beside release 0.5.0 (as root); writes docs/results/fleet.md.
 bench-fleet: core
 	@tools/debian-packages.sh iproute2 nftables wireguard-go >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.fleet $(BENCH_ARGS)

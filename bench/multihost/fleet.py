@@ -1,6 +1,6 @@
 """`make bench-fleet`: measures what ordinary events cost a cluster of 40 switches, beside an earlier release.
 
-It writes a page in docs/results. It uses the tests' hosts, which are network namespaces, so tests/ must be on
+It writes docs/results/fleet.md. It uses the tests' hosts, which are network namespaces, so tests/ must be on
 PYTHONPATH. `synthetic.py` has the cases with more hosts than one machine can run.
 """
 

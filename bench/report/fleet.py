@@ -1,4 +1,4 @@
-"""Renders the page of the fleet benchmark: what ordinary events cost a cluster of many hosts."""
+"""Renders docs/results/fleet.md: what ordinary events cost a cluster of many hosts."""
 
 from __future__ import annotations
 
