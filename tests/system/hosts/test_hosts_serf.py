@@ -233,8 +233,13 @@ def test_serf_messages_do_not_affect_the_cluster(serf: Serf, hosts: Callable[...
     # Agents that do not hear each other hear each other's events by way of the switches.
     for host, away in ((three, four), (four, three)):
         host.namespace.drop(f"ip saddr {away.address}")
-    agent.command("event", "deploy", "now")
-    other.program.wait_output("deploy")
+
+    # Gossip sends an event to a few random members, so any single one may miss an agent.
+    def has_received_an_event() -> bool:
+        agent.command("event", "-coalesce=false", "deploy", "now")
+        return "deploy" in other.program.output()
+
+    wait_until(has_received_an_event, lambda: f"an event at {other.program}")
     # No rows or other messages of ours have come to an agent, which would complain.
     assert not [*agent.complaints(), *other.complaints()]
 
