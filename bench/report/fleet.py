@@ -92,13 +92,17 @@ is measured beforehand for {settings.idle_s:g} s, and subtracted. It varies, so 
 
 A client calls `getaddrinfo()` for `instances.NAME` {LOOKUPS} times in each round, and checks the number of addresses.
 The figures are the processor time of its host's relay for one call. A long answer does not fit into a datagram, so the
-client asks again over TCP.
+client asks again over TCP. All answers come from the relay's cache, and most of the difference between the rows is the
+cost of that connection.
 
 {table(["instances", *VERSIONS], lookups)}
 
 ## An idle secure cluster
 
 Once all tunnels are up, the bridge counts the hosts' bytes for {secure_window(settings):g} s, with all headers.
+About half of them are the [probe](../reference/cluster-network.md#when-a-tunnel-is-down) that each host sends through one tunnel every
+second. It fills a packet of the smallest MTU that a tunnel must carry, so that it also notices a path that passes only
+tiny packets.
 
 {table(["kB/s", *VERSIONS], [row("sent by the average member", SECURE, 1)])}
 
