@@ -39,8 +39,14 @@ def test_kills_at_any_moment(
             killed, slowest = kill_at_random(switch, random.Random(seed), kills)
         told = f"seed {seed}: {dict(killed)}, supervisors and keepers replaced within {slowest:.2f} s"
         # A supervisor that is killed itself may not have heard yet of another's death.
-        assert 0 < status(switch)["restarts"] <= killed.total(), told
+        assert 0 < status(switch)["restarts"] <= killed.total() + timeouts(switch), told
         print(f"{told}\n{loads.finish(pytestconfig.getoption('--within'), slowest)}")
+
+
+def timeouts(switch: Switch) -> int:
+    """Return how many processes the switch itself has killed for being too slow, as it does on an overloaded machine."""
+    log = (switch.run_dir / "switch.log").read_text()
+    return log.count("the keeper timed out") + log.count("is blocked in system call")
 
 
 def kill_at_random(switch: Switch, rng: random.Random, kills: int) -> tuple[Counter[str], float]:

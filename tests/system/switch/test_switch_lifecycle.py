@@ -185,6 +185,7 @@ def test_a_keeper_that_does_not_answer_is_replaced(switch: Switch, python: str) 
     script = "import socket\nfor _ in range(3): socket.create_server(('', 80)).close()"
     switch.check([python, "-c", script], name="reopening", status=0)
     assert ends(keeper)
+    assert "the keeper timed out: it did not reply" in (switch.run_dir / "switch.log").read_text()
 
 
 @one_mode

@@ -67,7 +67,7 @@ class KeeperLink:
         self._backoff = RestartBackoff(ready_at=time.monotonic())
         self._was_executed = False
         self._upgrade: tuple[messages.Upgrade, OnUpgraded] | None = None
-        self._start_timeout = Timer(loop, self._kill)
+        self._start_timeout = Timer(loop, partial(self._time_out, "start", _START_TIMEOUT))
         self._reply_timeout = Timer(loop, self._on_reply_timeout)
         self.responses = Responses()
         #: Why the last keeper could not be forked, until one is.
@@ -155,7 +155,11 @@ class KeeperLink:
 
     def _on_reply_timeout(self) -> None:
         if not self._start_timeout.pending:
-            self._kill()
+            self._time_out("reply", _REPLY_TIMEOUT)
+
+    def _time_out(self, action: str, seconds: float) -> None:
+        log.error("the keeper timed out: it did not %s within %g s", action, seconds)
+        self._kill()
 
     def _kill(self) -> None:
         if self._link is not None:
