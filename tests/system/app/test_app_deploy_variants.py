@@ -84,6 +84,18 @@ def test_a_timeout_halts_but_does_not_count_the_drain(site):
     assert progress(deploy.errors())[:4] == rolled("api.2")[:4]
 
 
+def test_an_idle_successor_of_a_server_is_not_ready(site):
+    shop = site("idle", API.replace("ready = 80\n", ""))
+    shop.app("up", "-d")
+    shop.write("release", "stuck")
+    deploy = shop.start("restart")
+    wait_said(deploy, r"still waiting for it to listen, as the other|api.1 \* ready")
+    assert "ready" not in " ".join(progress(deploy.errors()))
+    assert shop.outdated() == ["api.2"]
+    shop.write("never")
+    assert deploy.wait() == 0, deploy
+
+
 @pytest.mark.parametrize("restart", ["no", "always"])
 def test_a_late_crash_ends_the_next_drain(site, restart):
     shop = site(f"late-{restart}", API + f'restart = "{restart}"')

@@ -8,7 +8,7 @@ import pytest
 
 from appswitch.cli.app import deploy
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import drains, plan, status, systemd
+from appswitch.features.apps import drains, plan, readiness, status, systemd
 from appswitch.features.apps.file import loader
 from appswitch.features.apps.readiness import Observation, ObservedListener, ObservedProgram
 from appswitch.features.apps.runner.deploy_order import InstanceFacts, PartFacts, Replacement, due
@@ -136,6 +136,29 @@ def test_instances_are_selected_by_number():
 def load(folder, value):
     (folder / "app.toml").write_text(f'[job]\nrun = "work"\nstop-timeout = {value}')
     return loader.load(folder / "app.toml", "shop", {})
+
+
+@pytest.mark.parametrize(
+    ("own", "others", "age", "waits"),
+    [
+        ([], [], 0, False),
+        ([], [80], 100, True),
+        ([81], [80], 0, False),
+        ([9000], [80, 9000], 1, True),
+        ([9000], [80, 9000], 100, False),
+    ],
+)
+def test_a_new_instance_must_listen_like_the_others(tmp_path, own, others, age, waits):
+    job = load(tmp_path, 1).parts["job"]
+    program = ObservedProgram(1, 100, 0, 0, "shop", job.label, "digest", True, None, None)
+    listeners = tuple(
+        ObservedListener("shop", job.label, host, 1, port, "tcp", "up", False)
+        for host, ports in (("", own), ("b", others))
+        for port in ports
+    )
+    observation = Observation(True, (program,), listeners)
+    assert bool(readiness.unmet_by_comparison(job, program, observation, age)) == waits
+    assert readiness.unmet_by_comparison(job._replace(ready="start"), program, observation, age) is None
 
 
 def test_stop_timeout_reaches_the_runner_and_the_units(tmp_path):

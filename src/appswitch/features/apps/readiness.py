@@ -7,6 +7,7 @@ process that starts the parts. A *marker* is a name that is registered only to a
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
@@ -18,6 +19,9 @@ from appswitch.features.apps.plan import Part, Plan
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.apps.link_names import SUFFIX, with_host
 from appswitch.model.states import HEALTHY, UP
+
+#: Seconds for which a new instance that listens is awaited for further ports. Its release may have dropped them.
+_FURTHER_PORTS_TIME = 15.0
 
 
 class ObservedProgram(NamedTuple):
@@ -129,6 +133,27 @@ def unmet_condition(part: Part, program: ObservedProgram, observation: Observati
         return None
     other_ports = ", ".join(map(str, sorted({listener.port for listener in listeners if listener.protocol == "tcp"})))
     return ready_condition(part._replace(health="")) + (f" (it listens on {other_ports})" if other_ports else "")
+
+
+def unmet_by_comparison(part: Part, program: ObservedProgram, observation: Observation, age: float) -> str | None:
+    """Describe what a program that was started `age` seconds ago lacks to take over from the part's other instances.
+
+    This applies if the file does not say when the part is ready. Ports are counted, because their numbers may differ
+    between releases and between instances.
+    """
+    if part.health or part.ports or part.ready == START:
+        return None
+    ports: defaultdict[tuple[str, int], set[tuple[str, int]]] = defaultdict(set)
+    for listener in observation.listeners:
+        if listener.label == part.label and listener.is_server:
+            ports[listener.host, listener.program].add((listener.protocol, listener.port))
+    own = len(ports.pop(("", program.number), ()))
+    expected = min(map(len, ports.values()), default=0)
+    if own >= expected or (own and age >= _FURTHER_PORTS_TIME):
+        return None
+    if own:
+        return f"to listen on {expected} ports, as the other instances do"
+    return 'to listen, as the other instances do; if it no longer does, set ready = "start"'
 
 
 def ready_condition(part: Part) -> str:

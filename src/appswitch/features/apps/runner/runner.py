@@ -260,7 +260,12 @@ class Runner:
         if instance.state != status.STARTING or part.kind == ONCE:
             return
         pending = readiness.unmet_condition(part, program, self._observation)
-        if pending is None or (part.ready == AUTO and not part.health and self._has_settled(instance, child)):
+        age = time.monotonic() - child.started_at
+        if instance.is_on_trial and (lack := readiness.unmet_by_comparison(part, program, self._observation, age)):
+            pending = lack
+        elif pending and part.ready == AUTO and not part.health and self._has_settled(instance, child):
+            pending = None
+        if pending is None:
             listeners = self._observation.listeners_of(program)
             ports = sorted({listener.port for listener in listeners if readiness.serves(part, listener)})
             where = ", ".join(instance.status().urls)
@@ -274,7 +279,7 @@ class Runner:
                 self._report(part.key, instance.name, f"warning: {warning}")
             return
         instance.detail = f"waiting for it {pending}"
-        if not instance.slow_start_reported and time.monotonic() - child.started_at > _SLOW_START_TIME:
+        if not instance.slow_start_reported and age > _SLOW_START_TIME:
             instance.slow_start_reported = True
             hint = '; if it never does, set ready = "start"' if pending == "to listen" and part.is_needed else ""
             text = instance.status().detail if child.prompt else f"still {instance.detail}{hint}"
