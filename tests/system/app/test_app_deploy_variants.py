@@ -57,6 +57,18 @@ def test_only_instances_are_not_drained_and_return_if_their_need_fails(site):
     assert shop.wait_state("web", "ready")["outdated"]
 
 
+def test_a_restart_of_named_parts_keeps_a_changed_part_that_they_need(site):
+    shop = site("named", '[db]\nrun = "SERVE 81"\n' + MIGRATE + 'needs = ["db"]\n' + API + 'needs = ["migrate"]')
+    shop.app("up", "-d")
+    database = shop.pids()["db"]
+    shop.write(".env", "MODE=+")
+    said = shop.app("restart", "api").stderr
+    assert progress(said) == ["migrate started", "migrate done", *rolled("api.1", "api.2")]
+    assert "outdated, but not named" in said
+    assert (shop.pids()["db"], shop.outdated()) == (database, ["db"])
+    assert progress(shop.app("up", "-d").stderr) == ["db stopped", "db started", "db ready"]
+
+
 def test_unhealthy_instances_are_replaced_together(site):
     shop = site("unhealthy", API + 'health = "cmd:test -e $MODE"\nhealth-interval = 0.2')
     shop.write("well")

@@ -80,6 +80,7 @@ class StartRequest:
         self._options = options
         self._distributed = distributed
         self._restart = list(restart)
+        self._spares_others = bool(restart)  # `up` adds to `_restart` too, but replaces every changed part
         self._for_command = for_command
         self._env_files = env_files
         self._placement = placement
@@ -159,6 +160,7 @@ class StartRequest:
                 named_fields=self.plan.named_fields(),
                 start=self.keys,
                 restart=self._restart,
+                spares_others=self._spares_others,
                 env=app_copy.environment(),
                 distributed=self._distributed,
                 follow=follow,

@@ -83,6 +83,9 @@ class Runner:
         self._warned = set()
         self._observe()
         self.deploy.begin(request)
+        for key in request.start:
+            if any(instance.update and request.spares(instance) for instance in self._instances.get(key, ())):
+                self._report(key, key, f"outdated, but not named: `appswitch app restart {key}` replaces it")
         if request.shell is not None:
             self._last_shell = request.shell
             self._warn_of_changed_variables([key for key in request.start if key not in request.restart], request.shell)
@@ -107,7 +110,8 @@ class Runner:
         started = [key for key in self._instances if key in self.plan.parts]
         restart = [key for key in started if key in keys]
         needs = needed(self.plan.graph, restart)
-        return DeployRequest(self.plan, [key for key in started if key in restart or key in needs], restart, None)
+        start = [key for key in started if key in restart or key in needs]
+        return DeployRequest(self.plan, start, restart, None, spares_others=True)
 
     def reconnect(self) -> None:
         """Restart the running parts under the switch that has replaced theirs."""

@@ -1,8 +1,8 @@
 """The main loop of an application's runner process: serves its socket, and decides when to exit.
 
 The application stops when no command *holds* it any more. Requests are messages of `control.wire`:
-    up       {plan, named_fields, start, restart, numbers, all_at_once, env, distributed, follow, linger, detach};
-             applies the plan and holds the application, or is refused as `busy` (`turns.py`)
+    up       {plan, named_fields, start, restart, numbers, all_at_once, spares_others, env, distributed, follow, linger,
+             detach}; applies the plan and holds the application, or is refused as `busy` (`turns.py`)
     halt     {reason}; the deploy that this command has begun replaces no further instance
     hold     holds the application without changing it
     keep     keeps the application up even when no command holds it
@@ -198,7 +198,8 @@ class _Server:
                 plan = Plan.from_json(fields, message.get("named_fields"))
                 # A command up to 0.5.0 sends neither field, and would not wait for the end of a rolling restart.
                 numbers, all_at_once = message.get("numbers", {}), bool(message.get("all_at_once", True))
-                self._up(client, DeployRequest(plan, start, restart, env, numbers, all_at_once), message)
+                spares_others = bool(message.get("spares_others"))
+                self._up(client, DeployRequest(plan, start, restart, env, numbers, all_at_once, spares_others), message)
             case {"op": "halt", "reason": reason}:
                 self._turns.halt(client, reason)
             case {"op": "input", "text": text}:

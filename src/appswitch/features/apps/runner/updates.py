@@ -20,9 +20,14 @@ class DeployRequest(NamedTuple):
     shell: Mapping[str, str] | None  # the command's variables, or None to keep those of each instance
     numbers: Mapping[str, Collection[int]] = {}  # for the parts of which only some instances were named
     all_at_once: bool = False
+    spares_others: bool = False  # a running part that is not in `restart` stays, even if it is outdated
 
     def covers(self, key: str, number: int) -> bool:
         return key in self.start and (key not in self.numbers or number in self.numbers[key])
+
+    def spares(self, instance: PartInstance) -> bool:
+        """Return whether an instance stays because it was not named. A changed step runs anyway: it stops nothing."""
+        return self.spares_others and instance.part.key not in self.restart and instance.part.kind != ONCE
 
 
 def update_for(instance: PartInstance, request: DeployRequest) -> InstanceUpdate | None:
@@ -47,6 +52,8 @@ def replaces(request: DeployRequest, instance: PartInstance) -> bool:
         return False
     if key not in request.plan.parts:
         return True
+    if request.spares(instance):
+        return False
     is_edited = update.part is None or not instance.part.runs_like(update.part)
     return request.covers(key, instance.number) and (is_edited or key in request.restart or not request.restart)
 
