@@ -23,6 +23,11 @@ import subprocess
 def work():
     subprocess.run("echo begin >>steps; while test -e pause; do sleep 0.1; done; echo end >>steps", shell=True)
 """
+WRAPPER = """
+import os, signal, subprocess
+signal.signal(signal.SIGINT, lambda *_: os.system("echo signalled >>steps"))
+subprocess.run("echo begin >>steps; until test -e finish; do :; done; echo end >>steps", shell=True)
+"""
 
 
 @pytest.fixture
@@ -263,6 +268,19 @@ def test_no_command_shortens_another_parts_stop(site):
     shop.app("down", "job", "--timeout", "0")
     assert down.wait() == 0
     assert "stopped by SIGKILL" in down.errors()
+
+
+def test_a_stop_signal_is_left_to_a_parent_that_is_no_shell(site, python):
+    shop = site("wrapped", f'[job]\nrun = "{python} wrapper.py; true"\nstop-signal = "INT"\nstop-timeout = "5m"')
+    shop.write("wrapper.py", WRAPPER)
+    shop.app("up", "-d")
+    shop.wait_in_step()
+    down = shop.start("down")
+    wait_until(lambda: "signalled" in shop.steps(), lambda: f"the signal: {down}")
+    shop.app("ps")  # the runner answers only after it has sent this round's signals
+    shop.write("finish")
+    assert down.wait() == 0, down
+    assert shop.steps() == ["begin", "signalled", "end"]
 
 
 def test_a_step_is_not_ended_by_a_new_name(site):

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from appswitch.linux.isolation import program_cgroup
-from appswitch.linux.process import program_processes
+from appswitch.linux.process import procfs, program_processes
 from appswitch.linux.process.program_processes import ProcessInfo
 from appswitch.linux.process.signalling import SignalDenied
 from appswitch.switch.supervisor.programs.stop_order import next_targets
@@ -22,6 +22,7 @@ STOP_TIMEOUT, _KILL_TIMEOUT = 10.0, 5.0
 STEP_INTERVAL = 0.02
 #: At most this many seconds before SIGKILL, a part's other processes get the signal too. They may be doing its job.
 _LAST_CHANCE = 5.0
+_SHELLS = {"sh", "ash", "bash", "busybox", "dash", "fish", "ksh", "ksh93", "mksh", "zsh"}
 
 
 def stop_timeout(given: float | None, own: float | None) -> float:
@@ -113,9 +114,14 @@ class ProcessTree:
                 self.survivors = [process.pid for process in tree]
                 return True
             return False
-        # A shell exits on SIGTERM, after which its child is signalled. It may survive any other signal.
-        overdue = elapsed >= max(self._timeout / 2, self._timeout - _LAST_CHANCE) or signum != signal.SIGTERM
-        for process in next_targets(tree, self.root_pid, self._initial_keys, self._signalled, overdue=overdue):
+        overdue = elapsed >= max(self._timeout / 2, self._timeout - _LAST_CHANCE)
+        targets = next_targets(tree, self.root_pid, self._initial_keys, self._signalled, overdue=overdue)
+        if signum != signal.SIGTERM:
+            # A shell exits on SIGTERM, after which its child is signalled. It may survive any other signal. Other
+            # parents, such as `uv run`, pass a signal on, and many workers abort their job at the second.
+            later = next_targets(tree, self.root_pid, self._initial_keys, self._signalled, overdue=True)
+            targets += [process for process in later if process not in targets and _is_shell(process.parent)]
+        for process in targets:
             self._signalled.add(process.key)
             self._signal(process, signum)
         return not tree
@@ -128,6 +134,13 @@ class ProcessTree:
             self.denial = str(denial)
             return False
         return True
+
+
+def _is_shell(pid: int) -> bool:
+    try:
+        return os.path.basename(os.readlink(f"/proc/{pid}/exe")).removesuffix(procfs.DELETED) in _SHELLS
+    except OSError:
+        return False
 
 
 def _session_id(pid: int) -> int:
