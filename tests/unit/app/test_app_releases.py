@@ -125,3 +125,20 @@ def test_the_next_release_cannot_be_included_without_its_sandbox(site):
     site.enter(".")
     with pytest.raises(SwitchError, match="outside the sandbox"):
         site.up()
+
+
+@pytest.mark.parametrize(
+    ("keys", "folder", "warns"),
+    [
+        ("singleton = true", "current", True),
+        ('singleton = true\ndir = "../.."', "current", False),
+        ('singleton = true\ndir = "."', "current", False),
+        ("", "current", False),
+        ("singleton = true", "releases/two", False),
+    ],
+)
+def test_a_singleton_in_a_release_gets_a_warning(site, capfd, keys, folder, warns):
+    (site.path / folder / "app.toml").write_text(f'[db]\nrun = "serve"\n{keys}\n')
+    site.enter(folder)
+    site.up()
+    assert ("app.toml:1: db runs in a release's folder" in capfd.readouterr().err) == warns

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -82,7 +82,23 @@ def load(path: Path, name: str | None, environment: Mapping[str, str], options: 
     name = name or default_name(path, options.opener)
     source = _Loader(environment, options).read(real_file, name, ())
     source = source._replace(name=source.document.name or checkout(path.parent).name)
+    if link := releases.link_in(path.parent):
+        for warning in _release_warnings(source, releases.real(link)):
+            options.warn(warning)
     return Planner(source, str(path), name).plan()
+
+
+def _release_warnings(source: Source, release: Path) -> Iterator[str]:
+    """Yield a warning for each singleton whose folder would change with the next release, unless it has a `dir`."""
+    for entry in source.document.entries.values():
+        if entry.singleton and "dir" not in entry.lines and Path(source.folders[entry.name]).is_relative_to(release):
+            yield (
+                f"{source.document.path}:{entry.line}: {entry.name} runs in a release's folder, so each deploy "
+                "restarts it without the files that it has written there: set its `dir` to a folder outside the "
+                'releases, or to "." if it keeps no data there'
+            )
+    for included in source.included.values():
+        yield from _release_warnings(included, release)
 
 
 def default_name(path: Path, opener: Opener = os.open) -> str:
