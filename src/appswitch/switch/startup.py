@@ -156,7 +156,7 @@ def _run_daemon(settings: Settings, features: Features, lock: int, level: int, r
     """Run the switch in the detached process. Writes "up", or an error message, to the pipe `report`."""
 
     def ready() -> None:
-        os.write(report, b"up")
+        _report(report, "up")
         os.close(report)
 
     code = 1
@@ -186,5 +186,5 @@ def _run_daemon(settings: Settings, features: Features, lock: int, level: int, r
 
 
 def _report(fd: int, text: str) -> None:
-    with suppress(OSError):  # the pipe was closed when the switch came up
+    with suppress(OSError):  # the command was interrupted, or the pipe was closed when the switch came up
         os.write(fd, text.encode(errors="backslashreplace"))

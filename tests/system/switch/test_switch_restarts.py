@@ -202,3 +202,24 @@ def test_restart_works_after_an_upgrade_from_a_release(
     switch.up("--upgrade")
     restart(switch, "keeper", "supervisor")
     assert_served(switch)
+
+
+#: A sitecustomize.py that ends `up` as soon as it has detached the switch.
+INTERRUPTED = """
+import os, signal
+from appswitch.switch import startup
+del os.environ["PYTHONPATH"]
+def run_daemon(*args, real=startup._run_daemon, command=os.getpid()):
+    os.kill(command, signal.SIGKILL)
+    real(*args)
+startup._run_daemon = run_daemon
+"""
+
+
+def test_a_switch_starts_cleanly_although_its_command_is_interrupted(new_switch: NewSwitch, tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(INTERRUPTED)
+    switch = new_switch(env={"PYTHONPATH": str(tmp_path)})
+    switch.control("up", status=-signal.SIGKILL)
+    (tmp_path / "sitecustomize.py").unlink()
+    wait_until(lambda: switch.control("status").returncode == 0, switch.describe)
+    assert not status(switch)["restarts"]
