@@ -12,6 +12,8 @@ from appswitch.gossip.member import Member, MemberState
 
 #: Beyond this number, the hosts that have been missing longest are forgotten.
 MAX_MISSING = 256
+#: This many members repeat each removal, so that it outlasts its author without costing every host a record.
+_REPEATERS = 3
 
 
 class AbsentHosts:
@@ -46,3 +48,14 @@ class AbsentHosts:
     def forget(self, names: Container[str]) -> None:
         self.absent = [host for host in self.absent if host.name not in names]
         self.missing = [host for host in self.missing if host.name not in names]
+
+
+def removals_to_publish(own_name: str, own: Sequence[str], reported: Iterable[str], others: Sequence[str]) -> list[str]:
+    """Return the removed hosts that this one publishes, given those that it and the live `others` publish now.
+
+    A host that is back is withdrawn. The first members by name repeat what others report, as far as they have room.
+    """
+    is_repeater = sum(name < own_name for name in others) < _REPEATERS
+    live = {own_name, *others}
+    names = dict.fromkeys([*own, *(reported if is_repeater else ())])
+    return [name for name in names if name not in live][:MAX_MISSING]

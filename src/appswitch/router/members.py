@@ -15,7 +15,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from appswitch.channel import messages
-from appswitch.cluster.absent_hosts import MAX_MISSING, AbsentHosts
+from appswitch.cluster.absent_hosts import MAX_MISSING, AbsentHosts, removals_to_publish
 from appswitch.cluster.member_list import MemberList
 from appswitch.cluster.mirror import Mirror
 from appswitch.control.errors import SwitchError
@@ -160,18 +160,20 @@ class Members:
         log.info("host %s was removed, so the members stop looking for it", name)
 
     def _apply_removals(self) -> None:
-        """Forget the hosts that any member has removed, and withdraw this host's removal of those that are back."""
+        """Forget the hosts that any member has removed, and update the removals that this host publishes."""
         if self._network.gossip_address() is not None:  # in a secure cluster, only an admin's signature counts
             return
-        for author, _, value in self._records.of_kind(FORGOTTEN):
-            names = _names(value)
-            for name in names:
-                self.node.forget(name)
-            live = self.others()  # first, because this takes the members that gossip has dropped for missing
-            self._unseen.forget(names)
-            if not author and (back := {member.name for member in live}.intersection(names)):
-                with suppress(OSError):  # the next call retries
-                    self._records.put(FORGOTTEN, "", [name for name in names if name not in back] or None)
+        removed = dict.fromkeys(name for record in self._records.of_kind(FORGOTTEN) for name in _names(record.value))
+        if not removed:
+            return
+        for name in removed:
+            self.node.forget(name)
+        live = self.others()  # first, because this takes the members that gossip has dropped for missing
+        self._unseen.forget(removed)
+        own = _names(self._records.get(FORGOTTEN, ""))
+        if (names := removals_to_publish(self._own_name, own, removed, [member.name for member in live])) != own:
+            with suppress(OSError):  # the next call retries
+                self._records.put(FORGOTTEN, "", names or None)
 
     def _absent(self) -> list[Member]:
         """Return the absent members, as of the last call of `_gossiped`."""

@@ -78,6 +78,21 @@ def test_all_members_forget_a_host_that_is_removed_or_leaves(hosts, short_day):
     await_missing(one)
 
 
+def test_a_removal_reaches_a_returning_host_although_its_author_has_gone(hosts, short_day):
+    one, two, three, four = lab = hosts(4, env=short_day)
+    start(lab)
+    power_off(four)
+    for host in (one, two, three):
+        await_missing(host, "h4")
+    three.cli("down")
+    one.cli("members", "remove", "h4")
+    await_missing(two)
+    one.cli("down")
+    three.up()
+    lab.await_members([two, three])
+    wait_until(lambda: "h4" not in three.ask("status")["cluster"]["missing"], three.describe)
+
+
 def test_a_host_finds_a_released_member_although_all_its_seeds_stay_off(hosts, appswitch_command, public):
     """The released version has also written the saved membership."""
     one, two, three = lab = hosts(3)

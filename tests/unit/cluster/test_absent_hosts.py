@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 
 from appswitch.cluster import absent_hosts
-from appswitch.cluster.absent_hosts import AbsentHosts
+from appswitch.cluster.absent_hosts import AbsentHosts, removals_to_publish
 from appswitch.cluster.ring import Ring
 from appswitch.gossip.member import Member, MemberState
 from appswitch.router.extension import ClusterNetwork
@@ -67,3 +67,13 @@ def test_another_member_can_have_a_host_forgotten_only_in_an_unencrypted_cluster
     members.node = mock.Mock(members=list, departed=set)
     members.write(())
     assert names(members.missing()) == remaining
+
+
+def test_only_the_first_members_repeat_removals_and_none_of_a_live_host():
+    assert removals_to_publish("c", ["x", "d"], ["x", "y", "a", "c"], ["a", "b", "d"]) == ["x", "y"]
+    assert removals_to_publish("d", ["x"], ["x", "y"], ["a", "b", "c"]) == ["x"]
+
+
+def test_repeated_removals_displace_none_of_a_full_list(monkeypatch):
+    monkeypatch.setattr(absent_hosts, "MAX_MISSING", 2)
+    assert removals_to_publish("a", ["x", "y"], ["z", "x", "y"], []) == ["x", "y"]
