@@ -122,3 +122,16 @@ def test_a_removal_during_a_partition_makes_the_other_side_drop_no_neighbour(hos
     lab.heal()
     lab.await_members()
     assert ") left" not in two.describe() + three.describe()
+
+
+def test_secure_hosts_merge_after_they_have_taken_each_others_addresses(hosts):
+    lab = hosts(3, family=4)
+    start(lab, "--secure")
+    lab.at_once(power_off)
+    for host in lab:
+        host.namespace.ip("addr flush dev eth0")
+        host.namespace.ip(f"addr add 10.77.0.{host.number % 3 + 1}/24 dev eth0")
+        host.namespace.ip("neigh flush all")
+    for host in lab:  # the second starts while the only address at which it could find another member is silent
+        host.up()
+    lab.await_members()

@@ -61,8 +61,13 @@ class LedgerSync:
         results = await asyncio.gather(*map(sync_host, self._identity.peers))
         return {name: problem for name, problem in results if problem is not None}
 
-    async def sync_with(self, host: CertifiedHost, new_statements: Sequence[bytes] = ()) -> str | None:
-        """Sync with one member, sending `new_statements` first. Return an error message, or None on success."""
+    async def sync_with(
+        self, host: CertifiedHost, new_statements: Sequence[bytes] = (), *, or_occupant: bool = False
+    ) -> str | None:
+        """Sync with one member, sending `new_statements` first. Return an error message, or None on success.
+
+        With `or_occupant`, sync with any other member that has taken its address, and may know where it has moved.
+        """
         try:
             async with self._slots, asyncio.timeout(TIMEOUT):
                 for statements in (new_statements, ()):
@@ -70,6 +75,8 @@ class LedgerSync:
                         if await self._as_client(link, host, statements):
                             return None
         except Untrusted as error:
+            if or_occupant and isinstance(error, tls.OtherHost):
+                await self.sync_at(*error.endpoint)
             return str(error)
         except tls.ERRORS:
             return "it does not answer"

@@ -382,7 +382,7 @@ class SecureMember:
             if peers and (down or waited >= SYNC_INTERVAL):
                 waited = 0.0
                 chosen = {random.choice(hosts) for hosts in (down, peers) if hosts}
-                await asyncio.gather(*map(self.exchange.sync_with, chosen))
+                await asyncio.gather(*(self.exchange.sync_with(host, or_occupant=True) for host in chosen))
 
     async def _serve(self, link: tls.TlsConnection) -> None:
         message = await link.receive()

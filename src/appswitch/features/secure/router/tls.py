@@ -41,6 +41,14 @@ ERRORS = (OSError, EOFError, Untrusted)
 Message = dict[str, Any]
 
 
+class OtherHost(Untrusted):
+    """Another host than the expected member has answered at this address and port."""
+
+    def __init__(self, address: str, port: int) -> None:
+        super().__init__(f"another member is at {address}")
+        self.endpoint = address, port
+
+
 class TlsConnection:
     """An established TLS connection that carries messages. Its methods raise one of `ERRORS` on failure."""
 
@@ -148,12 +156,12 @@ class TlsTransport:
 
     @asynccontextmanager
     async def connect(self, host: certificates.CertifiedHost) -> AsyncIterator[TlsConnection]:
-        """Connect to a member at its announced endpoint. Raises Untrusted if a different host answers."""
+        """Connect to a member at its announced endpoint. Raises OtherHost if a different host answers."""
         if (endpoint := self._identity.ledger.endpoint(host.key)) is None:
             raise Untrusted("it has never announced an address")
         async with _connect((endpoint.address, endpoint.port), self._client, "") as link:
             if certificates.key_in(link.certificate) != host.key:
-                raise Untrusted(f"another member is at {endpoint.address}")
+                raise OtherHost(endpoint.address, endpoint.port)
             yield link
 
     def connect_at(self, address: str, port: int) -> AbstractAsyncContextManager[TlsConnection]:
