@@ -76,6 +76,12 @@ def test_a_read_only_proc_sys_stops_no_program(machine: Machine, uid: int) -> No
     assert "/proc/sys is read-only" in machine.sh(f"{user} {APPSWITCH} doctor || true")
 
 
+def test_doctor_explains_a_hidden_proc_sys(machine: Machine) -> None:
+    said = machine.sh(f"unshare -m sh -c 'mount -t proc -o subset=pid proc /proc && {APPSWITCH} doctor'")
+    assert "/proc/sys is hidden" in said
+    assert "cannot be checked" not in said
+
+
 def test_the_apparmor_profile_is_installed_and_removed(machine: Machine) -> None:
     """A script stands in for the parser: nothing is loaded into the kernel."""
     parser = machine.folder / "apparmor_parser"

@@ -50,9 +50,12 @@ def kernel(facts: HostFacts) -> Iterator[Finding]:
     yield from refusals
     if not missing and not refusals:
         yield Finding(OK, f"Linux {os.uname().release} has every feature that AppSwitch uses")
-    if os.statvfs("/proc/sys").f_flag & os.ST_RDONLY:
-        text = "/proc/sys is read-only, so programs get the kernel's default network settings instead of the host's"
-        yield Finding(NOTE, text, "mount it writable; for Docker, add --security-opt systempaths=unconfined")
+    effect = "programs get the kernel's default network settings instead of the host's"
+    if not os.path.isdir("/proc/sys"):
+        yield Finding(NOTE, f"/proc/sys is hidden, so {effect}", "mount all of /proc; in a unit, set ProcSubset=all")
+    elif os.statvfs("/proc/sys").f_flag & os.ST_RDONLY:
+        fix = "mount it writable; for Docker, add --security-opt systempaths=unconfined"
+        yield Finding(NOTE, f"/proc/sys is read-only, so {effect}", fix)
 
 
 def _refused_calls() -> Iterator[Finding]:
