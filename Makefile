@@ -276,7 +276,8 @@ differential: dev
 
 # A thousand kills and restarts; as root, planned operations during 100,000 requests; SOAK_ARGS="-k planned --seed 1".
 soak: dev
-	@tools/debian-packages.sh iproute2 iptables nftables wireguard-go wireguard-tools >/dev/null
+	@tools/debian-packages.sh iproute2 iptables nftables wireguard-go wireguard-tools nginx-light postgresql gunicorn \
+	  python3-flask python3-psycopg2 >/dev/null
 	$(VENV_PYTHON) -m pytest -s -o faulthandler_timeout=0 \
 	  tests/system/service/test_service_kills.py tests/system/gateway/test_gateway_soak.py \
 	  --kills 1000 --within 1 --requests 100000 \
@@ -284,6 +285,7 @@ soak: dev
 	  tests/system/secure/long_secure_model.py tests/system/secure/long_secure_health.py \
 	  tests/system/hosts/long_hosts_upgrade.py tests/system/hosts/test_hosts_placement.py --applications 30 \
 	  tests/system/app/test_app_model.py --events 300 tests/system/app/long_app_reconcile.py \
+	  tests/system/app/long_app_deploys.py \
 	  tests/system/hosts/long_hosts_ageing.py \
 	  tests/system/switch/test_switch_restarts.py::test_memory_stays_flat_over_restarts --restarts 1000 $(SOAK_ARGS)
 	@$(if $(SOAK_ARGS),,$(MAKE) --no-print-directory test-no-core NO_CORE_TESTS='other_mode or same_without_core')

@@ -62,6 +62,9 @@ prometheus      promtool
 nats-server     nats-server
 pgbouncer       pgbouncer
 python3-rq      rq
+gunicorn        gunicorn
+python3-flask   -
+python3-psycopg2  -
 procps          ps
 git             git
 python3-pip     -

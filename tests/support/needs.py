@@ -76,6 +76,7 @@ PACKAGES = {
     "nats-server": "nats-server",
     "pgbouncer": "pgbouncer",
     "rq": "python3-rq",
+    "gunicorn": "gunicorn",
     "zsh": "zsh",
     "fish": "fish",
     "groff": "groff-base",
