@@ -58,7 +58,8 @@ class System:
 
 
 @contextlib.contextmanager
-def running(root: Path, *init: str, keep: bool = False) -> Iterator[System]:
+def running(root: Path, *init: str, keep: bool = False, changes: Path | None = None) -> Iterator[System]:
+    """What the system writes is discarded, unless it may `keep` that in `root`, or in the folder `changes`."""
     here = control_groups.own()
     assert here is not None, "these tests need control groups of version 2"
     group = Path(tempfile.mkdtemp(prefix="as-test-", dir=here.mount + here.path))
@@ -66,7 +67,7 @@ def running(root: Path, *init: str, keep: bool = False) -> Iterator[System]:
     command = ["sh", "-c", 'echo 0 >"$0/cgroup.procs" && exec "$@"', group, "unshare", "-muinpC", "--kill-child"]
     init = init or ("bash", "-c", "sleep infinity & wait")
     with tempfile.TemporaryDirectory() as empty:
-        command += [SOURCES / "boot.sh", root, empty, "keep" if keep else "discard", DIST, *init]
+        command += [SOURCES / "boot.sh", root, empty, "keep" if keep else changes or "discard", DIST, *init]
         with subprocess.Popen(command, env=_ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as outer:
             try:
                 assert outer.stdout.readline() == b"booted\n"
@@ -107,9 +108,9 @@ def bare(release: str) -> Path:
     return root
 
 
-def furnished(release: str) -> Path:
+def furnished(release: str, name: str = "more", services: str = _MORE) -> Path:
     """With systemd, services, and what the deb depends on. It is kept for the next run."""
-    root, packages = CHECKOUT / f"build/roots/{release}-more", f"{_MORE} {_needed()}"
+    root, packages = CHECKOUT / f"build/roots/{release}-{name}", f"{services} {_needed()}"
     note = root / "made"
     if not note.exists() or note.read_text() != packages:
         if not root.exists():

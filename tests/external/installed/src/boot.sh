@@ -1,17 +1,21 @@
 #!/usr/bin/env bash
 # Process 1 of new namespaces: make ROOT the root, and become INIT.  What is written there is gone at the end, unless
-# HOW is "keep".  The machine's devices, clock, modules and settings stay out of reach.
+# HOW is "keep", or a folder that stores the changes for the next boot.
+# The machine's devices, clock, modules and settings stay out of reach.
 # Usage: boot.sh ROOT EMPTY-FOLDER HOW PACKAGES-FOLDER INIT...
 set -euo pipefail
 [[ $$ -eq 1 ]]
 mount -t tmpfs tmpfs "$2"
 cd "$2"
-mkdir lower upper work root
+mkdir lower root
 mount --bind "$1" lower
 if [[ $3 == keep ]]; then
   mount --bind lower root
 else
-  mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay root
+  changes=$3
+  [[ $3 != discard ]] || changes=.
+  mkdir -p "$changes"/{upper,work}
+  mount -t overlay -o "lowerdir=lower,upperdir=$changes/upper,workdir=$changes/work" overlay root
 fi
 cd root
 for folder in dev run mnt; do mount -t tmpfs -o mode=755 tmpfs $folder; done
@@ -33,4 +37,5 @@ hash -r
 umount --lazy /media
 mount --make-rshared /
 echo booted
-exec setpriv --bounding-set=-sys_time,-sys_module,-sys_rawio,-audit_control,-audit_read,-syslog env container=other "${@:5}"
+exec setpriv --bounding-set=-sys_boot,-sys_time,-sys_module,-sys_rawio,-audit_control,-audit_read,-syslog \
+  env container=other "${@:5}"
