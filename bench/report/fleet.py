@@ -100,9 +100,9 @@ cost of that connection.
 ## An idle secure cluster
 
 Once all tunnels are up, the bridge counts the hosts' bytes for {secure_window(settings):g} s, with all headers.
-About half of them are the [probe](../reference/cluster-network.md#when-a-tunnel-is-down) that each host sends through one tunnel every
-second. It fills a packet of the smallest MTU that a tunnel must carry, so that it also notices a path that passes only
-tiny packets.
+About half of them are the [probe](../reference/cluster-network.md#when-a-tunnel-is-down) that each host sends through
+one tunnel every second. It fills a packet of the smallest MTU that a tunnel must carry, so that it also notices a path
+that passes only tiny packets.
 
 {table(["kB/s", *VERSIONS], [row("sent by the average member", SECURE, 1)])}
 

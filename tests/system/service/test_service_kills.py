@@ -44,7 +44,7 @@ def test_kills_at_any_moment(
 
 
 def timeouts(switch: Switch) -> int:
-    """Return how many processes the switch itself has killed for being too slow, as it does on an overloaded machine."""
+    """Return how many processes the switch has killed for being too slow, as it does on an overloaded machine."""
     log = (switch.run_dir / "switch.log").read_text()
     return log.count("the keeper timed out") + log.count("is blocked in system call")
 
