@@ -30,8 +30,10 @@ FAULTS = {
     "settings": ("nginx.conf", "misspelled on;\n", "(web|edge)"),
     "migration": ("schema.sql", "ALTER TABLE missing ADD note text;\n", "migrate"),
 }
+#: A port that closes resets the connections in its queue. The count of orders shows that no server took their requests.
+_CLOSED = ("ConnectionRefusedError", "ConnectionResetError")
 #: The ways that lead to the only instance of `web` on `b`, each with its answers while that is away.
-_REFUSALS = {"expose on b": "ConnectionRefusedError", "open on b": ("ConnectionRefusedError", "503 ")}
+_REFUSALS = {"expose on b": _CLOSED, "open on b": (*_CLOSED, "503 ")}
 
 
 def _application_file(root, instances):
