@@ -1,5 +1,7 @@
 """git commits in a sandbox, but the program cannot change what git would later run outside it."""
 
+import shlex
+
 import pytest
 
 from support.needs import need
@@ -88,13 +90,66 @@ def test_automatic_maintenance_waits_while_other_worktrees_exist(laptop):
     assert laptop.run(f"for round in 1 2 3; do {pack}; done").stderr == ""
 
 
-def test_the_users_own_hooks_and_those_of_pre_commit_run(laptop):
-    laptop.file(laptop.home / ".cache/pre-commit/check", "echo checked")
-    laptop.script(laptop.project / ".git/hooks/pre-commit", "sh ~/.cache/pre-commit/check  # pre-commit.com")
-    assert laptop.run("git commit -qm hooked --allow-empty").stderr == "checked\n"
+def test_the_users_own_hooks_run(laptop):
     laptop.script(laptop.home / ".githooks/pre-commit", "exit 1")
     laptop.native("git config --global core.hooksPath '~/.githooks'")
     laptop.run("git commit -qm refused --allow-empty", status=1)
+
+
+def advised(done):
+    """Return the option with which the last warning ends."""
+    return shlex.split(done.stderr.rpartition(" add ")[2])
+
+
+@pytest.mark.parametrize(
+    "setup",
+    [
+        'ln -s "../../my scripts/pre-commit" .git/hooks/',
+        'git config core.hooksPath "$PWD/my scripts"',
+        'ln -s "$PWD/my scripts" ~/linked; ln -s ~/linked/pre-commit .git/hooks/',
+        'mkdir ~/hooks; ln -s "$PWD/my scripts/pre-commit" ~/hooks; git config --global core.hooksPath ~/hooks',
+        'cp /bin/sh ~; cp my*/* .git/hooks; sed -i "s,/bin,$HOME," .git/hooks/pre-commit',
+    ],
+    ids=["link", "hooks-path", "two-links", "global", "interpreter"],
+)
+def test_a_hook_that_cannot_run_gets_a_warning_whose_advice_works(laptop, setup):
+    laptop.script(laptop.project / "my scripts/pre-commit", "echo checked")
+    laptop.native(f"mkdir .git/hooks; git worktree add -q ../mine; {setup}")
+    mine = laptop.project.with_name("mine")
+    done = laptop.run("true", cwd=mine)
+    assert "git's pre-commit hook cannot run" in done.stderr
+    done = laptop.run("git commit -qm hooked --allow-empty 2>&1", *advised(done), cwd=mine)
+    assert done.stdout == "checked\n"
+    assert "cannot run" not in done.stderr
+
+
+def test_tracked_hooks_get_a_warning_whose_advice_works(laptop):
+    hook = laptop.file(laptop.project / ".husky/pre-commit", "old\n")
+    laptop.native("git config core.hooksPath .husky/_")
+    assert laptop.run("true").stderr == ""
+    laptop.native(f"git add .; git commit -qm old; git switch -qc topic; echo new > {hook}; git commit -qam new")
+    option = advised(laptop.run(f"test ! -w {hook}"))
+    assert option == ["--write", ".husky"]
+    assert laptop.run("git switch -q main", *option).stderr == ""
+    assert hook.read_text() == "old\n"
+
+
+def test_a_worktree_says_that_the_main_history_is_writable(laptop, way):
+    laptop.native("git worktree add -q ../mine")
+    mine = laptop.project.with_name("mine")
+    [warning] = laptop.run("true", cwd=mine, way=way).stderr.splitlines()
+    assert f"{laptop.project}/.git, so the main repository's history and branches are writable" in warning
+    script = f"{COMMIT}; test ! -w ../project/.git/config"
+    assert laptop.run(script, "--write", "../project/.git", cwd=mine, way=way).stderr == ""
+
+
+def test_a_token_in_the_users_settings_gets_a_warning(laptop):
+    tokens = laptop.file(laptop.home / ".tokens", '[url "https://me:secret@git.test/"]\ninsteadOf = work:\n')
+    laptop.native("git config --global --add include.path ~/.tokens")
+    warning = laptop.run("true").stderr
+    assert f"a password or token in {tokens}" in warning
+    assert "secret" not in warning
+    assert laptop.run(f"{COMMIT}; ! git config -l | grep secret", "--hide", tokens).stderr == ""
 
 
 def test_hiding_a_tracked_file_gets_a_warning(laptop):

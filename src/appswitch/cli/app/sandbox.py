@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from appswitch.cli.app import host_ports, switches
-from appswitch.cli.main import print_stderr
+from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import Option, UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
@@ -115,6 +115,9 @@ class Confiner:
         print_stderr(f"{name} runs in a sandbox (remembered until `{_OFF}`)")
         if shown := [str(each) for each in self._added if not self.is_new or each != permissions.NO_TAGS]:
             print_stderr(f"accepted from its files: {', '.join(shown)}")
+        assert self._visible is not None
+        for warning in self._visible.git_warnings:
+            warn(warning)
 
     def _find_stored(self, start: Path) -> Confinement | None:
         folder = self._file.parent

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 #: This is set to 1 in every sandbox.
 MARKER = "APPSWITCH_SANDBOX"
+#: The variables of an application's files pass `run` under this prefix. Otherwise one such as LD_PRELOAD or PATH would
+#: act on `run` itself, before it is confined.
+APPLICATION_PREFIX = "APPSWITCH_SET_"
 #: These name the certificates that the user trusts. Their files are readable in the sandbox.
 #: A variable that names a client's certificate, such as GIT_SSL_CERT, does not belong here: that file may hold a key.
 CERTIFICATES = (

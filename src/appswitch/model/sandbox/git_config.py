@@ -1,8 +1,9 @@
-"""Reads the few settings of a git-config(1) file that name other files."""
+"""Reads the few settings of a git-config(1) file that name other files or hold credentials."""
 
 from __future__ import annotations
 
 _ESCAPES = {"n": "\n", "t": "\t", "b": "\b"}
+_SECRETS = ("github.token", "github.oauth-token", "gitlab.token", "sendemail.smtppass", "imap.pass")
 
 
 def values(text: str, *keys: str) -> list[str]:
@@ -18,6 +19,17 @@ def values(text: str, *keys: str) -> list[str]:
         if has_value and f"{section}.{name.strip().lower()}" in keys:
             found.append(_unquote(value.strip()))
     return [value for value in found if value and "\0" not in value]
+
+
+def has_credentials(text: str) -> bool:
+    """Return whether the file has a token or a password in one of the usual places: a setting, a header or a URL."""
+    if values(text, *_SECRETS) or any("authorization" in each.lower() for each in values(text, "http.extraheader")):
+        return True
+    for word in text.split():
+        user = word.partition("://")[2].partition("/")[0].rpartition("@")[0]
+        if ":" in user or user.startswith(("ghp_", "github_pat_")):
+            return True
+    return False
 
 
 def _split_header(line: str) -> tuple[str, str]:

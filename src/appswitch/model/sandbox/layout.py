@@ -53,8 +53,8 @@ class SandboxLayout:
         self.entries: dict[str, str] = {}
         #: The host's symbolic links that lead to entries, with their targets.
         self.links: dict[str, str] = {}
-        #: The private folders that start with a copy of the host's files.
-        self.copies: list[str] = []
+        #: The private folders that start with a copy of the host's files, each with the `files` of `offer_copy`.
+        self.copies: dict[str, dict[str, bytes] | None] = {}
         self._granted: set[str] = set()
 
     def access(self, path: str) -> str | None:
@@ -98,11 +98,14 @@ class SandboxLayout:
         if not any(kind == PRIVATE and contains(path, other) for other, kind in self.entries.items()):
             self.entries[path] = access
 
-    def offer_copy(self, path: str) -> None:
-        """Add a private copy of a small folder, unless the sandbox has that path already."""
+    def offer_copy(self, path: str, files: dict[str, bytes] | None = None) -> None:
+        """Add a private copy of a small folder, unless the sandbox has that path already.
+
+        The copy has the folder's links and executable files, or else the names and contents in `files`.
+        """
         if self.access(path) in (None, PRIVATE) and not any(contains(path, other) for other in self.entries):
             self.entries[path] = PRIVATE
-            self.copies.append(path)
+            self.copies[path] = files
 
     def protect(self, path: str) -> None:
         """Make a writable path read-only, unless the user has granted exactly that path."""

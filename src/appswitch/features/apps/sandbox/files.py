@@ -34,9 +34,11 @@ class VisibleFiles:
         values = command_line.parse(NEEDED_OPTIONS, sandbox.options(sandbox.folder))
         assert values is not None
         try:
-            self._layout = Survey(SandboxRequest(values), dict(environ), "", run_dir, sandbox.folder).layout
+            survey = Survey(SandboxRequest(values), dict(environ), "", run_dir, sandbox.folder)
         except SandboxError as error:
             raise SwitchError(str(error)) from None
+        self._layout = survey.layout
+        self.git_warnings = survey.git_warnings
         _check_own_files(sandbox, homes)
 
     def opener(self, chosen: Iterable[str] = ()) -> Opener:

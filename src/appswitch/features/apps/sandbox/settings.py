@@ -10,10 +10,6 @@ from typing import NamedTuple
 from appswitch.model.sandbox import environment
 from appswitch.model.sandbox.layout import contains
 
-#: The variables of an application's files pass `run` under this prefix. Otherwise one such as LD_PRELOAD or PATH would
-#: act on `run` itself, before it is confined.
-VARIABLE_PREFIX = "APPSWITCH_SET_"
-
 
 class SandboxSettings(NamedTuple):
     """The options of `run --sandbox` that all programs of a copy share. All paths are real paths."""
@@ -61,9 +57,9 @@ class SandboxSettings(NamedTuple):
         """Return the options of `run --sandbox`, which starts in `folder` and then changes to `working_folder`."""
         lists = {"read": self.read, "write": self.write, "hide": self.hide, "pass-env": self.pass_env}
         options = [f"--{option}={value}" for option, values in lists.items() for value in values]
-        return [*options, f"--workdir={working_folder}", f"--env-prefix={VARIABLE_PREFIX}"]
+        return [*options, f"--workdir={working_folder}", f"--env-prefix={environment.APPLICATION_PREFIX}"]
 
 
 def prefixed(variables: Mapping[str, str]) -> dict[str, str]:
     """Rename variables so that they take effect only inside the sandbox."""
-    return {VARIABLE_PREFIX + name: value for name, value in variables.items()}
+    return {environment.APPLICATION_PREFIX + name: value for name, value in variables.items()}

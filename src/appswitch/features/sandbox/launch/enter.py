@@ -117,8 +117,8 @@ class Sandbox:
         root.add_system()
         for path, access in sorted((self._mounts | own_files).items()):
             root.add(path, access)
-        for folder in self._layout.copies:
-            root.copy_files(folder)
+        for folder, files in self._layout.copies.items():
+            root.copy_files(folder, files)
         root.add_links(self._layout.links)
         root.enter()
         os.umask(old_umask)

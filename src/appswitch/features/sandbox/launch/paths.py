@@ -73,6 +73,10 @@ def protect(layout: SandboxLayout, path: str) -> None:
         layout.protect(each)
 
 
+def is_program(path: str) -> bool:
+    return os.path.isfile(path) and os.access(path, os.X_OK)
+
+
 def read_text(path: str) -> str:
     return os.fsdecode(read_bytes(path))
 

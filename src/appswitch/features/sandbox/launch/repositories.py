@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import os
 
-from appswitch.features.sandbox.launch import paths
+from appswitch.features.sandbox.launch import paths, pre_commit
+from appswitch.features.sandbox.launch.hooks import Hooks, scripts_folder
 from appswitch.model.sandbox import git_config, git_index
 from appswitch.model.sandbox.layout import HIDDEN, WRITE, SandboxLayout
 
@@ -16,7 +17,6 @@ _INCLUDES = ("include.path", "includeif.path")
 #: The limit of git itself.
 _MAX_INCLUDE_DEPTH = 10
 _MAX_SUBMODULE_DEPTH = 12
-_MAX_INDEX_SIZE = 256 << 20
 #: git's automatic maintenance locks the files of all worktrees, so it would fail after each commit.
 _NO_MAINTENANCE = {
     "GIT_CONFIG_COUNT": "2",
@@ -35,21 +35,29 @@ class Repositories:
         self._home = home
         self._config_home = environment.get("XDG_CONFIG_HOME") or f"{home}/.config"
         self._cache_home = environment.get("XDG_CACHE_HOME") or f"{home}/.cache"
+        self._pre_commit_home = environment.get("PRE_COMMIT_HOME", "")
         self._seen: set[str] = set()
         #: The values of core.hooksPath in the user's configuration.
         self._user_hooks: list[str] = []
-        self.warnings: list[str] = []
+        #: The hooks of each worktree.
+        self._hooks: dict[str, Hooks] = {}
+        self._warnings: list[str] = []
         #: The checkouts whose `.git` was added for a linked worktree or a submodule.
         self.main_checkouts: list[str] = []
         #: The variables that git needs in the sandbox.
         self.variables: dict[str, str] = {}
 
     def add_user_configuration(self) -> None:
-        """Add the user's settings, read-only. git keeps passwords in other files."""
+        """Add the user's settings, read-only. git normally keeps passwords in other files."""
         for path in (f"{self._home}/.gitconfig", f"{self._config_home}/git/config"):
             for file, text in self._with_includes(path, trusted_only=True):
                 self._user_hooks += git_config.values(text, "core.hookspath")
                 self._add_settings(file)
+                if git_config.has_credentials(text) and self._layout.is_visible(os.path.realpath(file)):
+                    self._warnings.append(
+                        f"the program can read a password or token in {file}: move it to a credential helper, or to "
+                        "an included file that you give to --hide"
+                    )
                 for named in git_config.values(text, "core.excludesfile", "core.attributesfile", "commit.template"):
                     self._add_settings(self._expand(named, self._home))
         for folder in self._user_hooks:
@@ -82,8 +90,13 @@ class Repositories:
             self._layout.offer(common, WRITE)
             if checkout := f"{common}/".rpartition("/.git/")[0]:
                 self.main_checkouts.append(checkout)
+            if is_linked and self._layout.is_writable(common):
+                self._warnings.append(
+                    f"this worktree shares {common}, so the main repository's history and branches are writable in "
+                    "the sandbox: to protect them, use a separate clone"
+                )
         if not self._layout.is_visible(own):
-            self.warnings.append(
+            self._warnings.append(
                 f"git will not work in the sandbox, because {dot_git} leads to a repository that does not name this "
                 "folder as its worktree: run `git worktree repair`, or add your repository with --write"
             )
@@ -92,17 +105,32 @@ class Repositories:
         self._protect_other_worktrees(common, own)
         if is_linked:
             self._protect_linked_worktree(common, own, folder)
-        if "pre-commit.com" in paths.read_text(f"{common}/hooks/pre-commit"):  # that tool keeps the hooks in its cache
-            paths.offer(self._layout, f"{self._cache_home}/pre-commit")
         self._warn_of_hidden_files(own, folder)
+
+    def add_pre_commit(self) -> None:
+        """Add what pre-commit has installed for the worktrees, after all of them have been added."""
+        configurations = {
+            pre_commit.configuration(file, worktree) for worktree, hooks in self._hooks.items() for file in hooks.files
+        }
+        if not any(configurations):
+            return
+        cache = self._pre_commit_home or f"{self._cache_home}/pre-commit"
+        pre_commit.add_cache(self._layout, cache, "\n".join(configurations))
+        if self._pre_commit_home and self._layout.access(os.path.realpath(cache)):
+            self.variables["PRE_COMMIT_HOME"] = cache
+
+    def warnings(self) -> list[str]:
+        """Return the warnings for the user. The layout must have its tools by now, because a hook may be one."""
+        of_hooks = [warning for hooks in self._hooks.values() for warning in hooks.warnings()]
+        return list(dict.fromkeys([*self._warnings, *of_hooks]))
 
     def _warn_of_hidden_files(self, own: str, worktree: str) -> None:
         entries = self._layout.entries
         hidden = [path for path in entries if entries[path] == HIDDEN and path.startswith(f"{worktree}/")]
-        index = paths.read_bytes(f"{own}/index", _MAX_INDEX_SIZE) if hidden else b""
+        index = paths.read_bytes(f"{own}/index", git_index.MAX_SIZE) if hidden else b""
         for path in hidden:
             if git_index.is_tracked(index, os.fsencode(path[len(worktree) + 1 :])):
-                self.warnings.append(
+                self._warnings.append(
                     f"git tracks {path}, so the program can read it in the history, and `git commit -a` would commit "
                     "it as emptied: hide only files that git does not track"
                 )
@@ -116,18 +144,21 @@ class Repositories:
         self._protect_submodules(f"{repository}/modules", depth)
 
     def _protect_configuration(self, common: str, own: str, worktree: str) -> None:
-        hooks = list(self._user_hooks)
+        hooks = []
+        self._seen.clear()  # another worktree may include the same files
         if git_config.values(paths.read_text(f"{common}/config"), "extensions.worktreeconfig"):
             self._create_file(f"{own}/config.worktree")
         for path in (f"{common}/config", f"{own}/config.worktree"):
             for file, text in self._with_includes(path):
                 paths.protect(self._layout, file)
                 hooks += git_config.values(text, "core.hookspath")
-        for path in hooks:
-            # Husky's hooks in .husky/_ only start the scripts in .husky.
-            path = os.path.normpath(self._expand(path, worktree)).removesuffix("/_")
-            if path != worktree:
-                self._protect_folder(path)
+        for path in (*self._user_hooks, *hooks):
+            if (folder := scripts_folder(self._expand(path, worktree))) != worktree:
+                self._protect_folder(folder)
+        if self._layout.is_writable(worktree):
+            # The user's own settings may depend on a condition, so any of them could apply, or none.
+            folders = [self._expand(path, worktree) for path in hooks[-1:] or (*self._user_hooks, f"{common}/hooks")]
+            self._hooks[worktree] = Hooks(self._layout, worktree, folders, f"{own}/index")
 
     def _protect_submodules(self, folder: str, depth: int) -> None:
         if depth > _MAX_SUBMODULE_DEPTH or os.path.islink(folder):
@@ -148,7 +179,7 @@ class Repositories:
             self._layout.entries[own] = WRITE
         for entry in paths.list_folder(f"{common}/worktrees"):
             if entry.path != own and (dot_git := _first_line(f"{entry.path}/gitdir")):
-                self.variables = _NO_MAINTENANCE
+                self.variables |= _NO_MAINTENANCE
                 paths.protect(self._layout, os.path.dirname(os.path.join(entry.path, dot_git)))
 
     def _protect_linked_worktree(self, common: str, own: str, worktree: str) -> None:

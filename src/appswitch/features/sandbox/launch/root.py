@@ -76,15 +76,23 @@ class NewRoot:
                 "open it, and that nothing is replacing it"
             ) from None
 
-    def copy_files(self, path: str) -> None:
-        """Fill a private folder with the links and the executable files of the host's folder."""
+    def copy_files(self, path: str, files: dict[str, bytes] | None) -> None:
+        """Fill a private folder with `files`, or else with the links and the executable files of the host's folder."""
         folder = self._folders[path]
+
+        def create(name: str, content: bytes, mode: int) -> None:
+            with libc.closing_fd(os.open(name, os.O_WRONLY | os.O_CREAT, mode, dir_fd=folder)) as copy:
+                os.write(copy, content)
+
+        if files is not None:
+            for name, content in files.items():
+                create(name, content, 0o644)
+            return
         for entry in paths.list_folder(path):
             if entry.is_symlink():
                 os.symlink(os.readlink(entry.path), entry.name, dir_fd=folder)
-            elif entry.is_file() and os.access(entry.path, os.X_OK):
-                with libc.closing_fd(os.open(entry.name, os.O_WRONLY | os.O_CREAT, 0o755, dir_fd=folder)) as copy:
-                    os.write(copy, paths.read_bytes(entry.path, _MAX_COPY_SIZE))
+            elif paths.is_program(entry.path):
+                create(entry.name, paths.read_bytes(entry.path, _MAX_COPY_SIZE), 0o755)
 
     def add_links(self, links: dict[str, str]) -> None:
         """Create the symbolic links that no mounted folder of the host has brought along."""

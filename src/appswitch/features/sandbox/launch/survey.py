@@ -50,11 +50,16 @@ class Survey:
         repositories.add_user_configuration()
         for folder in writable_folders:
             repositories.add_worktree(folder)
-        self.warnings = repositories.warnings
+        repositories.add_pre_commit()
+        self.warnings: list[str] = []
         #: The variables that the sandbox sets, unless the user passes others of these names.
         self.variables = repositories.variables
 
         self._add_tools(program)
+        #: `app up` prints these once, so an application's programs do not repeat them.
+        self.git_warnings = repositories.warnings()
+        if request.env_prefix != variables.APPLICATION_PREFIX:
+            self.warnings += self.git_warnings
         for path in request.list_files:
             paths.protect(self.layout, os.path.expanduser(path))
         for folder in repositories.main_checkouts:  # last, because nothing is added to a hidden folder
