@@ -369,7 +369,8 @@ A TIME is a number of seconds, or has units: 500ms, 90s, 1m30s, 2h, 1d.
 the program, that name resolves to the program's own address.
 
 --wait-for: connect() returns when the service is up, even on a non-blocking socket. After the timeout it fails with
-ECONNREFUSED, or with EHOSTUNREACH if the name is unknown. These names resolve before they exist.
+ECONNREFUSED, or with EHOSTUNREACH if the name is unknown. These names resolve before they exist. With
+--wait-in-background, an event loop keeps running meanwhile, and the client's own timeout applies too.
 
 --expose 8080:80 lets anyone who reaches this host's port 8080 connect to the program's port 80. Add an address to
 restrict that: 127.0.0.1:8080:80, [::1]:8080:80. The port is open while the program listens, and programs of one
@@ -414,7 +415,7 @@ Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be exe
     usage_exit_code=execution.EXIT_FAILURE,
     option_groups={
         "Identity": "--name --ip --hostname --tag --user",
-        "Reaching other programs": "--wait-for --wait-timeout --link --host-port --transport",
+        "Reaching other programs": "--wait-for --wait-timeout --wait-in-background --link --host-port --transport",
         "Publishing ports": "--open --forward --expose --at",
         "Load balancing and health": (
             "--balance --weight --exclusive-ports --health --health-interval --health-timeout --health-failures "

@@ -19,6 +19,7 @@ from appswitch.model.capabilities import (
     KERNEL_BIND,
     RESTART_CALLS,
     SANDBOX,
+    WAIT_IN_BACKGROUND,
 )
 from appswitch.model.capabilities import CURRENT as CURRENT
 
@@ -51,6 +52,7 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
         (options.get("egress_audit"), "--egress-audit", ALLOW_LISTS),
         (options.get("sandbox"), "--sandbox", SANDBOX),
         (options.get("forward"), "--forward", FORWARD),
+        (options.get("wait_in_background"), "--wait-in-background", WAIT_IN_BACKGROUND),
         (str(options.get("egress_proxy", "none")).strip().lower() != "none", "--egress-proxy", EGRESS_PROXY),
         (options.get("link"), "--link", "apps"),
         (options.get("generator") == "ptrace", "--generator ptrace", "generators"),

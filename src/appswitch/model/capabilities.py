@@ -21,6 +21,7 @@ EGRESS_PROXY = "egress-proxy"
 SANDBOX = "sandbox"
 FORWARD = "forward"
 EGRESS_REPORT = "egress-report"
+WAIT_IN_BACKGROUND = "wait-in-background"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
 _ADDED_IN_0_5 = (
@@ -33,7 +34,8 @@ _ADDED_IN_0_5 = (
     FORWARD,
     EGRESS_REPORT,
 )
-CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, *_ADDED_IN_0_5)
+_ADDED_IN_0_6 = (WAIT_IN_BACKGROUND,)
+CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, *_ADDED_IN_0_5, *_ADDED_IN_0_6)
 
 
 def of_host(announcement: object) -> frozenset[str]:

@@ -33,6 +33,7 @@ class RunOptions(TypedDict, total=False):
     user: str | int
     wait_for: Texts
     wait_timeout: float | str
+    wait_in_background: bool
     link: Texts
     host_port: Ports
     transport: Literal["auto", "tcp", "unix"]

@@ -76,6 +76,7 @@ class ProgramOptions:
     proxies: Proxies = NO_PROXIES
     sandbox: bool = False
     forward: bool = False
+    wait_in_background: bool = False
 
     @property
     def is_confined(self) -> bool:
@@ -109,6 +110,8 @@ class ProgramOptions:
             del message["proxies"]
         if not self.forward:
             del message["forward"]
+        if not self.wait_in_background:
+            del message["wait_in_background"]
         optional = "open", "link", "host_port", "egress_allow", "egress_audit", "exclusive_ports", "sandbox"
         return {key: value for key, value in message.items() if value or key not in optional}
 

@@ -273,6 +273,18 @@ def test_invalid_faults_are_refused(host):
         host.request(ClearFaults(ids=[99999]))
 
 
+def test_a_wait_in_the_background_survives_a_crash_and_then_meets_a_fault(host, program_on):
+    client = program_on(host, "early", "--wait-for=late", "--wait-in-background", "--egress-allow=none")
+    add(host, "late", first=1)
+    client("socks = [begin_call(gethostbyname('late'), 80)[0] for _ in range(2)]")
+    for process in host.ask("status")["processes"]:
+        if process["role"].startswith("worker"):
+            os.kill(process["pid"], signal.SIGKILL)
+    assert client("attempt('127.0.0.1', 1), all(map(is_silent, socks))") == [REFUSED, True]
+    program_on(host, "late")("accepted = serve(80)")
+    assert (client("sorted(map(finish, socks))"), clear(host)) == ([REFUSED, "ok"], [1])
+
+
 def test_faults_and_hanging_connects_survive_crashes_and_an_upgrade(host, web, public):
     add(host, "db:80", "hang", first=2)
     add(host, "db:81", first=3)

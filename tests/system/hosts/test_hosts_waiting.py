@@ -19,6 +19,8 @@ def test_a_connect_is_held_until_its_service_comes(trio: Hosts, actor_on: Start)
         actor_on(host, options=["--wait-for", wanted])
         for host, wanted in ((one, "later:80"), (three, "later:80"), (three, "later"))
     ]
+    looping = actor_on(one, options=["--wait-for=later", "--wait-in-background"])
+    looping("s, _ = begin_call(gethostbyname('later'), 80)")
     for client in early:
         client.begin("hear('later', 80)")
     for client in early:
@@ -29,6 +31,10 @@ def test_a_connect_is_held_until_its_service_comes(trio: Hosts, actor_on: Start)
         assert client.still_busy(0.3)
     server("greet(listen(80), 'at last')")
     assert [client.end() for client in early] == ["at last"] * 3
+    assert looping("events(s) and pending_error(s), events(s, select.POLLIN) and s.recv(7).decode()") == [
+        None,
+        "at last",
+    ]
 
 
 def test_a_client_without_wait_for_is_refused(trio: Hosts, actor_on: Start) -> None:

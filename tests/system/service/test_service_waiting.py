@@ -9,7 +9,7 @@ import pytest
 
 from support.program import wait_until
 from support.switch import Switch
-from system.service.acting import Actor
+from system.service.acting import Actor, source
 
 Start = Callable[..., Actor]
 
@@ -26,6 +26,11 @@ def _connects(pid: int) -> bool:
         return Path(f"/proc/{pid}/syscall").read_text().split()[0] in ("42", "203")
     except OSError:
         return False
+
+
+def _is_parked(pid: int) -> bool:
+    """Return whether it sleeps in ppoll(2), as a held thread does under the ptrace generator."""
+    return Path(f"/proc/{pid}/syscall").read_text().split()[0] in ("271", "73")
 
 
 @pytest.mark.parametrize("server", [{}, {"ip": "10.81.2.3"}], ids=["derived address", "address of its own"])
@@ -147,6 +152,57 @@ def test_a_call_that_a_signal_ended_may_be_made_again(shared: Switch, actor: Sta
     server("l = listen(80)")
     assert client.end() == 0
     assert server("take(l)[0].getpeername()[1] > 0") is True
+
+
+@pytest.mark.parametrize(
+    ("loop", "option"),
+    [
+        ("restarting", "--restart-calls=never"),
+        ("interrupting", "--restart-calls=never"),
+        ("blocking", "--restart-calls=never"),
+        ("interrupting", "--restart-calls=always"),
+        ("interrupting", "--generator=ptrace"),
+    ],
+)
+def test_sigterm_ends_an_event_loop_that_is_held(
+    shared: Switch, actor: Start, python: str, loop: str, option: str
+) -> None:
+    options = ["--wait-for=absent", "--wait-timeout=1h", option]
+    program = shared.run([python, "-c", source("event_loops"), loop], options=options)
+    program.wait_output("connecting")
+    is_held = _is_parked if option == "--generator=ptrace" else _connects
+    wait_until(lambda: is_held(program.pid), lambda: f"a connect(): {program}")
+    actor()("outcome('localhost', 1)")  # this gives the switch time to receive the call
+    program.send_signal(signal.SIGTERM)
+    assert program.wait() == 0
+
+
+@pytest.mark.parametrize(("generator", "server"), [("seccomp", {"ip": "10.81.2.4"}), ("ptrace", {})])
+def test_connects_wait_in_the_background(shared: Switch, actor: Start, generator: str, server: dict[str, str]) -> None:
+    name = f"behind-{generator}"
+    client = actor(options=[f"--wait-for={name}", "--wait-in-background", f"--generator={generator}"])
+    client(f"address = gethostbyname({name!r}); begin_call(address, 80)[0].close()")
+    client("s, code = begin_call(address, 80); mapped, _ = begin_call('::ffff:' + address, 80)")
+    assert client("code, events(s, timeout=0.1), s.getsockopt(IPPROTO_TCP, TCP_SYNCNT)") == ["EINPROGRESS", 0, 127]
+    assert client("outcome_of(lambda: create_connection((address, 80), timeout=0.1))") == "timed out"
+    client.begin("blocking = socket(); blocking.setblocking(True); blocking.connect((address, 80))")
+    assert client.still_busy(0.3)
+    started = actor(name, **server)
+    started("l = listen(80); accepted = [take(l)[0] for _ in range(3)]; [c.send(b'x') for c in accepted]")
+    client.end()
+    assert client("[events(c) and pending_error(c) for c in (s, mapped)]") == [None, None]
+    assert client("[events(c, select.POLLIN) and c.recv(1).decode() for c in (s, mapped, blocking)]") == ["x"] * 3
+    assert started("events(l, select.POLLIN, timeout=0.1)") == 0  # the two that gave up do not arrive
+
+
+def test_a_wait_in_the_background_ends_at_the_timeout_or_by_the_policy(shared: Switch, actor: Start) -> None:
+    hurried = actor(options=["--wait-for=absent", "--wait-in-background", "--wait-timeout=0.2"])
+    hurried("s, code = begin_call(gethostbyname('absent'), 80)")
+    assert hurried("code, events(s) and pending_error(s)") == ["EINPROGRESS", "EHOSTUNREACH"]
+    denied = actor(options=["--wait-for=closed-group", "--wait-in-background"], tags=["group=2"])
+    denied("s, code = begin_call(gethostbyname('closed-group'), 80)")
+    actor("closed-group", tags=["group=1"])("l = listen(80)")
+    assert denied("code, events(s) and pending_error(s)") == ["EINPROGRESS", "EACCES"]
 
 
 def test_a_program_may_be_killed_while_it_waits(shared: Switch, actor: Start) -> None:

@@ -73,17 +73,20 @@ class SignalMasks(NamedTuple):
     deliverable: int
     #: The signals whose delivery has no effect, by SIG_IGN or by default.
     ignored: int
+    #: The signals that are pending, and that the thread blocks.
+    blocked_pending: int
 
 
 def signal_masks(tid: int) -> SignalMasks:
-    """Return the state of a thread's signals. Both masks are empty if it cannot be inspected."""
+    """Return the state of a thread's signals. The masks are empty if it cannot be inspected."""
     if not (status := read_text(f"/proc/{tid}/status")):
-        return SignalMasks(0, 0)
+        return SignalMasks(0, 0, 0)
     own, shared, blocked, ignored, handled = (
         int(status.partition(f"\n{name}:\t")[2].partition("\n")[0], 16)
         for name in ("SigPnd", "ShdPnd", "SigBlk", "SigIgn", "SigCgt")
     )
-    return SignalMasks((own | shared) & ~blocked, ignored | _IGNORED_BY_DEFAULT & ~handled)
+    pending = own | shared
+    return SignalMasks(pending & ~blocked, ignored | _IGNORED_BY_DEFAULT & ~handled, pending & blocked)
 
 
 def is_stopped_by_tracer(tid: int) -> bool:

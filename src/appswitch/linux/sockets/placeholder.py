@@ -20,6 +20,7 @@ from appswitch.linux.sockets.sockopt import SO_PEERNAME
 LOOPBACK = "127.0.0.1"
 _STREAM = int(socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
 _IP_MINTTL, _MAX_TTL = 21, 255
+_MAX_SYN_RETRIES = 127
 
 
 def new_peer(port: int = 0) -> _socket.socket:
@@ -46,6 +47,11 @@ def begin(sock: _socket.socket, peer: _socket.socket) -> None:
         host = f"::ffff:{LOOPBACK}"
     if (code := sock.connect_ex((host, peer.getsockname()[1]))) != errno.EINPROGRESS:
         raise OSError(code, "connect")
+
+
+def prolong(sock: _socket.socket) -> None:
+    """Let a placeholder stay in SYN_SENT for about four hours. By default, the kernel gives up after two minutes."""
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_SYNCNT, _MAX_SYN_RETRIES)
 
 
 def peer_port(sock: _socket.socket) -> int:

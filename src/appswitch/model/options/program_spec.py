@@ -156,6 +156,7 @@ class ProgramSpec:
     )
     wait_for = Repeated("NAME[:PORT]", "make its connections to this service wait until it is up")
     wait_timeout = Duration("timeout for --wait-for", default=60.0, limits=(1e-9, 366 * 86400))
+    wait_in_background = Flag("with --wait-for, let a non-blocking connect() return at once, and complete later")
     expose = Repeated("[[ADDRESS:]HOSTPORT:]PORT", "publish its port at a port of this host")
     at = Repeated("gateways|HOST", "publish at all gateways, or at this one, instead of this host")
     open = Repeated("[HOSTPORT:]PORT", "serve its port as http://NAME.localhost:HOSTPORT, for this host only")

@@ -116,6 +116,7 @@ def _options_as_given(entry: ProgramEntry) -> Row:
         "restart_calls": options.restart_calls,
         "wait_for": [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         "wait_timeout": options.wait_timeout,
+        "wait_in_background": options.wait_in_background,
         "expose": [f"{endpoint}:{endpoint.port}" for exposure in options.expose for endpoint in exposure.places()],
         "open": [f"{host_port}:{port}" for host_port, port in options.open],
         "forward": options.forward,

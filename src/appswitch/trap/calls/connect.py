@@ -55,7 +55,7 @@ from appswitch.trap.program import Failure, TrappedProgram, as_int
 from appswitch.trap.sockets import Listener
 from appswitch.trap.transports import egress, fallback, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address
-from appswitch.trap.transports.background import BackgroundConnect
+from appswitch.trap.transports.background import BackgroundConnect, unrouted_note
 from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.transports.local_failover import CLOSED, offer
 from appswitch.trap.worker import Handler, Worker
@@ -105,7 +105,7 @@ def _start(attempt: Attempt, raw: bytes, retry: Handler) -> None:
         return
     if attempt.program.options.wait_for:
         destination = wait_for.wait_target(attempt.worker, attempt.program, destination, port)
-        if wait_for.hold(attempt, destination, port, raw, retry):
+        if wait_for.hold(attempt, destination, port, raw, retry, detached_route.after_waiting):
             return
     _route(attempt, destination, port)
 
@@ -139,10 +139,7 @@ def _inject(attempt: Attempt, destination: bytes, port: int) -> bool:
         return False
     if not fault.holds:
         _refuse(attempt, destination)
-    identity = attempt.program.identity
-    _, visible = vip_and_destination(identity, destination)
-    note = attempt.note(REMOTE, attempt.bound_source(visible) or source_address(identity, visible), visible, port)
-    connect = BackgroundConnect.begin(attempt, note)
+    connect = BackgroundConnect.begin(attempt, unrouted_note(attempt, destination, port))
     faults.hold(connect, fault, partial(detached_route.resolve, connect, attempt.started_at, attempt.call.tid))
     return True
 

@@ -8,6 +8,8 @@ decision to connect to a service, and an `End` is the worker's record of a socke
 from __future__ import annotations
 
 import _socket
+import errno
+import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -31,7 +33,7 @@ from appswitch.model.routing.results import (
 )
 from appswitch.model.telemetry.flow import NO_LISTENER, Flow
 from appswitch.table.connections.ends import REMOTE, End
-from appswitch.trap.calls import host_loopback, unknown_port
+from appswitch.trap.calls import host_loopback, unknown_port, wait_for
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.network import HOST_NETWORK
 from appswitch.trap.program import TrappedProgram, read_options
@@ -137,6 +139,22 @@ def resolve(connect: BackgroundConnect, started_at: int, thread: int = 0, rule: 
     execute(connect, started_at, to_service, direct, thread=thread, rule=rule)
 
 
+def after_waiting(connect: BackgroundConnect, thread: int) -> None:
+    """Route a connect whose awaited service is up now (`--wait-for`), unless an injected fault takes it."""
+    proceed = partial(resolve, connect, clock.now(), thread)
+    if not connect.worker.table.has_faults():
+        proceed()
+        return
+    from appswitch.trap.calls import faults  # imported late, because most switches have no faults
+
+    if (fault := faults.take(connect.worker, connect.program, *connect.end.peer, thread=thread)) is None:
+        proceed()
+    elif fault.holds:
+        faults.hold(connect, fault, proceed)
+    else:
+        connect.fail(errno.ECONNREFUSED)
+
+
 def left_over(worker: Worker) -> dict[int, int]:
     """Return the inodes of the placeholder sockets that an earlier worker left connecting, by cookie."""
     with suppress(OSError):
@@ -164,6 +182,12 @@ def _recover(worker: Worker, program: TrappedProgram, end: End, finder: SocketFi
         placeholder.fail(sock)
         return
     connect = BackgroundConnect(worker, program, end, finder, sock.getsockname()[1], peer)
+    if program.options.wait_for:
+        wait_for.retarget(connect)
+        if wait_for.is_missing(worker, program, *end.peer):
+            deadline = time.monotonic() + program.options.wait_timeout
+            wait_for.in_background(connect, deadline, partial(after_waiting, connect, 0))
+            return
     if worker.table.has_faults():
         from appswitch.trap.calls import faults  # imported late, because most switches have no faults
 

@@ -6,4 +6,6 @@ A signal handler without SA_RESTART makes the call fail instead. `failed_calls` 
 `switch/supervisor/children/signal_tracers.py` starts a *signal tracer* for the program. From then on
 `trap/tracer/interrupted_calls.py` restarts such calls. `signal_tracer_link` tells the tracer whether a blocking call
 had begun to wait, and makes it detach for the program's own debuggers.
+
+`exit_requests` judges whether a thread that `--wait-for` holds must return to its event loop after a signal.
 """

@@ -29,6 +29,7 @@ from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import credentials
 from appswitch.linux.sockets import placeholder
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.routing.resolve import source_address, vip_and_destination
 from appswitch.peer import handoff, tcp
 from appswitch.peer.handoff import Note
 from appswitch.table.connections.ends import REMOTE, End
@@ -155,6 +156,13 @@ class BackgroundConnect(DetachedConnect):
                     return True
         self.close()
         return False
+
+    def prolong(self) -> None:
+        """Lift the kernel's limit on the duration of the connect, unless the program has set that limit itself."""
+        is_limited = (socket.IPPROTO_TCP, socket.TCP_SYNCNT) in self.end.options
+        if not is_limited and (sock := self._copy_placeholder()) is not None:
+            with closing(sock):
+                placeholder.prolong(sock)
 
     # The outcome
 
@@ -332,6 +340,13 @@ class BackgroundConnect(DetachedConnect):
                 tcp.reset_on_close(self._real)
             self._real.close()
             self._real = None
+
+
+def unrouted_note(attempt: Attempt, destination: bytes, port: int) -> Note:
+    """Return the addresses of a connect that waits before it is routed."""
+    identity = attempt.program.identity
+    _, visible = vip_and_destination(identity, destination)
+    return attempt.note(REMOTE, attempt.bound_source(visible) or source_address(identity, visible), visible, port)
 
 
 def _has_data(sock: _socket.socket) -> bool:

@@ -20,7 +20,8 @@ HOST_PORT = "host-port"
 _HARMLESS = frozenset(
     {
         *("health", "health-interval", "health-timeout", "health-failures", "health-successes"),
-        *("balance", "weight", "exclusive-ports", "transport", "wait-for", "wait-timeout", "restart-calls"),
+        *("balance", "weight", "exclusive-ports", "transport", "restart-calls"),
+        *("wait-for", "wait-timeout", "wait-in-background"),
     }
 )
 

@@ -417,6 +417,7 @@ def _request_like(entry: ProgramEntry) -> wire.Message:
         ProgramSpec.egress_audit: options.egress_audit or None,
         ProgramSpec.wait_for: [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         ProgramSpec.wait_timeout: duration.decimal(options.wait_timeout),
+        ProgramSpec.wait_in_background: options.wait_in_background or None,
         ProgramSpec.link: [f"{alias}={name}" for alias, name in options.link.items()],
     }
     return ProgramSpec(given).request()
