@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import select
 import socket
+import termios
 from contextlib import suppress
 from functools import partial
 
@@ -20,6 +21,8 @@ MAX_REPORTS = 100
 _NAME = "appswitch-deny"
 _MAX_SIZE = 2048
 _STDERR = 2
+_LOCAL_MODES = 3
+_TERMINAL_POLL_MS = 250
 
 
 def start() -> int:
@@ -34,23 +37,48 @@ def start() -> int:
 
 
 def _report(sock: socket.socket, program_pidfd: int) -> None:
-    """Print each distinct line, until the program's first process has exited: its daemons must not hold its pipe."""
+    """Print each distinct line, until the program's first process has exited: its daemons must not hold its pipe.
+
+    While a full-screen program has the terminal, the lines wait, because they would overwrite its display.
+    """
     poll = select.poll()
     poll.register(sock, select.POLLIN)
     poll.register(program_pidfd, select.POLLIN)
     seen: set[bytes] = set()
-    while True:
-        if program_pidfd in dict(poll.poll()):
+    waiting: list[str] = []
+    is_receiving = True
+    while is_receiving or waiting:
+        ready = dict(poll.poll(_TERMINAL_POLL_MS if waiting else None))
+        if has_exited := program_pidfd in ready:
             sock.shutdown(socket.SHUT_RD)  # the queued lines can still be read
-        if not (text := sock.recv(_MAX_SIZE)):
-            return
-        if text in seen:
-            continue
-        if len(seen) == MAX_REPORTS:
-            _print(f"more than {MAX_REPORTS} destinations were denied: `appswitch denials` lists the others")
-            return
-        seen.add(text)
-        _print(text.decode(errors="replace"))
+        if is_receiving and ready and not _receive(sock, seen, waiting):
+            is_receiving = False
+            sock.shutdown(socket.SHUT_RD)
+            poll.unregister(sock)
+        while waiting and (has_exited or not _is_terminal_raw()):
+            _print(waiting.pop(0))
+
+
+def _receive(sock: socket.socket, seen: set[bytes], waiting: list[str]) -> bool:
+    """Add the next line to `waiting` if it is new. Return False at the end of the report."""
+    if not (text := sock.recv(_MAX_SIZE)):
+        return False
+    if text in seen:
+        return True
+    if len(seen) == MAX_REPORTS:
+        waiting.append(f"more than {MAX_REPORTS} destinations were denied: `appswitch denials` lists the others")
+        return False
+    seen.add(text)
+    waiting.append(text.decode(errors="replace"))
+    return True
+
+
+def _is_terminal_raw() -> bool:
+    """Return whether standard error is a terminal whose line editing a program has turned off."""
+    try:
+        return not termios.tcgetattr(_STDERR)[_LOCAL_MODES] & termios.ICANON
+    except termios.error:
+        return False
 
 
 def _print(text: str) -> None:
