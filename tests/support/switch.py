@@ -66,12 +66,12 @@ class Switch:
         self.control("up", *self.mode.up_options, *options, status=0)
 
     def control(
-        self, *words: str, user: Person | None = None, status: int | None = None
+        self, *words: str, user: Person | None = None, status: int | None = None, **keywords: Any
     ) -> subprocess.CompletedProcess[str]:
         """Run `appswitch WORDS` to its end as the switch's owner; with `status`, check the exit code."""
         person = user or self.mode.switch_owner
         # Not through pipes: a switch started by the command could hold them open.
-        program = self.start([str(self._command(person)), *words], words[0], person)
+        program = self.start([str(self._command(person)), *words], words[0], person, **keywords)
         program.wait()
         assert status is None or program.returncode == status, f"expected exit code {status}: {program}"
         return subprocess.CompletedProcess(program.argv, program.returncode or 0, program.output(), program.errors())

@@ -44,9 +44,18 @@ def main(values: Values) -> int:
     if any(row["part"] for row in rows):
         _tell_runners(values, target, rows, entries)
     print_status(indented(rows) if as_json else _summary(target, entries, is_removal, result["changed"]))
+    for path in result.get("profiles", ()):
+        _show_lasting_change(path, entries, is_removal=is_removal, as_json=as_json)
     for warning in result["warnings"]:
         warn(warning)
     return _check_removed(rows, entries) if is_removal else 0
+
+
+def _show_lasting_change(profile_path: str, entries: str, *, is_removal: bool, as_json: bool) -> None:
+    from appswitch.cli.profiles import lasting_change  # imported late, because it loads the TOML parser
+
+    for line in lasting_change.advice(profile_path, entries, is_removal=is_removal).splitlines():
+        (print_stderr if as_json else print_status)(line)
 
 
 def _tell_runners(values: Values, target: str, rows: Sequence[Row], entries: str) -> None:
@@ -103,8 +112,9 @@ PROGRAM is an ID from `appswitch ps`, or a name, part or virtual IP, which means
 have a list. DEST is as for `run --egress-allow`. Without a DEST, the list is printed in the format of @FILE. Without
 a PROGRAM, all lists are; inside a sandbox, only its own.
 
-A change lasts until the program exits. Only the program's owner, root and the switch's user may make one, and never
-from inside a sandbox or a program with a list. A program that started without a list cannot get one.
+A change lasts until the program exits. If the program has a profile, the line that would save the change is printed.
+Only the program's owner, root and the switch's user may make a change, and never from inside a sandbox or a program
+with a list. A program that started without a list cannot get one.
 
 --remove example.com removes that entry, and example.com:22 only that port. UDP conversations that the list no longer
 allows end, and open TCP connections stay. The exit code is 1 if a wildcard or a range still allows the destination.

@@ -28,6 +28,7 @@ from appswitch.model.capabilities import EGRESS_REPORT
 from appswitch.model.options import run_arguments
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.sandbox import request as sandbox_request
+from appswitch.model.sandbox.request import AppliedProfile, SandboxRequest
 
 if TYPE_CHECKING:
     from appswitch.features.sandbox.launch.enter import Sandbox
@@ -41,12 +42,26 @@ _KERNEL = "kernel"
 _PASSWORD_FILE = "--egress-proxy-password-file"
 #: Marks a program that `appswitch app` has started.
 _MANAGED_TAG = "app.managed=true"
+_PROFILE = Option("--profile", "PROFILE", "add the options that this profile has saved: see `appswitch profile`")
 _REPORT = Option("--egress-report", "", "print each denied destination once on standard error, and how to allow it")
 
 
 def main(values: Values) -> int:
     if not values.args:
         raise UsageError("missing program to run: appswitch run [OPTIONS] -- CMD [ARG]...")
+    if (name := values.one(_PROFILE.name)) is None:
+        return _run(values, None)
+    from appswitch.cli.profiles import merging
+
+    profile = merging.apply(name, values, [option for option in COMMAND.options if option is not _PROFILE])
+    try:
+        return _run(values, profile)
+    except (UsageError, SwitchError) as error:
+        raise SwitchError(profile.with_source(str(error))) from None
+
+
+def _run(values: Values, profile: AppliedProfile | None) -> int:
+    """Become the program, or return the exit code of a failure."""
     argv = values.args
     disable_features()
     user = _find_user(values.one("--user"))
@@ -65,6 +80,8 @@ def main(values: Values) -> int:
         _describe_proxies(request, values.one(_PASSWORD_FILE))
         if user:
             request.user = user.uid
+        if profile:
+            request.profile = profile.path
         if values.flag("--trace") and values.one("--generator") == _KERNEL:
             raise UsageError("--trace cannot show calls that the kernel generator answers: use `appswitch flows`")
         if values.flag(_REPORT.name) and values.one("--generator") == _KERNEL:
@@ -85,9 +102,11 @@ def main(values: Values) -> int:
                 environment = _become_user(user, environment)
                 path = _find_program(values)  # search again, with the new user's permissions
             _check_readable(path, switch)
-            sandbox = _plan_sandbox(values, environment, path, switch) if spec.sandbox else None
+            sandbox = None
+            if spec.sandbox:
+                sandbox = _plan_sandbox(SandboxRequest(values, profile), environment, path, switch)
             if spec.generator != _KERNEL:
-                attach(lambda plan: confine.confine(plan, ptrace_filter), sandbox.fds if sandbox else [])
+                attach(partial(_confine, ptrace_filter, sandbox), sandbox.fds if sandbox else [])
             if sandbox is not None:
                 for warning in sandbox.enter(allow_renames=spec.allow_renames):
                     warn(warning)
@@ -104,7 +123,7 @@ def main(values: Values) -> int:
     except execution.NotExecutable as error:
         return print_stderr(str(error), execution.EXIT_NOT_EXECUTABLE)
     except (confine.LaunchError, sandbox_request.SandboxError) as error:
-        return print_stderr(str(error), execution.EXIT_FAILURE)
+        raise SwitchError(str(error)) from None
 
 
 def _find_program(values: Values) -> str:
@@ -167,11 +186,12 @@ def _become_user(account: UserAccount, environment: Mapping[bytes, bytes]) -> di
     return user.environment(account, environment)
 
 
-def _plan_sandbox(values: Values, environment: dict[bytes, bytes], program: str, switch: ControlConnection) -> Sandbox:
+def _plan_sandbox(
+    request: SandboxRequest, environment: dict[bytes, bytes], program: str, switch: ControlConnection
+) -> Sandbox:
     """Return the sandbox that the options describe. Call this as the program's user. Raises SandboxError."""
     from appswitch.features.sandbox.launch.enter import Sandbox, open_descriptors
 
-    request = sandbox_request.SandboxRequest(values)
     return Sandbox(request, environment, program, switch.run_dir.path, open_descriptors())
 
 
@@ -251,6 +271,13 @@ def _confine_and_attach(
     counts = handover.counts | {kind: len(fds) for kind, fds in further.items()}
     all_fds = [*handover.fds, *(fd for fds in further.values() for fd in fds)]
     switch.request(AttachDescriptors(device=handover.device, fds=counts), all_fds)
+
+
+def _confine(ptrace_filter: bytes | None, sandbox: Sandbox | None, plan: NamespacePlan) -> confine.Handover:
+    """Confine this process for seccomp or ptrace. A sandbox's monitor starts just before, and so stays outside."""
+    if sandbox is not None:
+        sandbox.start_monitor(os.getpid(), allow_renames=plan.allow_renames)
+    return confine.confine(plan, ptrace_filter)
 
 
 def _confine_for_kernel(
@@ -353,6 +380,7 @@ COMMAND = Command(
     (
         *run_arguments.OPTIONS,
         *sandbox_request.OPTIONS,
+        _PROFILE,
         _REPORT,
         Option(_PASSWORD_FILE, "FILE", "read the password for the user in --egress-proxy from this file"),
         Option("--trace", "FILE", "show its trapped calls on standard error, or write them to a file", optional=True),
@@ -391,6 +419,9 @@ after #; `none` is the empty list. To learn a list, use --egress-audit, then `ap
 temporary folders are empty, no other file exists, and only harmless environment variables pass. The program reaches
 only the sites and programs that --egress-allow names. `appswitch inspect` shows all this for a running program.
 
+--profile codex reads ~/.config/appswitch/profiles/codex.toml. The command line adds to its lists, and overrides its
+other options. With a profile, a sandbox gets --leftovers stop, and its own --name and --home in each project.
+
 --egress-proxy http://proxy.example:3128 has the switch open each allowed TCP connection through that proxy. The
 program connects to the sites themselves, and gets no proxy variables. What $no_proxy names is reached directly.
 
@@ -424,7 +455,7 @@ Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be exe
         "Outside connections": (
             "--egress --egress-allow --egress-audit --egress-report --egress-proxy --egress-proxy-password-file"
         ),
-        "Sandbox": "--sandbox --read --write --hide --pass-env --env-prefix --workdir",
+        "Sandbox": "--sandbox --profile --read --write --hide --home --leftovers --pass-env --env-prefix --workdir",
         "Compatibility and debugging": "--generator --restart-calls --allow-renames --trace",
     },
 )

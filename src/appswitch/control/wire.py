@@ -80,6 +80,7 @@ class RegisterProgram(ControlRequest, op="register"):
     known_proxies: Sequence[str] = ()  # the URLs in its environment, without users and passwords
     no_proxy: str = ""  # the value of that variable
     proxy_password: str = ""
+    profile: str = ""  # the path of the file that its options come from
 
 
 class AttachDescriptors(ControlRequest, op="attach"):

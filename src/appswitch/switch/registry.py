@@ -82,6 +82,9 @@ class ProgramEntry:
     interrupted_call: str | None = None
     #: The password of its proxy. It is not among the options, because those are in the table and in listings.
     proxy_password: str = field(default="", repr=False)
+    #: The path of its profile, and the folder in which its sandbox has started, or "". Both serve only messages.
+    profile: str = ""
+    sandbox_folder: str = ""
     _namespace: int = field(default=0, compare=False, repr=False)
 
     @property
@@ -157,6 +160,8 @@ class ProgramEntry:
             "chose_egress": self.chose_egress,
             "interrupted_call": self.interrupted_call,
             "proxy_password": self.proxy_password,
+            "profile": self.profile,
+            "sandbox_folder": self.sandbox_folder,
         }
 
     def stored_item(self) -> StoredItem:
@@ -178,6 +183,8 @@ class ProgramEntry:
         entry.chose_egress = document.get("chose_egress", options.egress != trap_options.ALLOW)
         entry.interrupted_call = document.get("interrupted_call")
         entry.proxy_password = document.get("proxy_password", "")
+        entry.profile = document.get("profile", "")
+        entry.sandbox_folder = document.get("sandbox_folder", "")
         entry.places = [PublishedSocket(*place) for place in document["places"]]
         rest = iter(fds)
         entry.fds = {kind: list(itertools.islice(rest, count)) for kind, count in document["fds"].items()}

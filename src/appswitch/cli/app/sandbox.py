@@ -116,7 +116,7 @@ class Confiner:
         if shown := [str(each) for each in self._added if not self.is_new or each != permissions.NO_TAGS]:
             print_stderr(f"accepted from its files: {', '.join(shown)}")
         assert self._visible is not None
-        for warning in self._visible.git_warnings:
+        for warning in self._visible.warnings:
             warn(warning)
 
     def _find_stored(self, start: Path) -> Confinement | None:

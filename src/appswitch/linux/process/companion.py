@@ -2,26 +2,28 @@
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import errno
 import os
-import signal
-from collections.abc import Callable, Collection
-from contextlib import suppress
 
 from appswitch.linux import libc
-from appswitch.linux.process import procfs
+
+TYPE_CHECKING = False  # `typing` and `collections` are slow to import, and every start of a sandbox waits for this
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
 
 _PR_SET_NAME = 15
 
 
-def start(name: str, body: Callable[[int], object], keep: Collection[int]) -> None:
+def start(name: str, body: Callable[[int], object], keep: Collection[int], pid: int = 0) -> None:
     """Call `body` with a pidfd of this process, in a double-forked process with a session of its own. Raises OSError.
 
-    Only the descriptors in `keep` stay open there. The other standard ones lead to /dev/null.
+    Only the descriptors in `keep` stay open there. The other standard ones lead to /dev/null. With a `pid`, the pidfd
+    is of that process instead.
     """
-    old_handler = signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    old_handler = _signal.signal(_signal.SIGCHLD, _signal.SIG_DFL)
     try:
-        with libc.closing_fd(os.pidfd_open(os.getpid())) as pidfd:
+        with libc.closing_fd(os.pidfd_open(pid or os.getpid())) as pidfd:
             if not (child := os.fork()):
                 code = 1
                 try:
@@ -35,13 +37,15 @@ def start(name: str, body: Callable[[int], object], keep: Collection[int]) -> No
         if os.waitpid(child, 0)[1]:
             raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN))
     finally:
-        signal.signal(signal.SIGCHLD, old_handler)
+        _signal.signal(_signal.SIGCHLD, old_handler)
 
 
 def _detach(name: str, keep: set[int]) -> None:
     libc.call("prctl", _PR_SET_NAME, name.encode() + b"\0", 0, 0, 0)
-    for fd in set(procfs.descriptors("self")) - keep:
-        with suppress(OSError):
+    for fd in set(map(int, os.listdir("/proc/self/fd"))) - keep:
+        try:
             os.close(fd)
+        except OSError:
+            continue  # this was the listing's own
     for _ in {0, 1, 2} - keep:
         os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)

@@ -55,6 +55,8 @@ class SandboxLayout:
         self.links: dict[str, str] = {}
         #: The private folders that start with a copy of the host's files, each with the `files` of `offer_copy`.
         self.copies: dict[str, dict[str, bytes] | None] = {}
+        #: The texts of the files that the sandbox creates where it shows nothing of the host's.
+        self.files: dict[str, str] = {}
         self._granted: set[str] = set()
 
     def access(self, path: str) -> str | None:
@@ -80,6 +82,10 @@ class SandboxLayout:
     def is_visible(self, path: str) -> bool:
         """Return whether the program sees the host's file at this path."""
         return self.access(path) in (READ, WRITE)
+
+    def is_granted(self, path: str) -> bool:
+        """Return whether the user has asked for exactly this path."""
+        return path in self._granted
 
     def grant(self, path: str, access: str) -> None:
         """Add an entry that the user has asked for. No automatic entry replaces it."""

@@ -5,10 +5,21 @@ from __future__ import annotations
 from appswitch.model.sandbox import environment
 from appswitch.text.command_line import Option, UsageError, Values
 
+#: The values of --leftovers.
+AUTO, STOP, KEEP = "auto", "stop", "keep"
+
 OPTIONS = (
     Option("--read", "PATH", "with --sandbox: also let it read this file or folder", many=True),
     Option("--write", "PATH", "with --sandbox: also let it change this file or folder", many=True),
     Option("--hide", "PATH", "with --sandbox: show this file or folder as empty", many=True),
+    Option("--home", "DIR", "with --sandbox: use this folder as its home, so that logins and caches last"),
+    Option(
+        "--leftovers",
+        "MODE",
+        "with --sandbox: which processes end when CMD exits: auto (those that read the terminal), stop (all) or keep "
+        "(none)",
+        (AUTO, STOP, KEEP),
+    ),
     Option("--pass-env", "NAME", "with --sandbox: also pass it this environment variable", many=True),
     Option(
         "--env-prefix", "PREFIX", "with --sandbox: pass each variable PREFIXNAME as NAME, which `run` itself ignores"
@@ -25,15 +36,37 @@ class SandboxError(Exception):
     """The sandbox cannot be built as requested. The message gives the cause and the remedy in one sentence."""
 
 
+class AppliedProfile:
+    """What `run` must know of its profile, beyond the values of the options."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        #: The profile and each of its @FILEs. The sandbox must not be able to change them.
+        self.files = [path]
+        #: The options that have values from the profile.
+        self.options: list[str] = []
+        #: The name of the project's home among those of all profiles, or "" if it has none there.
+        self.home_name = ""
+
+    def with_source(self, message: str) -> str:
+        """Add the profile's path to an error message that is about one of its options."""
+        is_concerned = message.partition(" ")[0].rstrip(":") in self.options
+        return f"{message} (see the profile {self.path})" if is_concerned else message
+
+
 class SandboxRequest:
     """What the user has asked for. The paths are as given."""
 
-    def __init__(self, values: Values) -> None:
+    def __init__(self, values: Values, profile: AppliedProfile | None = None) -> None:
+        self.profile = profile
+        self.home = values.one("--home")
+        self.leftovers = values.one("--leftovers") or AUTO
         self.read = values.all("--read")
         self.write = values.all("--write")
         self.hide = values.all("--hide")
         self.pass_env = values.all("--pass-env")
         self.env_prefix = values.one("--env-prefix")
+        self.is_of_application = self.env_prefix == environment.APPLICATION_PREFIX
         self.workdir = values.one("--workdir")
         #: The program must not edit the files of its allow list.
         self.list_files = [value[1:] for value in values.all("--egress-allow") if value.startswith("@")]
@@ -57,7 +90,7 @@ def check(values: Values, uid: int) -> None:
         return
     if uid == 0:
         raise UsageError("--sandbox cannot confine root, who could undo it: add --user with an ordinary user")
-    for name in ("--env-prefix", "--workdir"):
+    for name in ("--env-prefix", "--workdir", "--home"):
         if values.one(name) == "":  # an empty prefix would pass every variable
             raise UsageError(f"{name} needs a value: is a variable unset?")
     for name in values.all("--pass-env"):

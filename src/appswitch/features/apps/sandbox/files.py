@@ -38,7 +38,7 @@ class VisibleFiles:
         except SandboxError as error:
             raise SwitchError(str(error)) from None
         self._layout = survey.layout
-        self.git_warnings = survey.git_warnings
+        self.warnings = survey.warnings
         _check_own_files(sandbox, homes)
 
     def opener(self, chosen: Iterable[str] = ()) -> Opener:

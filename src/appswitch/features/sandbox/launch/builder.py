@@ -36,6 +36,7 @@ def main(arguments: list[str]) -> int:
         values = command_line.parse(NEEDED_OPTIONS, arguments[6:])
         assert values is not None
         sandbox = Sandbox(SandboxRequest(values), inherited.environment(), program, run_dir, fds)
+        sandbox.start_monitor(os.getppid())
         account_lines = accounts.missing_lines(*accounts.own_ids(), is_sandbox=True)
         libc.call("setns", launcher, _CLONE_NEWUSER | _CLONE_NEWNS)
         if account_lines:

@@ -7,6 +7,8 @@ import os
 from appswitch.features.sandbox.launch import paths
 from appswitch.features.sandbox.launch.root import NewRoot
 from appswitch.features.sandbox.launch.survey import Survey
+from appswitch.features.sandbox.monitor import home_lock
+from appswitch.features.sandbox.monitor.monitor import Monitor
 from appswitch.launch import execution
 from appswitch.linux import libc
 from appswitch.linux.events import inotify
@@ -14,8 +16,9 @@ from appswitch.linux.isolation import landlock
 from appswitch.linux.process import inherited
 from appswitch.model.sandbox import environment as variables
 from appswitch.model.sandbox import layout as layouts
+from appswitch.model.sandbox.home import LOGIN_SCRIPT, XDG_FOLDERS, login_script
 from appswitch.model.sandbox.layout import READ, WRITE
-from appswitch.model.sandbox.request import SandboxError, SandboxRequest
+from appswitch.model.sandbox.request import STOP, SandboxError, SandboxRequest
 
 _MFD_CLOEXEC = 1
 _CLONE_NEWIPC = 0x08000000
@@ -23,6 +26,10 @@ _PR_SET_NO_NEW_PRIVS = 38
 _SIGNALS_WARNING = (
     "the program can still send signals to your other processes, and end them, because this kernel's Landlock cannot "
     "prevent that: use Linux 6.12 or later with Landlock enabled"
+)
+_RENAMES_WARNING = (
+    "with --allow-renames, a process that hides or keeps forking can escape --leftovers stop: leave --allow-renames "
+    "out for a program that may be hostile"
 )
 
 
@@ -49,9 +56,38 @@ class Sandbox:
         #: The program's environment.
         self.environment = {name.encode(): value.encode() for name, value in survey.variables.items()}
         self.environment |= variables.filtered(environment, request.pass_env) | {b"HOME": os.fsencode(survey.home)}
+        self._lasting_home = survey.lasting_home
+        if self._lasting_home is not None:
+            self.environment[b"HOME"] = os.fsencode(self._lasting_home.folder)
+            for name in XDG_FOLDERS.keys() - request.pass_env:
+                self.environment.pop(name.encode(), None)
         if request.env_prefix:
             self.environment |= variables.unprefixed(environment, request.env_prefix)
-        self._warnings = survey.warnings
+        if search_path := self.environment.get(b"PATH"):
+            self._layout.files[f"{survey.real_home}/{LOGIN_SCRIPT}"] = login_script(os.fsdecode(search_path))
+        self._warnings = [] if request.is_of_application else survey.warnings  # `app up` prints them once
+        self._leftovers = request.leftovers
+        self._discard_rules = survey.discard_rules()
+        self._discard_rules.ignore([self._run_dir])
+
+    def start_monitor(self, program_pid: int, *, allow_renames: bool = False) -> None:
+        """Start the process that cleans up after the program. Raises SandboxError.
+
+        Call this before entering the program's namespaces, and after starting every process that is not the sandbox's.
+        """
+        home = self._lasting_home.folder if self._lasting_home else ""
+        if home:
+            home_lock.wait(home)
+        self._monitor = Monitor(self._leftovers, home, self._discard_rules)
+        if self._leftovers == STOP and allow_renames:  # a Landlock layer that allows renames would forbid the mounts
+            self._warnings.append(_RENAMES_WARNING)
+        elif self._leftovers == STOP:
+            assert program_pid == os.getpid()
+            try:
+                self._monitor.scope_signals()
+            except OSError as error:
+                raise _cannot_build(error) from None
+        self._monitor.start(program_pid)
 
     def enter(self, *, allow_renames: bool = False) -> list[str]:
         """Confine this process irreversibly, and return warnings for the user. Raises SandboxError.
@@ -120,7 +156,11 @@ class Sandbox:
         for folder, files in self._layout.copies.items():
             root.copy_files(folder, files)
         root.add_links(self._layout.links)
+        root.add_files(self._layout.files)
+        self._monitor.hand_over([root.private_folder(path) for path in self._discard_rules.folders])
         root.enter()
+        if self._lasting_home is not None:
+            self._warnings += self._lasting_home.prepare(private_dir)
         os.umask(old_umask)
 
     def _watch(self, inotify_fd: int) -> None:

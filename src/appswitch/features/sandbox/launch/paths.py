@@ -17,7 +17,12 @@ _MAX_LINKS = 40
 _MAX_FILE_SIZE = 1 << 20
 
 
-def resolve(path: str) -> tuple[str, dict[str, str]]:
+def expand_home(path: str, home: str) -> str:
+    """Replace a leading tilde. A shell leaves it in --write=~/.cache, and within quotes."""
+    return home + path[1:] if path == "~" or path.startswith("~/") else path
+
+
+def resolve(path: str, *, must_exist: bool = True) -> tuple[str, dict[str, str]]:
     """Return a path's real path, and the symbolic links on the way with their targets. Raises OSError."""
     links: dict[str, str] = {}
     followed = 0
@@ -29,7 +34,8 @@ def resolve(path: str) -> tuple[str, dict[str, str]]:
             real = real.rpartition("/")[0]
         elif name not in ("", "."):
             candidate = f"{real}/{name}"
-            if not stat.S_ISLNK(os.lstat(candidate).st_mode):
+            is_link = stat.S_ISLNK(os.lstat(candidate).st_mode) if must_exist else os.path.islink(candidate)
+            if not is_link:
                 real = candidate
                 continue
             followed += 1
@@ -75,6 +81,15 @@ def protect(layout: SandboxLayout, path: str) -> None:
 
 def is_program(path: str) -> bool:
     return os.path.isfile(path) and os.access(path, os.X_OK)
+
+
+def make_private_folder(path: str) -> None:
+    """Create a folder and those above it, if they are missing, for their user alone. Raises OSError."""
+    old_umask = os.umask(0o077)
+    try:
+        os.makedirs(path, exist_ok=True)
+    finally:
+        os.umask(old_umask)
 
 
 def read_text(path: str) -> str:

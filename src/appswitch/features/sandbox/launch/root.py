@@ -103,6 +103,23 @@ class NewRoot:
                 except FileExistsError:
                     continue  # the sandbox has its own, as for /dev/stdin
 
+    def add_files(self, files: dict[str, str]) -> None:
+        """Create files with these texts, except where a mount or a link has brought the host's."""
+        for path, text in files.items():
+            if place := self._create_parents(path):
+                try:
+                    file = os.open(place[1], os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644, dir_fd=place[0])
+                except FileExistsError:
+                    continue
+                with libc.closing_fd(file):
+                    os.write(file, os.fsencode(text))
+
+    def private_folder(self, path: str) -> int:
+        """Return the descriptor of a private folder. It stays open until `enter`."""
+        folder = self._folders[path]
+        assert folder is not None
+        return folder
+
     def enter(self) -> None:
         """Make it the root of this mount namespace. Only the private folders and the writable mounts stay writable."""
         for folder in self._to_seal:

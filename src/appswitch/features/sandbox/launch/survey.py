@@ -7,17 +7,19 @@ import pwd
 import sys
 
 import appswitch
-from appswitch.features.sandbox.launch import paths
+from appswitch.features.sandbox.launch import lasting_home, paths, surroundings
+from appswitch.features.sandbox.launch.lasting_home import LastingHome
+from appswitch.features.sandbox.launch.own_files import OwnFiles
 from appswitch.features.sandbox.launch.repositories import Repositories
 from appswitch.features.sandbox.launch.tools import Tools
 from appswitch.model.sandbox import environment as variables
 from appswitch.model.sandbox import layout as layouts
-from appswitch.model.sandbox.layout import HIDDEN, PRIVATE, READ, WRITE, SandboxLayout
+from appswitch.model.sandbox.layout import HIDDEN, READ, WRITE, SandboxLayout
+from appswitch.model.sandbox.reports import DiscardRules
 from appswitch.model.sandbox.request import SandboxError, SandboxRequest
 
 #: The home folder of a user who has none.
 _SPARE_HOME = "/home/sandbox"
-_SYSTEM_SWITCH_FOLDERS = ("/run/appswitch", "/var/lib/appswitch", "/etc/appswitch")
 
 
 class Survey:
@@ -30,45 +32,69 @@ class Survey:
     def __init__(
         self, request: SandboxRequest, environment: dict[str, str], program: str, run_dir: str, folder: str = ""
     ) -> None:
+        self._request = request
         self._environment = environment
         self.working_folder = folder or _working_folder()
         self.layout = SandboxLayout(self.working_folder)
         self.home = _home(environment)
-        private_folders = self._private_folders()
-        layouts.check_working_folder(self.working_folder, _real_homes(self.home, self.working_folder), private_folders)
+        self.real_home = os.path.realpath(self.home)
+        self._own_files = OwnFiles(environment, self.home, run_dir)
+        self._top = surroundings.repository_top(self.working_folder, self.real_home)
+        self._temporary = self._temporary_folders()
+        layouts.check_working_folder(self.working_folder, _real_homes(self.home, self.working_folder), self._temporary)
 
-        self._add_requested(request)
-        writable_folders = [path for path, access in self.layout.entries.items() if access == WRITE]
+        home_folder = self._add_requested(request)
+        writable = [path for path, access in self.layout.entries.items() if access == WRITE and path != home_folder]
         for path in layouts.SYSTEM_FOLDERS:
             paths.offer(self.layout, path)
-        self._add_private_folders(private_folders)
-        if "TMPDIR" in request.pass_env and _can_be_private(environment.get("TMPDIR", "")):
-            self._add_private(environment["TMPDIR"])
-        self._hide_switch_files(run_dir)
+        self._add_private_folders()
+        self._own_files.hide(self.layout)
+        self._add_links_of_working_folder()
 
         repositories = Repositories(self.layout, environment, self.home)
         repositories.add_user_configuration()
-        for folder in writable_folders:
+        for folder in writable:
             repositories.add_worktree(folder)
         repositories.add_pre_commit()
-        self.warnings: list[str] = []
         #: The variables that the sandbox sets, unless the user passes others of these names.
         self.variables = repositories.variables
 
         self._add_tools(program)
-        #: `app up` prints these once, so an application's programs do not repeat them.
-        self.git_warnings = repositories.warnings()
-        if request.env_prefix != variables.APPLICATION_PREFIX:
-            self.warnings += self.git_warnings
+        self.warnings = [
+            *self._own_files.check_profiles(self.layout, request.profile.files if request.profile else []),
+            *self._shared_folder_warnings(),
+            *surroundings.subfolder_warnings(self.layout, self.working_folder, self._top),
+            *repositories.warnings(),
+        ]
         for path in request.list_files:
             paths.protect(self.layout, os.path.expanduser(path))
-        for folder in repositories.main_checkouts:  # last, because nothing is added to a hidden folder
-            self._refuse_writes(folder)
 
-    def _add_requested(self, request: SandboxRequest) -> None:
-        """Add the working folder, and the paths of --write, --read and --hide."""
+        # These steps come last, because nothing is added to a hidden folder.
+        self._surroundings = surroundings.outermost(self.layout, self.working_folder)
+        closed = self._surroundings if request.profile else ""
+        for folder in filter(None, (*repositories.main_checkouts, closed)):
+            surroundings.refuse_writes(self.layout, folder, self._named_folders(*variables.PRIVATE_FOLDERS))
+        if request.profile and home_folder:
+            surroundings.close_real_home(self.layout, self.real_home, self.working_folder)
+        self.lasting_home: LastingHome | None = None
+        if home_folder:
+            self.lasting_home = LastingHome(home_folder, self.layout, environment, self.real_home, closed)
+
+    def discard_rules(self) -> DiscardRules:
+        """Return the rules for the report of the files that disappear with the sandbox."""
+        temporary = [*self._temporary, *self._named_folders("TMPDIR", "XDG_CACHE_HOME")]
+        suggests_home = self.lasting_home is None and not self._request.is_of_application
+        return DiscardRules(self.layout, self.real_home, temporary, self._surroundings, suggests_home=suggests_home)
+
+    def _add_requested(self, request: SandboxRequest) -> str:
+        """Add the working folder, and the paths that options name. Return that of the lasting home, or ""."""
         self.layout.grant(self.working_folder, WRITE)
-        options = (("--write", WRITE, request.write), ("--read", READ, request.read), ("--hide", HIDDEN, request.hide))
+        options = (
+            ("--write", WRITE, request.write),
+            ("--read", READ, request.read),
+            ("--hide", HIDDEN, request.hide),
+            ("--home", WRITE, self._given_home()),
+        )
         chosen: dict[str, str] = {}
         resolved = []
         for option, access, given_paths in options:
@@ -79,7 +105,7 @@ class Survey:
                 if access == HIDDEN and real == self.working_folder:
                     raise SandboxError(f"--hide cannot take the current folder, {real}: name files or folders in it")
                 resolved.append((option, access, given, real, links))
-        roots = [self.working_folder, *(real for real, option in chosen.items() if option == "--write")]
+        roots = [self.working_folder, *(real for real, option in chosen.items() if option in ("--write", "--home"))]
         for option, access, given, real, links in resolved:
             if access != HIDDEN:
                 _check_links(f"{option} {given}", real, links, roots)
@@ -88,19 +114,53 @@ class Survey:
         for *_, links in resolved:
             for link in links:
                 self.layout.protect(link)
+        if home := next((real for real, option in chosen.items() if option == "--home"), ""):
+            lasting_home.check(home, self._top, _real_homes(self.home, home), self._temporary, self._own_files)
+            lasting_home.create(home)
+        return home
 
-    def _private_folders(self) -> list[str]:
+    def _given_home(self) -> list[str]:
+        """Return the lasting home in a list, if --home or the profile asks for one."""
+        if self._request.home:
+            return [self._request.home]
+        profile = self._request.profile
+        return [f"{self._own_files.homes[0]}/{profile.home_name}"] if profile and profile.home_name else []
+
+    def _add_links_of_working_folder(self) -> None:
+        """Make $PWD exist, if the user has entered the project through a symbolic link."""
+        try:
+            real, links = paths.resolve(self._environment.get("PWD", ""))
+        except OSError:
+            return
+        if real == self.working_folder:
+            self.layout.links |= links
+
+    def _shared_folder_warnings(self) -> list[str]:
+        return [
+            f"the sandbox shares {folder}, so through the sockets there, such as those of tmux or of an agent's "
+            "daemon, it can run commands unconfined: add only a subfolder"
+            for folder in self._temporary
+            if self.layout.is_visible(folder) and folder != "/dev/shm"
+        ]
+
+    def _named_folders(self, *names: str) -> list[str]:
+        """Return the real paths in those of these variables that are set."""
+        return [os.path.realpath(self._environment[name]) for name in names if self._environment.get(name)]
+
+    def _temporary_folders(self) -> list[str]:
         runtime_folder = self._environment.get("XDG_RUNTIME_DIR", "")
         folders = [*layouts.TEMPORARY_FOLDERS, *([runtime_folder] if _can_be_private(runtime_folder) else [])]
         return [os.path.realpath(folder) for folder in folders]
 
-    def _add_private_folders(self, folders: list[str]) -> None:
-        for path in (self.home, *folders):
+    def _add_private_folders(self) -> None:
+        for path in (self.home, *self._temporary):
             self._add_private(path)
         for name in variables.PRIVATE_FOLDERS:
             path = self._environment.get(name, "")
             if _can_be_private(path) and self.layout.access(os.path.realpath(path)) is None:
                 self._add_private(path)
+        if "TMPDIR" in self._request.pass_env and _can_be_private(self._environment.get("TMPDIR", "")):
+            self._add_private(self._environment["TMPDIR"])
 
     def _add_private(self, path: str) -> None:
         if real := paths.find(self.layout, path):
@@ -109,27 +169,6 @@ class Survey:
             self.layout.make_private(os.path.realpath(path))
         elif not self.layout.is_visible(real := os.path.realpath(path)):  # the host has no such folder
             self.layout.make_private(real)
-
-    def _hide_switch_files(self, run_dir: str) -> None:
-        """Hide what controls this or another switch, in case an added folder contains it."""
-        defaults = {"XDG_STATE_HOME": ".local/state", "XDG_CONFIG_HOME": ".config"}
-        bases = [self._environment.get(name) or f"{self.home}/{default}" for name, default in defaults.items()]
-        bases.append(self._environment.get("XDG_RUNTIME_DIR") or f"/run/user/{os.geteuid()}")
-        bases.append(f"{self.home}/.local/state")  # commands read this one even if XDG_STATE_HOME is set
-        user_folders = [f"{base}/appswitch" for base in bases]
-        for path in (run_dir, f"/tmp/appswitch-{os.geteuid()}", *user_folders, *_SYSTEM_SWITCH_FOLDERS):
-            if os.path.isdir(path):
-                self.layout.hide(os.path.realpath(path))
-
-    def _refuse_writes(self, folder: str) -> None:
-        """Make a folder read-only if it exists only to hold mounts, where a write would seem to reach the host."""
-        if self.layout.access(folder) != PRIVATE or folder in self.layout.entries:
-            return
-        for name in variables.PRIVATE_FOLDERS:
-            path = os.path.realpath(self._environment.get(name) or "/")
-            if path.startswith(f"{folder}/") and self.layout.access(path) == PRIVATE:
-                self.layout.make_private(path)
-        self.layout.hide(folder)
 
     def _add_tools(self, program: str) -> None:
         tools = Tools(self.layout, self._environment, self.home)
@@ -181,10 +220,8 @@ def _resolve_option(option: str, given: str, home: str) -> tuple[str, dict[str, 
     """Return the real path of an option's value, and the links on the way. Raises SandboxError."""
     if not given:
         raise SandboxError(f"{option} needs the name of a file or folder: is a variable unset?")
-    # A shell leaves the tilde in --write=~/.cache, and within quotes.
-    path = home + given[1:] if given == "~" or given.startswith("~/") else given
     try:
-        real, links = paths.resolve(path)
+        real, links = paths.resolve(paths.expand_home(given, home), must_exist=option != "--home")
     except FileNotFoundError:
         raise SandboxError(f"{option} {given} does not exist: create it first, or correct the path") from None
     except OSError as error:

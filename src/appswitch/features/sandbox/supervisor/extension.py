@@ -6,6 +6,7 @@ with `on` or `query`, and its handler must confine it to that program.
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -15,6 +16,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
 from appswitch.features.sandbox.supervisor.replaced_files import ReplacedFiles
 from appswitch.linux.sockets.view import view
+from appswitch.model.apps import app_tags
 from appswitch.switch.api import documents
 from appswitch.switch.queries import queries
 from appswitch.switch.queries.view import Row, View
@@ -60,6 +62,24 @@ class Sandboxes(SupervisorExtension):
             self._dispatcher.run_query(client, request, lambda view, table, _: answer(view, table, entry, request))
 
         self.on(kind, handle)
+
+    def admit(self, entry: ProgramEntry, client_uid: int) -> list[str]:
+        """Warn if a sandbox of the same name runs in another folder. An application does that during a deploy."""
+        identity = entry.identity
+        if not entry.options.sandbox or not identity.name or app_tags.MANAGED in dict(identity.tags):
+            return []
+        try:
+            entry.sandbox_folder = os.readlink(f"/proc/{entry.pid}/cwd")
+        except OSError:
+            return []
+        for other in self._registry.entries.values():
+            is_namesake = (other.identity.name, other.identity.uid) == (identity.name, identity.uid)
+            if is_namesake and other.sandbox_folder not in ("", entry.sandbox_folder):
+                return [
+                    f"a sandbox named {identity.name} already runs in {other.sandbox_folder}, so the two share their "
+                    "localhost, and `appswitch allow` changes both: choose another --name, or let a profile choose it"
+                ]
+        return []
 
     def attach(self, entry: ProgramEntry, fds: dict[str, list[int]]) -> None:
         """Make the unbound socket that `run` has created in the program's network namespace listen."""

@@ -108,6 +108,8 @@ class LaunchRequests:
             raise SwitchError("the launcher supports neither --hostname nor health commands")
         if values.flag("--workdir"):
             raise SwitchError("the launcher does not support --workdir")
+        if values.one("--leftovers") == sandbox_request.STOP:
+            raise SwitchError("the launcher does not support --leftovers stop")
         if spec.allow_renames:
             raise SwitchError("the launcher does not support --allow-renames")
         if spec.given.get(ProgramSpec.generator) in (PTRACE, KERNEL):

@@ -65,6 +65,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Exited programs are removed in batches of this size, which take about 10 ms.
 _REMOVAL_BATCH = 16
+_PATH_MAX = 4096
 
 
 class Programs:
@@ -183,6 +184,7 @@ class Programs:
             else:
                 entry = self._claim(table, request, uid, pid)
             entry.container = container
+            entry.profile = registration.profile[:_PATH_MAX]
             warnings = [] if denied else self._complete(table, entry, client.uid)
         warnings += self._reserve_ports(entry, client.uid)
         client.entry = entry

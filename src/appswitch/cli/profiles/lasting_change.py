@@ -1,0 +1,32 @@
+"""Tells the user of `appswitch allow` how to save a change in the program's profile."""
+
+from __future__ import annotations
+
+import json
+
+from appswitch.cli.output import printable
+from appswitch.cli.profiles import files
+from appswitch.control.errors import SwitchError
+from appswitch.model.options import allow_list, allow_list_changes
+
+_KEY = "egress-allow"
+
+
+def advice(path: str, entries: str, *, is_removal: bool) -> str:
+    """Return the profile's new line with an explanation, or "" if the profile needs no change."""
+    change = allow_list_changes.removed if is_removal else allow_list_changes.added
+    try:
+        saved = [str(value) for value in files.read(path).get(_KEY, [])]
+        list_files = [value for value in saved if value.startswith("@")]
+        before = allow_list.normalize([value for value in saved if value not in list_files]) or allow_list.NONE
+        after = change(before, entries)
+    except (SwitchError, ValueError, TypeError):  # it has been edited since the program started
+        return printable(f"To make this last, change {_KEY} in {path}.")
+    lines = []
+    if after != before:
+        values = [*list_files, *allow_list.entries_of(after)] or [allow_list.NONE]
+        lines.append(f"To make this last, set this line in {path}:")
+        lines.append(f"{_KEY} = {json.dumps(values, ensure_ascii=False)}")
+    if is_removal and list_files:
+        lines.append(f"The next start allows it again if it is in {' or '.join(list_files)}, which {path} names.")
+    return "\n".join(map(printable, lines))

@@ -1,0 +1,148 @@
+"""Checks, creates and prepares the folder of `--home`. `model.sandbox.home` has the design.
+
+An earlier program has chosen all that is in the folder. So it is prepared only inside the sandbox's root, and even
+there no link in it is followed.
+"""
+
+from __future__ import annotations
+
+import os
+
+from appswitch.features.sandbox.launch import paths
+from appswitch.features.sandbox.launch.own_files import OwnFiles
+from appswitch.linux import libc
+from appswitch.linux.isolation import mounts
+from appswitch.model.sandbox import home as homes
+from appswitch.model.sandbox.layout import READ, SYSTEM_FOLDERS, WRITE, SandboxLayout, contains
+from appswitch.model.sandbox.request import SandboxError
+
+#: Lists the links of the last start, so that the next can remove those that it no longer needs. It has the path and
+#: the target of each, and a zero byte after each of those.
+_LINK_LIST = ".appswitch-links"
+_FOLDER_FLAGS = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW
+
+
+def check(folder: str, project: str, real_homes: list[str], shared_folders: list[str], own: OwnFiles) -> None:
+    """Raise SandboxError if this real path must not be a sandbox's home."""
+    problems = []
+    if contains(project, folder):
+        problems.append(f"lies in the project {project}, where its logins could be committed")
+    problems += [f"contains your home folder, {home}" for home in real_homes if contains(folder, home)]
+    if contains(folder, own.profiles) or contains(own.profiles, folder):
+        problems.append(f"overlaps your profiles in {own.profiles}")
+    is_profiles_home = any(folder.startswith(f"{parent}/") for parent in own.homes)
+    for other in (*own.switch_folders, *own.homes):
+        if contains(folder, other) or (contains(other, folder) and not is_profiles_home):
+            problems.append(f"overlaps the switch's state in {other}")
+    if any(contains(folder, shared) for shared in (*shared_folders, *SYSTEM_FOLDERS)):
+        problems.append("holds the files of other programs")
+    if problems:
+        raise SandboxError(f"--home cannot be {folder}, because it {problems[0]}: name a new folder elsewhere")
+
+
+def create(folder: str) -> None:
+    """Create the folder if it is missing, for its user alone. Raises SandboxError if the user cannot write it."""
+    try:
+        paths.make_private_folder(folder)
+    except OSError as error:
+        raise SandboxError(f"--home {folder} cannot be created ({error.strerror}): name another folder") from None
+    if not os.path.isdir(folder) or not os.access(folder, os.R_OK | os.W_OK | os.X_OK):
+        raise SandboxError(f"--home {folder} is not a folder that you can write: change its mode, or name another")
+
+
+class LastingHome:
+    """The set-up of the lasting home `folder`, planned from a finished layout.
+
+    `real_home` is the real path of the user's own, and `closed` a read-only folder around the project, or "".
+    """
+
+    def __init__(
+        self, folder: str, layout: SandboxLayout, environment: dict[str, str], real_home: str, closed: str
+    ) -> None:
+        self.folder = folder
+        self._layout = layout
+        self._real_home = real_home
+        shown = [*(path for path, access in layout.entries.items() if access in (READ, WRITE)), *layout.copies]
+        if closed and not closed.startswith(f"{real_home}/."):  # programs need their own ~/.config
+            shown.append(closed)
+        places = {"": real_home}
+        for link in layout.links:
+            if layout.is_visible(target := os.path.realpath(link)):
+                shown.append(link)
+            elif link.startswith(f"{real_home}/"):
+                places[link[len(real_home) + 1 :]] = target
+        for variable, place in homes.XDG_FOLDERS.items():
+            if environment.get(variable, "").startswith("/"):
+                places[place] = os.path.realpath(environment[variable])
+        self._links = homes.links(shown, places, folder)
+
+    def prepare(self, private_dir: str) -> list[str]:
+        """Add the links and the login script, and return warnings. Call this in the sandbox's root. Raises OSError."""
+        passwd = homes.with_home(paths.read_text("/etc/passwd"), os.geteuid(), self.folder)
+        if _create_file(f"{private_dir}/home-passwd", passwd) and passwd:
+            mounts.mount_over("/etc/passwd", f"{private_dir}/home-passwd")
+        _create_file(f"{self.folder}/{homes.LOGIN_SCRIPT}", homes.lasting_login_script(self._real_home))
+        self._remove_old_links()
+        return [
+            f"the sandbox's home has its own ~/{name}, so programs will not find {target} there: remove "
+            f"{self.folder}/{name}"
+            for name, target in self._links.items()
+            if not self._add_link(name, target) and self._layout.is_granted(target)
+        ]
+
+    def _remove_old_links(self) -> None:
+        """Remove the links that only the last start needed, and record today's."""
+        path = f"{self.folder}/{_LINK_LIST}"
+        fields = paths.read_text(path).split("\0")
+        old_links = dict(zip(fields[::2], fields[1::2], strict=False))
+        if old_links == self._links:
+            return
+        for name, target in old_links.items() - self._links.items():
+            try:
+                with libc.closing_fd(self._open_parent(name, create=False)) as parent:
+                    if os.readlink(os.path.basename(name), dir_fd=parent) == target:
+                        os.unlink(os.path.basename(name), dir_fd=parent)
+            except OSError:
+                continue  # the program has removed or replaced it
+        try:
+            os.unlink(path)
+        except OSError:
+            pass  # this is the first start
+        _create_file(path, "".join(f"{name}\0{target}\0" for name, target in self._links.items()))
+
+    def _add_link(self, name: str, target: str) -> bool:
+        """Create a link unless something is in its place. Return whether the link is there."""
+        try:
+            with libc.closing_fd(self._open_parent(name, create=True)) as parent:
+                try:
+                    os.symlink(target, os.path.basename(name), dir_fd=parent)
+                except FileExistsError:
+                    return os.readlink(os.path.basename(name), dir_fd=parent) == target
+        except OSError:
+            return False
+        return True
+
+    def _open_parent(self, name: str, *, create: bool) -> int:
+        """Open the folder that holds a path of the home, without leaving the home. Raises OSError."""
+        folder = os.open(self.folder, _FOLDER_FLAGS)
+        for part in name.split("/")[:-1]:
+            with libc.closing_fd(folder):
+                if part == "..":
+                    raise FileNotFoundError(name)
+                try:
+                    if create:
+                        os.mkdir(part, 0o700, dir_fd=folder)
+                except FileExistsError:
+                    pass
+                folder = os.open(part, _FOLDER_FLAGS, dir_fd=folder)
+        return folder
+
+
+def _create_file(path: str, text: str) -> bool:
+    """Write a new file. Return False if that fails, as it does if a file or a link is in its place."""
+    try:
+        with open(path, "xb") as file:
+            file.write(os.fsencode(text))
+    except OSError:
+        return False
+    return True

@@ -1,0 +1,96 @@
+"""Starts the monitor, and runs its steps.
+
+It is forked before the sandbox's namespaces are entered, so that the program can neither signal nor inspect it. Once
+the sandbox is built, the monitor gets descriptors of its user namespace and of its private folders.
+"""
+
+from __future__ import annotations
+
+import _socket  # the part of `socket` that needs no other import
+import os
+import select
+import struct
+
+from appswitch.features.sandbox.monitor import home_lock
+from appswitch.features.sandbox.monitor.discarded_files import DiscardedFiles
+from appswitch.features.sandbox.monitor.leftovers import Leftovers
+from appswitch.features.sandbox.monitor.processes import SandboxProcesses
+from appswitch.features.sandbox.monitor.terminal import Terminal
+from appswitch.linux import libc
+from appswitch.linux.isolation import landlock
+from appswitch.linux.process import companion
+from appswitch.model.sandbox.reports import DiscardRules
+from appswitch.model.sandbox.request import AUTO, STOP, SandboxError
+from appswitch.text import diagnostics
+
+_NAME = "appswitch-mon"
+_STDERR = 2
+_USER_NAMESPACE = "/proc/self/ns/user"
+
+
+class Monitor:
+    """The monitor of one sandbox. `leftovers` is the value of that option, and `home` the lasting home or ""."""
+
+    def __init__(self, leftovers: str, home: str, rules: DiscardRules) -> None:
+        self._leftovers = leftovers
+        self._home = home
+        self._rules = rules
+        self._terminal = Terminal()
+        self._signals_are_scoped = False
+        self._fds_format = f"{1 + len(rules.folders)}i"
+
+    def scope_signals(self) -> None:
+        """Let this process and its future descendants signal only each other, if Landlock can. Raises OSError.
+
+        Call this before `start`, in the process that becomes the program. The monitor can then kill exactly the
+        sandbox's processes with one call. The sandbox's own, nested scope keeps the program from doing the reverse.
+        """
+        self._signals_are_scoped = landlock.restrict(signals=True)
+
+    def start(self, program_pid: int) -> None:
+        """Fork the monitor, which waits for the exit of this program. Raises SandboxError."""
+        try:
+            self._channel, theirs = _socket.socketpair()
+            companion.start(_NAME, lambda pidfd: self._run(theirs, pidfd), (theirs.fileno(), _STDERR), program_pid)
+        except OSError as error:
+            raise SandboxError(
+                f"no process can be started to clean up after the sandbox ({error.strerror}): raise the limits of "
+                "processes and open files"
+            ) from None
+        theirs.close()
+
+    def hand_over(self, folders: list[int]) -> None:
+        """Send the monitor the current user namespace, and the open folders that its rules name. Raises OSError."""
+        with libc.closing_fd(os.open(_USER_NAMESPACE, os.O_RDONLY)) as namespace:
+            fds = struct.pack(self._fds_format, namespace, *folders)
+            self._channel.sendmsg([b"\0"], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, fds)])
+        self._channel.close()
+
+    def _run(self, channel: _socket.socket, program_pidfd: int) -> None:
+        os.chdir("/")
+        _, received, _, _ = channel.recvmsg(1, _socket.CMSG_SPACE(struct.calcsize(self._fds_format)))
+        if not received:
+            return  # the start has failed
+        namespace, *folders = struct.unpack(self._fds_format, received[0][2])
+        assert not os.path.samestat(os.fstat(namespace), os.stat(_USER_NAMESPACE))
+        poll = select.poll()
+        poll.register(program_pidfd, select.POLLIN)
+        poll.poll()
+        # Nothing is printed earlier, because the program could have made standard error block.
+        messages = self._end_leftovers(namespace) + self._report_discarded(folders)
+        if messages:
+            os.write(_STDERR, b"".join(map(diagnostics.line, messages)))
+
+    def _end_leftovers(self, namespace: int) -> list[str]:
+        leftovers = Leftovers(SandboxProcesses(namespace), self._terminal)
+        if self._leftovers == STOP:
+            if self._home:
+                home_lock.hold(self._home)
+            return leftovers.stop_all(signals_are_scoped=self._signals_are_scoped)
+        return leftovers.stop_readers() if self._leftovers == AUTO else []
+
+    def _report_discarded(self, folders: list[int]) -> list[str]:
+        files = DiscardedFiles(self._rules)
+        for path, folder in zip(self._rules.folders, folders, strict=True):
+            files.search(path, folder)
+        return [diagnostics.warning(self._rules.describe(files.found))] if files.found else []

@@ -1,0 +1,64 @@
+"""Decides what a sandbox's home folder contains: a login script, and in a lasting home, links to the user's tools.
+
+A lasting home (`--home`) keeps its own path, and $HOME names it. What the sandbox shows of the real home stays where it
+is, so nothing is ever mounted inside a folder that the program can rearrange.
+"""
+
+from __future__ import annotations
+
+from appswitch.model.sandbox.layout import contains
+
+#: These variables are unset with a lasting home, so that programs use its folders, which are given here.
+XDG_FOLDERS = {
+    "XDG_CACHE_HOME": ".cache",
+    "XDG_CONFIG_HOME": ".config",
+    "XDG_DATA_HOME": ".local/share",
+    "XDG_STATE_HOME": ".local/state",
+}
+LOGIN_SCRIPT = ".profile"
+_PASSWD_FIELDS, _PASSWD_UID, _PASSWD_HOME = 7, 2, 5
+
+
+def login_script(search_path: str) -> str:
+    """Return a ~/.profile that restores PATH in a login shell, where Debian's /etc/profile resets it."""
+    quoted = _quoted(search_path)
+    return f'case ":$PATH:" in\n*:{quoted}:*) ;;\n*) export PATH={quoted}"${{PATH:+:$PATH}}" ;;\nesac\n'
+
+
+def lasting_login_script(real_home: str) -> str:
+    """Return the first ~/.profile of a lasting home. It belongs to the program, so it cannot hold today's PATH."""
+    script = _quoted(f"{real_home}/{LOGIN_SCRIPT}")
+    return f"# In a sandbox of AppSwitch, this restores your PATH.\nif [ -r {script} ]; then . {script}; fi\n"
+
+
+def links(shown: list[str], places: dict[str, str], lasting_home: str) -> dict[str, str]:
+    """Return the links that a lasting home needs, by their paths in it.
+
+    `shown` has the paths that the sandbox shows. `places` has the real folder for the home folder itself, which is "",
+    and for each folder in it that the user keeps elsewhere.
+    """
+    wanted = {}
+    for place, folder in sorted(places.items()):
+        for path in shown:
+            if contains(folder, path) and not contains(path, lasting_home) and not contains(lasting_home, path):
+                wanted[(place + path[len(folder) :]).lstrip("/")] = path
+    outermost: dict[str, str] = {}
+    for name in sorted(wanted.keys() - {"", LOGIN_SCRIPT}):
+        if not any(contains(other, name) for other in outermost):
+            outermost[name] = wanted[name]
+    return outermost
+
+
+def with_home(passwd: str, uid: int, home: str) -> str:
+    """Return the text of /etc/passwd with another home folder for one user. Java and ssh take it from there."""
+    if ":" in home or "\n" in home:  # the format cannot express it
+        return passwd
+    accounts = [line.split(":") for line in passwd.split("\n")]
+    for fields in accounts:
+        if len(fields) == _PASSWD_FIELDS and fields[_PASSWD_UID] == str(uid):
+            fields[_PASSWD_HOME] = home
+    return "\n".join(":".join(fields) for fields in accounts)
+
+
+def _quoted(text: str) -> str:
+    return "'" + text.replace("'", "'\\''") + "'"  # `shlex` is slow to import

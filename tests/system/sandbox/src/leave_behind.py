@@ -1,0 +1,52 @@
+"""Starts one background process for each argument, which names its behaviour, and exits when all are ready.
+
+Each process locks the file of its name in the current folder for as long as it lives, and writes its pid there.
+"""
+
+import ctypes
+import fcntl
+import os
+import signal
+import sys
+import time
+
+CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
+LIFETIME = 120
+
+
+def close(*fds):
+    for fd in fds:
+        os.dup2(os.open(os.devnull, os.O_RDWR), fd)
+
+
+def prepare(kind):
+    os.setsid()
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    close(*{"reader": (), "holder": (0,)}.get(kind, (0, 1, 2)))
+    if kind == "polite":
+        signal.signal(signal.SIGTERM, lambda *_: os._exit(os.open("terminated", os.O_CREAT)))
+    if kind == "nested":
+        assert ctypes.CDLL(None).unshare(CLONE_NEWUSER | CLONE_NEWNET) == 0
+
+
+def linger(kind):
+    deadline = time.monotonic() + LIFETIME
+    while kind == "forking" and os.path.exists(kind) and time.monotonic() < deadline:
+        if os.fork():  # its pid changes faster than /proc can be searched
+            os._exit(0)
+    while os.path.exists(kind) and time.monotonic() < deadline:
+        time.sleep(0.1)
+
+
+for kind in sys.argv[1:]:
+    ready, report = os.pipe()
+    if not os.fork():
+        lock = os.open(kind, os.O_WRONLY | os.O_CREAT, 0o644)
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        os.write(lock, b"%d" % os.getpid())
+        prepare(kind)
+        os.write(report, b"x")
+        linger(kind)
+        os._exit(0)
+    os.close(report)
+    assert os.read(ready, 1)

@@ -1,0 +1,102 @@
+"""How a profile's file becomes options of `run`."""
+
+import re
+
+import pytest
+
+from appswitch.cli import options, run
+from appswitch.cli.profiles import files, merging
+from appswitch.control.errors import SwitchError
+from appswitch.model.options.profile import project_names
+
+
+@pytest.fixture
+def path(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    (tmp_path / "appswitch/profiles").mkdir(parents=True)
+    return tmp_path / "appswitch/profiles/agent.toml"
+
+
+def merged(line="", name="agent"):
+    values = options.read(run.COMMAND, line.split())
+    return values, merging.apply(name, values, run.COMMAND.options)
+
+
+def test_the_command_line_adds_to_lists_and_overrides_the_rest(path):
+    path.write_text(
+        'pass-env = ["A"]\nname = "saved"\nweight = 5\nhost-port = [5432]\nforward = false\nhostname = true'
+    )
+    values, _ = merged("--pass-env B --name typed")
+    assert sorted(values.all("--pass-env")) == ["A", "B"]
+    given = [values.one(f"--{key}") for key in ("name", "weight", "host-port", "forward", "hostname", "leftovers")]
+    assert given == ["typed", "5", "5432", None, "", None]
+
+
+def test_a_sandbox_gets_its_defaults_unless_the_profile_says_otherwise(path, tmp_path, monkeypatch):
+    (tmp_path / "link").symlink_to(path.parent)
+    monkeypatch.chdir(tmp_path / "link")
+    path.write_text("sandbox = true")
+    values, applied = merged()
+    assert (values.one("--name"), applied.home_name) == project_names("agent", str(path.parent))
+    assert values.one("--leftovers") == "stop"
+    path.write_text('sandbox = true\nname = false\nhome = false\nleftovers = "Keep"')
+    values, applied = merged()
+    assert (values.one("--name"), applied.home_name, values.one("--leftovers")) == (None, "", "keep")
+
+
+def test_existing_homes_keep_their_names():
+    assert project_names("codex", "/home/alice/src/shop") == ("codex-shop-634ecb82", "codex-shop-634ecb820da56afc")
+
+
+@pytest.mark.parametrize("folder", ["/a/My App!", "/a/日本語", "/a/" + "x-" * 99, "/a/\udce9", "/a/.hidden"])
+def test_any_folder_gives_a_valid_name(folder):
+    name, _ = project_names("My_agent." + "y" * 50, folder)
+    assert re.fullmatch("[a-z0-9]+(-[a-z0-9]+)+", name)
+    assert len(name) <= 63
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_is_read_as_editors_save_it(path, encoding):
+    path.write_bytes("# café\r\nsandbox = true\r\n".encode(encoding))
+    assert merged()[0].flag("--sandbox")
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("sandbx = true", "did you mean sandbox?"),
+        ("pass_env = []", "did you mean pass-env?"),
+        ('sandbox = "true"', "write sandbox = true"),
+        ('pass-env = "KEY"', 'write pass-env = ["NAME"]'),
+        ("pass-env = [1]", "a list of strings"),
+        ('name = ["a"]', 'write name = "NAME"'),
+        ("home = true", 'write home = "DIR"'),
+        ('leftovers = "stpo"', "did you mean stop?"),
+        ("leftovers = true", "auto, stop or keep"),
+        ('read = ["a\\u0000"]', "zero byte"),
+        ("\nsandbox = yes", "line 2"),
+        pytest.param("read = " + "[" * 9999, "too deeply", id="nested"),
+        pytest.param("#" * (files.MAX_FILE_SIZE + 1), "exceeds 1 MiB", id="large"),
+    ],
+)
+def test_a_mistake_names_the_file_and_the_nearest_choice(path, text, expected):
+    path.write_text(text)
+    with pytest.raises(SwitchError, match=f"{path}.*{re.escape(expected)}"):
+        merged()
+
+
+def test_an_unknown_profile_names_the_nearest(path):
+    path.touch()
+    with pytest.raises(SwitchError, match=rf"{path.parent}/agnet.toml \(did you mean agent\?\)"):
+        merged(name="agnet")
+    with pytest.raises(SwitchError, match="is not the name of a profile"):
+        merged(name="../profiles/agent")
+
+
+def test_relative_variables_never_find_a_profile_in_the_project(path, tmp_path, monkeypatch):
+    path.touch()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", ".")
+    monkeypatch.setenv("HOME", ".")
+    with pytest.raises(SwitchError, match="set HOME"):
+        merged()
