@@ -32,9 +32,10 @@ def way_of(sock):
 
 def begin(host, port=7):
     """Start a non-blocking connect, and return its socket."""
-    sock = socket.socket()
+    address = host if ":" in host else socket.gethostbyname(host)
+    sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
     sock.setblocking(False)
-    assert sock.connect_ex((socket.gethostbyname(host), port)) == errno.EINPROGRESS
+    assert sock.connect_ex((address, port)) == errno.EINPROGRESS
     return sock
 
 

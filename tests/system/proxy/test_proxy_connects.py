@@ -154,6 +154,37 @@ def test_a_sandbox_follows_the_changes_of_its_list(internet, proxy, actor_file, 
     assert "includes the proxy" in host.control("allow", "agent", "proxy.test").stderr
 
 
+@pytest.mark.parametrize(("generator", "first", "last"), [("seccomp", GIT4, GIT6), ("ptrace", GIT6, GIT4)])
+def test_a_client_that_tries_each_address_needs_one_tunnel(internet, proxy, client_with, generator, first, last):
+    internet.records["slow.test"] = [GIT4, CDN, GIT6]
+    client = client_with(BY_PROXY, allow("slow.test"), f"--generator={generator}")
+    client(f"socket.getaddrinfo('slow.test', 7); sock = begin({first!r})")
+    wait_until(lambda: proxy.requests, lambda: "the first request")
+    for address in (CDN, last):
+        client(f"sock.close(); sock = begin({address!r})")
+    proxy.release.set()
+    assert client("[finish(sock), sock.getpeername()[0]]") == ["proxy", last]
+    assert proxy.targets() == ["slow.test:7"]
+
+
+@pytest.mark.parametrize("difference", ["program", "name", "port", "retry", "still-open"])
+def test_no_other_connect_takes_a_pending_tunnel(internet, proxy, client_with, difference):
+    internet.records["slow.test"] = [GIT4, CDN, GIT6]
+    first = client_with(BY_PROXY)
+    second = client_with(BY_PROXY) if difference == "program" else first
+    for client in (first, second):
+        client("found = socket.getaddrinfo('slow.test', 7)")
+    first(f"old = begin({GIT4!r})")
+    wait_until(lambda: proxy.requests, lambda: "the first request")
+    if difference != "still-open":
+        first("old.close()")
+    destination = {"name": ("slow.far", 7), "port": (CDN, 8), "retry": (GIT4, 7)}.get(difference, (CDN, 7))
+    second(f"new = begin(*{destination})")
+    proxy.release.set()
+    assert second("finish(new)") == "proxy"
+    assert len(proxy.targets()) == 2
+
+
 def test_a_slow_proxy_holds_up_nothing_and_restarts_change_nothing(internet, proxy, client_with):
     host = internet[0]
     client = client_with(BY_PROXY, allow("*.far", "four.test"))

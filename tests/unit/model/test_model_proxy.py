@@ -114,6 +114,13 @@ def test_no_proxy_is_read_as_other_programs_read_it():
     assert no_proxy.normalize("a.test,*") == no_proxy.ALL
 
 
+def test_no_proxy_reads_an_address_with_a_prefix_length_as_a_range():
+    text = "192.0.2.1/24,10.1.2.3/8:443,2001:db8::1/64,[fd00::1]/8:22,192.0.2.1/33,a.test/24"
+    expected = no_proxy.normalize("192.0.2.0/24 10.0.0.0/8:443 2001:db8::/64 [fd00::]/8:22")
+    assert no_proxy.normalize(text) == expected
+    assert len(expected.split()) == 4
+
+
 def test_a_stand_in_address_leads_to_the_proxy_or_nowhere():
     for changes in ({}, {"no_proxy": no_proxy.ALL}, {"no_proxy": "0.0.0.0/0"}, {"egress": "gateway"}):
         decision = decide("*.test", STAND_IN, ("liar.test", "a.test"), **changes)

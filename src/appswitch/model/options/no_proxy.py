@@ -6,6 +6,7 @@ have a port. The normalized form is that of an allow list, or `ALL`.
 
 from __future__ import annotations
 
+import ipaddress
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
@@ -31,10 +32,19 @@ def normalize(text: str) -> str:
 
 def _entries(word: str) -> Iterator[AllowEntry]:
     with suppress(ValueError):
-        entry = allow_list.parse_entry(word.removeprefix(domains.WILDCARD).removeprefix("."))
+        entry = allow_list.parse_entry(_without_host_bits(word).removeprefix(domains.WILDCARD).removeprefix("."))
         yield entry
         if not entry.is_network:
             yield entry._replace(target=domains.WILDCARD + entry.target)
+
+
+def _without_host_bits(word: str) -> str:
+    """Read 192.0.2.1/24 as its whole range, as curl does. An allow list refuses that form. Raises ValueError."""
+    target, ports = allow_list.split_ports(word)
+    if "/" not in target:
+        return word
+    network = ipaddress.ip_network(target, strict=False)
+    return str(network) if ports is None else f"{network}:{ports}"
 
 
 def has_name(normalized: str, name: str, port: int) -> bool:

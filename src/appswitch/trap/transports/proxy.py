@@ -30,6 +30,7 @@ from appswitch.table.connections.ends import EGRESS
 from appswitch.trap.addresses.host_resolver import HostResolver
 from appswitch.trap.transports import detached_egress
 from appswitch.trap.transports.background import DetachedConnect
+from appswitch.trap.transports.pending_tunnels import AbandonedTunnel, PendingTunnels, Target
 from appswitch.trap.worker import Worker
 
 #: Seconds to wait for a connection to the proxy's last address.
@@ -49,6 +50,11 @@ _OTHER_REFUSAL = errno.ECONNREFUSED, "it opens no tunnel"
 @cache
 def _resolver_of(worker: Worker) -> HostResolver:
     return HostResolver(worker.events, worker.settings.upstreams)
+
+
+@cache
+def _tunnels_of(worker: Worker) -> PendingTunnels:
+    return PendingTunnels(worker.events)
 
 
 class ProxyConnect:
@@ -74,9 +80,16 @@ class ProxyConnect:
         #: None until the request is sent.
         self._response: http_connect.ResponseReader | None = None
         self._is_abandoned = False
+        self._tunnels = _tunnels_of(self._worker)
+        #: The addresses for which the program has had this tunnel.
+        self._destinations = {connect.end.peer[0]}
         connect.kind = EGRESS
         connect.abort = self._give_up
         connect.veto = self._check_again
+
+    @property
+    def _target(self) -> Target:
+        return self._program, self._address, self._decision.host, self._connect.end.peer[1]
 
     def start(self) -> None:
         if (address := self._server.address) is not None:
@@ -129,16 +142,35 @@ class ProxyConnect:
         return None if isinstance(decision, Direct) else "its address belongs to a program under AppSwitch"
 
     def _open(self) -> None:
+        if (tunnel := self._tunnels.take(self._target, self._connect)) is None:
+            self._dial()
+        else:
+            self._sock = tunnel.sock
+            self._response = tunnel.response
+            self._destinations |= tunnel.destinations
+        self._tunnels.add(self._target, self._connect)
+        self._wait()
+
+    def _dial(self) -> None:
         family = self._connect.end.family if is_v4(self._address) else socket.AF_INET6
         sock = self._sock = self._connect.new_socket(family)
         if family == socket.AF_INET6:  # the program's own option was about its destination
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         tcp.connect(sock, (unpack(self._address), self._server.port))
-        self._handle = self._worker.events.watch(sock.fileno(), self._on_connected, select.EPOLLOUT)
-        self._timer.start(CONNECT_TIMEOUT if self._untried else _LAST_CONNECT_TIMEOUT)
+
+    def _wait(self) -> None:
+        """Wait for the connection to the proxy, or for its response if the request is sent."""
+        assert self._sock is not None
+        if self._response is None:
+            self._handle = self._worker.events.watch(self._sock.fileno(), self._on_connected, select.EPOLLOUT)
+            self._timer.start(CONNECT_TIMEOUT if self._untried else _LAST_CONNECT_TIMEOUT)
+        else:
+            self._handle = self._worker.events.watch(self._sock.fileno(), self._on_readable)
+            self._timer.start(DESTINATION_TIMEOUT)
 
     def _on_unreachable(self, code: int) -> None:
         self._close()
+        self._response = None
         if self._untried:
             self._try_next()
         elif self._denial is not None:
@@ -164,12 +196,13 @@ class ProxyConnect:
             _resolver_of(self._worker).prefer(self._server.host, self._address)
         self._response = http_connect.ResponseReader()
         self._worker.events.unwatch(sock, self._handle)
-        self._handle = self._worker.events.watch(sock.fileno(), self._on_readable)
-        self._timer.start(DESTINATION_TIMEOUT)
+        self._wait()
 
     def _on_readable(self, _events: int) -> None:
         assert self._sock is not None
         assert self._response is not None
+        if not self._connect.is_still_wanted():  # the response stays in the socket for the next connect
+            return
         try:
             if not (data := self._sock.recv(http_connect.MAX_RESPONSE, socket.MSG_PEEK)):
                 raise ConnectionResetError
@@ -229,7 +262,8 @@ class ProxyConnect:
 
     def _give_up(self) -> None:
         self._is_abandoned = True
-        self._close()
+        if (sock := self._detach()) is not None:
+            self._tunnels.keep(AbandonedTunnel(self._target, self._connect, sock, self._response, self._destinations))
         reason = f"the proxy {self._server.endpoint} did not answer before the client gave up"
         self._worker.flows.add(self._flow._replace(verdict=FAILED, rule=reason), self._started_at)
 
@@ -237,6 +271,7 @@ class ProxyConnect:
         sock = self._sock
         self._sock = None
         self._timer.cancel()
+        self._tunnels.discard(self._target, self._connect)
         if sock is not None:
             self._worker.events.unwatch(sock, self._handle)
         return sock

@@ -1,0 +1,27 @@
+"""Abandoned tunnels to a proxy are bounded in number and in time."""
+
+import socket
+from types import SimpleNamespace
+
+from appswitch.linux.events.timers import Timers
+from appswitch.trap.transports import pending_tunnels
+from appswitch.trap.transports.pending_tunnels import AbandonedTunnel, PendingTunnels
+
+
+def connect_with(options):
+    return SimpleNamespace(end=SimpleNamespace(peer=(b"second", 443), options=options))
+
+
+def test_only_a_tunnel_that_is_taken_stays_open(monkeypatch):
+    monkeypatch.setattr(pending_tunnels, "MAX_ABANDONED", 2)
+    timers = Timers(lambda: 0.0)
+    tunnels = PendingTunnels(timers)
+    with socket.socket() as evicted, socket.socket() as taken, socket.socket() as expired:
+        for sock in (evicted, taken, expired):
+            tunnels.keep(AbandonedTunnel("target", connect_with({}), sock, None, {b"first"}))
+        assert evicted.fileno() == -1
+        assert tunnels.take("target", connect_with({(socket.SOL_SOCKET, socket.SO_KEEPALIVE): b"\1"})) is None
+        assert tunnels.take("target", connect_with({})).sock is taken
+        timers.run_timers(pending_tunnels.LIFETIME)
+        assert expired.fileno() == -1
+        assert taken.fileno() >= 0
