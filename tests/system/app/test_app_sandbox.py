@@ -128,6 +128,13 @@ def test_no_request_from_inside_widens_or_stops(own_host, folder_on, python):
     assert shop.ps()["web"]["pid"] == pid
 
 
+def test_only_up_prints_the_warnings_about_git(own_host, folder_on):
+    shop = folder_on(own_host, "shop3", '[web]\nrun = "SERVE 8000"')
+    shop.write(".git", "gitdir: /missing")
+    assert confine(shop).stderr.count("git will not work") == 1
+    assert "git will not work" not in shop.app("logs").stdout + inside(shop, "true")
+
+
 def test_a_copy_keeps_the_focus_when_it_is_confined(own_host, folder_on):
     first, second = (
         folder_on(own_host, name, '[web]\nrun = "SERVE 80"\nopen = "8123:80"') for name in ("first", "second")

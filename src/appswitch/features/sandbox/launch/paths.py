@@ -69,6 +69,40 @@ def offer(layout: SandboxLayout, path: str, access: str = READ) -> str | None:
     return real if layout.is_visible(real) else None
 
 
+def offer_exactly(layout: SandboxLayout, path: str) -> None:
+    """Add an automatic entry without following links. A link works only if its target is in the sandbox anyway."""
+    folder = os.path.dirname(path)
+    if os.path.realpath(folder) != folder:
+        return
+    if os.path.islink(path):
+        layout.links[path] = os.readlink(path)
+    else:
+        layout.offer(path)
+
+
+def hide_matching(layout: SandboxLayout, folder: str, *patterns: str) -> None:
+    """Hide the paths of `matching` that are read-only in the sandbox."""
+    for path in matching(folder, *patterns):
+        if layout.access(path) == READ and os.path.realpath(path) == path:
+            layout.hide(path)
+
+
+def matching(folder: str, *patterns: str) -> list[str]:
+    """Return the existing paths in a folder that match a pattern. Each component of a pattern may have one `*`."""
+    found = []
+    for pattern in patterns:
+        candidates = [folder]
+        for component in pattern.split("/"):
+            start, star, end = component.partition("*")
+            if star:
+                entries = [entry for each in candidates for entry in list_folder(each)]
+                candidates = [each.path for each in entries if each.name.startswith(start) and each.name.endswith(end)]
+            else:
+                candidates = [f"{each}/{component}" for each in candidates]
+        found += [path for path in candidates if os.path.lexists(path)]
+    return found
+
+
 def protect(layout: SandboxLayout, path: str) -> None:
     """Make an existing path read-only, and also each link to it that the program could replace."""
     try:

@@ -1,23 +1,21 @@
 """Makes the tools on PATH readable in a sandbox, with the files that they need, but not the credentials beside them.
 
-An installer such as nvm, uv or rustup puts a `bin` folder on PATH. The folder above it also has the tool's libraries,
-and often its settings and tokens. So only the entries named here are added.
+This module finds the programs, and the files that tools keep in fixed places. `installations` adds what lies beside a
+folder of programs.
 """
 
 from __future__ import annotations
 
 import os
 
-from appswitch.features.sandbox.launch import paths
-from appswitch.model.sandbox.layout import PRIVATE, SandboxLayout
+from appswitch.features.sandbox.launch import paths, pnpm
+from appswitch.features.sandbox.launch.installations import Installations
+from appswitch.model.sandbox.layout import SandboxLayout
 
-#: What a tool needs beside its `bin` folder.
-_BESIDE_BIN = ("lib", "lib64", "libexec", "include", "share", "ssl/cacert.pem", "pyvenv.cfg")
-#: What pyenv, rbenv, asdf and mise need beside their `shims` folder.
-_BESIDE_SHIMS = ("bin", "libexec", "plugins", "pyenv.d", "rbenv.d", "versions", "version", "installs")
-#: Go and a JDK keep nothing but their own files in the folder that has one of these.
-_WHOLE_INSTALLATIONS = ("go.env", "lib/jrt-fs.jar")
-_NODE_MODULES = "/node_modules/"
+#: People keep these beside their scripts.
+_CREDENTIALS = (".env", ".env.*", ".envrc", ".netrc", ".npmrc", ".git/config")
+#: In node_modules, these have a project's own compiled code.
+_BUILD_CACHES = (".cache", ".vite", ".prisma")
 
 
 class Tools:
@@ -27,17 +25,20 @@ class Tools:
         self._layout = layout
         self._environment = environment
         self._home = home
+        self._data_home = environment.get("XDG_DATA_HOME") or f"{home}/.local/share"
+        self._installations = Installations(layout, [self._data_home, f"{home}/.local/share"])
         self._seen: set[str] = set()
 
     def add_path(self) -> None:
-        """Add each folder of PATH, and the toolchains that a project's own files select."""
-        for folder in self._environment.get("PATH", "").split(":"):
-            if folder.startswith("/"):
-                self.add_folder(folder)
-        data = self._environment.get("XDG_DATA_HOME") or f"{self._home}/.local/share"
+        """Add each folder of PATH, and the toolchains and other files that tools find without PATH."""
+        for folder in self._folders_in("PATH"):
+            self.add_folder(folder)
         rustup = self._environment.get("RUSTUP_HOME") or f"{self._home}/.rustup"
-        for path in (f"{data}/uv/python", f"{rustup}/toolchains", f"{rustup}/settings.toml"):
+        for path in (f"{self._data_home}/uv/python", f"{rustup}/toolchains", f"{rustup}/settings.toml"):
             paths.offer(self._layout, path)
+        self._add_gems()
+        self._add_browsers()
+        self._add_terminal_description()
 
     def add_folder(self, path: str) -> None:
         """Add a folder of programs, its installation, and the programs to which its links lead."""
@@ -48,12 +49,17 @@ class Tools:
         if self._layout.is_visible(folder) and folder.startswith(("/usr/bin", "/usr/sbin")):
             return  # the distribution's links stay in its own folders, and there are hundreds
         entries = paths.list_folder(folder)
-        if not any(_is_program(entry.path) for entry in entries):
+        if not any(paths.is_program(entry.path) for entry in entries):
+            return
+        if pnpm.is_home(folder):
+            pnpm.add(self._layout, folder)
+            for entry in entries:
+                self.add_program(entry.path)
             return
         if os.path.basename(folder) == "shims":
             self._add_shims(folder)
         else:
-            self._layout.offer(folder)
+            self._offer_without(folder, _CREDENTIALS)
         if not self._layout.is_visible(folder) and folder not in self._layout.copies:
             return
         self._add_installation(folder)
@@ -62,17 +68,26 @@ class Tools:
                 self.add_program(entry.path)
 
     def add_program(self, path: str) -> None:
-        """Add one executable file, with its installation or its npm package."""
-        if not _is_program(path) or (program := paths.find(self._layout, path)) is None:
+        """Add one executable file. Its folder is added only if that is part of an installation."""
+        if not paths.is_program(path) or (program := paths.find(self._layout, path)) is None:
             return
         folder = os.path.dirname(program)
         if self._layout.is_visible(program) or folder in self._layout.copies:
             return
-        if _NODE_MODULES in program:
-            self._layout.offer(program.partition(_NODE_MODULES)[0] + _NODE_MODULES.rstrip("/"))
-        elif os.path.basename(folder) == "bin":
+        if "/node_modules/" in program:
+            self._offer_without(program.partition("/node_modules/")[0] + "/node_modules", _BUILD_CACHES)
+        elif os.path.dirname(folder).endswith("/cursor-agent/versions"):
+            self._layout.offer(folder)
+        elif self._installations.parts(folder) or _homebrew_of(folder) or pnpm.is_home(folder.removesuffix("/bin")):
             self.add_folder(folder)
         self._layout.offer(program)
+
+    def _add_installation(self, folder: str) -> None:
+        if homebrew := _homebrew_of(folder):
+            self.add_folder(f"{homebrew}/bin")
+        if folder.endswith("/bin") and pnpm.is_home(prefix := os.path.dirname(folder)):
+            pnpm.add(self._layout, prefix)
+        self._installations.add(folder)
 
     def _add_shims(self, folder: str) -> None:
         """Add the shims of a version manager. They are copied, because pyenv rewrites them after each `pip install`."""
@@ -81,21 +96,40 @@ class Tools:
         for path in (f"{self._home}/.tool-versions", f"{state}/mise/trusted-configs"):
             paths.offer(self._layout, path)
 
-    def _add_installation(self, folder: str) -> None:
-        prefix, name = os.path.split(folder)
-        if name not in ("bin", "shims") or self._layout.entries.get(prefix) == PRIVATE or prefix == "/":
+    def _add_gems(self) -> None:
+        for folder in self._folders_in("GEM_HOME", "GEM_PATH"):
+            if os.path.isdir(f"{folder}/specifications") and (real := paths.find(self._layout, folder)):
+                self._installations.add(f"{real}/bin")
+
+    def _add_browsers(self) -> None:
+        """Add Playwright's browsers. Their folder also has browser profiles, with the cookies of the user's logins."""
+        cache = self._environment.get("XDG_CACHE_HOME") or f"{self._home}/.cache"
+        for folder in self._folders_in("PLAYWRIGHT_BROWSERS_PATH") or [f"{cache}/ms-playwright"]:
+            for marker in paths.matching(folder, "*/INSTALLATION_COMPLETE"):
+                paths.offer(self._layout, os.path.dirname(marker))
+
+    def _add_terminal_description(self) -> None:
+        """Add the file of terminfo(5) for TERM. Its folder is named by the first character, or by that one's code."""
+        name = self._environment.get("TERM", "")
+        if not name[:1].isalnum() or "/" in name:
             return
-        if any(os.path.exists(f"{prefix}/{marker}") for marker in _WHOLE_INSTALLATIONS):
-            self._layout.offer(prefix)
-        for neighbour in _BESIDE_BIN if name == "bin" else _BESIDE_SHIMS:
-            if neighbour == "share" and os.path.basename(prefix) == ".local":
-                continue  # it has the data of all the user's programs, and the keyring
-            path = f"{prefix}/{neighbour}"
-            if os.path.islink(path):  # it may lead anywhere, so it works only if its target is there anyway
-                self._layout.links[path] = os.readlink(path)
-            elif os.path.lexists(path) and os.path.realpath(path) == path:
-                self._layout.offer(path)
+        for folder in (f"{self._home}/.terminfo", *self._folders_in("TERMINFO", "TERMINFO_DIRS")):
+            for path in (f"{folder}/{name[0]}/{name}", f"{folder}/{ord(name[0]):02x}/{name}"):
+                if os.path.isfile(path):
+                    paths.offer(self._layout, path)
+
+    def _offer_without(self, folder: str, patterns: tuple[str, ...]) -> None:
+        if not self._layout.is_visible(folder):
+            self._layout.offer(folder)
+            paths.hide_matching(self._layout, folder, *patterns)
+
+    def _folders_in(self, *variables: str) -> list[str]:
+        """Return the absolute paths in these variables, each of which may be a list like PATH."""
+        listed = (path for name in variables for path in self._environment.get(name, "").split(":"))
+        return [path for path in listed if path.startswith("/")]
 
 
-def _is_program(path: str) -> bool:
-    return os.path.isfile(path) and os.access(path, os.X_OK)
+def _homebrew_of(folder: str) -> str:
+    """Return Homebrew's prefix if the folder belongs to one of its packages, or ""."""
+    prefix = folder.rpartition("/Cellar/")[0]
+    return prefix if prefix and os.path.exists(f"{prefix}/bin/brew") else ""
