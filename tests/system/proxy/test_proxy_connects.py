@@ -170,7 +170,7 @@ def test_a_client_that_tries_each_address_needs_one_tunnel(internet, proxy, clie
 @pytest.mark.parametrize("difference", ["program", "name", "port", "retry", "still-open"])
 def test_no_other_connect_takes_a_pending_tunnel(internet, proxy, client_with, difference):
     internet.records["slow.test"] = [GIT4, CDN, GIT6]
-    first = client_with(BY_PROXY)
+    first = client_with(BY_PROXY, name=difference)
     second = client_with(BY_PROXY) if difference == "program" else first
     for client in (first, second):
         client("found = socket.getaddrinfo('slow.test', 7)")
@@ -178,6 +178,7 @@ def test_no_other_connect_takes_a_pending_tunnel(internet, proxy, client_with, d
     wait_until(lambda: proxy.requests, lambda: "the first request")
     if difference != "still-open":
         first("old.close()")
+        wait_until(lambda: "gave up" in str(flows(internet[0], difference)), lambda: "the abandoned connect's flow")
     destination = {"name": ("slow.far", 7), "port": (CDN, 8), "retry": (GIT4, 7)}.get(difference, (CDN, 7))
     second(f"new = begin(*{destination})")
     proxy.release.set()

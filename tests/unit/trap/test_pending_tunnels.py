@@ -8,8 +8,8 @@ from appswitch.trap.transports import pending_tunnels
 from appswitch.trap.transports.pending_tunnels import AbandonedTunnel, PendingTunnels
 
 
-def connect_with(options):
-    return SimpleNamespace(end=SimpleNamespace(peer=(b"second", 443), options=options))
+def connect_with(options, address=b"second"):
+    return SimpleNamespace(end=SimpleNamespace(peer=(address, 443), options=options))
 
 
 def test_only_a_tunnel_that_is_taken_stays_open(monkeypatch):
@@ -20,6 +20,8 @@ def test_only_a_tunnel_that_is_taken_stays_open(monkeypatch):
         for sock in (evicted, taken, expired):
             tunnels.keep(AbandonedTunnel("target", connect_with({}), sock, None, {b"first"}))
         assert evicted.fileno() == -1
+        assert tunnels.take("other", connect_with({})) is None
+        assert tunnels.take("target", connect_with({}, b"first")) is None
         assert tunnels.take("target", connect_with({(socket.SOL_SOCKET, socket.SO_KEEPALIVE): b"\1"})) is None
         assert tunnels.take("target", connect_with({})).sock is taken
         timers.run_timers(pending_tunnels.LIFETIME)
