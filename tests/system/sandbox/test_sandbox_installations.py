@@ -44,6 +44,13 @@ def test_the_user_can_add_what_is_left_out(laptop, granted):
     assert laptop.run(f"cat {maven}/conf/settings.xml", "--read", maven / granted, env=variables).stdout == "secrets"
 
 
+def test_a_lasting_home_follows_a_change_of_version(laptop):
+    variables = install(laptop, INSTALLATIONS["sdkman"])
+    laptop.run("mvn; ! grep -rs secret ~", "--home", laptop.top / "lasting", env=variables)
+    laptop.native("cd ~/sdk/candidates/maven; mv 3 4; ln -sfn 4 current; echo 'echo new' >> 4/bin/mvn")
+    assert laptop.run("mvn", "--home", laptop.top / "lasting", env=variables).stdout == "new\n"
+
+
 def test_a_folder_of_another_project_on_path_does_not_show_its_source(laptop):
     other = laptop.home / "src/other"
     for name, text in (("service", "secret"), ("installed", "library")):

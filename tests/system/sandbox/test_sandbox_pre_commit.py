@@ -52,6 +52,12 @@ def test_the_cache_is_private_and_has_only_this_projects_hooks(laptop, is_moved)
         assert [key for (key,) in database.execute("SELECT repo FROM repos")] == USED
 
 
+def test_a_lasting_home_gets_the_hooks_at_each_start(laptop):
+    fill(laptop, laptop.home / ".cache/pre-commit")
+    for _ in range(2):
+        assert laptop.run("cat ~/.cache/pre-commit/repo*/hook", "--home", laptop.top / "lasting").stdout.split() == USED
+
+
 def test_a_damaged_database_counts_as_an_empty_cache(laptop):
     laptop.file(laptop.home / ".cache/pre-commit/db.db", "damaged")
     assert laptop.run("test ! -e ~/.cache/pre-commit").stderr == ""
