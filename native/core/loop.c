@@ -14,6 +14,10 @@ struct handling {
 static void dispatch(void *argument)
 {
     struct handling *handling = argument;
+    if (IS(handling->call->program, is_in_host_network)) {
+        handling->answered = handling->call->raw.data.nr == SYS_socket && handle_socket(handling->call);
+        return;
+    }
     bool (*handler)(struct call *);
     switch (handling->call->raw.data.nr) {
     case SYS_connect:

@@ -44,6 +44,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     the relay's journal      0.4.0   relay/recovery/journal.py
     open DNS queries         0.4.0   relay/recovery/open_queries.py
     expiries of leases       0.6.0   table/cluster/lease_expiries.py
+    ID of the offload token  0.6.0   table/offload_token.py
     BPF maps                 0.3.0   features/kernel/layout.py
 
 Between the processes of one host:

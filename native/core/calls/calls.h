@@ -24,6 +24,9 @@ void accept_arrival(Object arrivals, Object listener);
 bool handle_getsockopt(struct call *);
 bool handle_setsockopt(struct call *);
 
+/* socket.c */
+bool handle_socket(struct call *);
+
 /* socket_names.c */
 bool handle_getsockname(struct call *);
 bool handle_getpeername(struct call *);

@@ -8,7 +8,7 @@ static struct answer {
     struct call call;
     int value, error;
     bool proceeds;
-    /* For accept(): the listener, and the cookie of the socket that is installed at `value`. */
+    /* If a socket is installed at `value`: its listener, or None for socket(), and its cookie. */
     Object listener;
     uint64_t cookie;
 } queue[MAX_ANSWERS];
@@ -46,7 +46,7 @@ static void record_install(const struct call *call, uint64_t cookie)
     records[call->raw.id % count] = (struct install){call->raw.id, cookie, call->raw.pid, program};
 }
 
-/* Answer accept() with a copy of our socket, as trap/answering/new_descriptors.py does. Return an errno, or 0. */
+/* Answer a call with a copy of our socket, as trap/answering/new_descriptors.py does. Return an errno, or 0. */
 int call_answer_with_socket(const struct call *call, Object listener, int ours, Object cookie, bool cloexec)
 {
     if (now() < as_float(GET(GET(call->program, interruptions), expected_until)))

@@ -35,7 +35,7 @@ _DETAIL_COUNTERS = {
     *("traps", "accepted", "core_calls", "core_arrivals", "dns_answered", "dns_forwarded", "dns_cached"),
     *("gossip_sent", "gossip_received", "gossip_compared", "gossip_whole", "serf_sent", "serf_received"),
     *("serf_messages", "datagrams", "udp_sent", "udp_arrived", "udp_asked", "offloaded", "datagrams_offloaded"),
-    *("gateway_bytes", "datagrams_refused", "core_assisted", "python_events"),
+    *("gateway_bytes", "datagrams_refused", "core_assisted", "python_events", "dns_offloaded"),
 }
 
 

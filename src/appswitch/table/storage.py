@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 import lmdb
 
+from appswitch.table import offload_token
 from appswitch.table.generations import Generations
 
 T = TypeVar("T")
@@ -74,6 +75,7 @@ class TableStorage:
                 yield txn
         except lmdb.Error as error:
             raise translate_error(error) from None
+        offload_token.invalidate(self.path)
         self._on_commit()
 
     def batches(self, items: Sequence[T], size: int) -> Iterator[Sequence[T]]:

@@ -195,10 +195,11 @@ def put_in_queue(
 
 
 def take_back(
-    worker: Worker, program: TrappedProgram, call: Call, listener: sockets.Listener, number: int, cookie: int
+    worker: Worker, program: TrappedProgram, call: Call, listener: sockets.Listener | None, number: int, cookie: int
 ) -> None:
-    """Queue a connection again that was installed at `number` for an accept() whose answer was lost."""
-    new_descriptors.on_answered(program, call, number, cookie, partial(accept.take_back, worker, listener), False)
+    """Take back the socket at `number` after its call's answer was lost. That of an accept() is queued again."""
+    dispose = os.close if listener is None else partial(accept.take_back, worker, listener)
+    new_descriptors.on_answered(program, call, number, cookie, dispose, False)
 
 
 def swap_dups(program: TrappedProgram, call: Call, description: bytes, ours: int, holder: int) -> int:

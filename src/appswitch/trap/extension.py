@@ -16,7 +16,6 @@ from appswitch.channel.codec import Message
 from appswitch.channel.messages import AttachProgram
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.options.exposure import PublishedSocket
-from appswitch.trap.generators import Generator
 from appswitch.trap.options import KERNEL, ProgramOptions
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -48,10 +47,6 @@ class WorkerExtension:
     provides: ClassVar[ProgramFeature]
 
     # attaching --------------------------------------------------------------------------------------
-
-    def generator(self, options: ProgramOptions, fd: int) -> Generator | None:
-        """Return the generator that reads a new program's calls from `fd`, or None to leave that to the worker."""
-        return None
 
     def attach(self, program: TrappedProgram, message: AttachProgram) -> None:
         """Take ownership of the feature's descriptors in `message`. Called before the worker lists the program."""

@@ -315,9 +315,6 @@ class WorkerLoop:
             uid = message.identity.uid
             budget = self._wait_budgets.setdefault(uid, WaitBudget(is_owner=uid == os.geteuid()))
             return PtraceGenerator(message.listener, self._events, budget)
-        for extension in self._extensions:
-            if (generator := extension.generator(options, message.listener)) is not None:
-                return generator
         return SeccompGenerator(message.listener)
 
     def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
@@ -344,7 +341,8 @@ class WorkerLoop:
     def _watch(self, program: TrappedProgram) -> None:
         """Start receiving a program's calls. The main loop reads only plain seccomp; others get a callback."""
         fd = program.generator.fd
-        if type(program.generator) is SeccompGenerator and program.number not in self._handlers:
+        is_known_to_core = program.number not in self._handlers or program.is_in_host_network
+        if type(program.generator) is SeccompGenerator and is_known_to_core:
             self._by_fd[fd] = program
             self._events.add_listener(fd)
         else:

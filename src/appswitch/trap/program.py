@@ -132,7 +132,8 @@ class TrappedProgram:
     # The C extension (native/core/) reads these on every call, and slots are faster.
     __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors",
                  "connection_ports", "epolls", "failed_calls", "generator", "identity", "interruptions",
-                 "landlock_domains", "number", "options", "refused", "strays", "touched")  # fmt: skip
+                 "is_in_host_network", "landlock_domains", "number", "options", "refused", "strays",
+                 "touched")  # fmt: skip
 
     def __init__(
         self,
@@ -153,6 +154,8 @@ class TrappedProgram:
         self.proxy_password = ""
         self.generator = generator
         self.diag = socket(fileno=diag)
+        #: Whether its threads run outside that namespace. The C core then handles only its socket().
+        self.is_in_host_network = False
         self.acceptors: dict[tuple[int, bool], socket] = {}
         for fd in acceptors:
             sock = socket(fileno=fd)

@@ -117,6 +117,10 @@ def map_id(fd: int) -> int:
     return int.from_bytes(object_info(fd, 8)[4:], "little")
 
 
+def map_name(fd: int) -> str:
+    return object_info(fd, 40)[24:].rstrip(b"\0").decode()  # struct bpf_map_info
+
+
 def open_map(id_: int) -> int:
     """Return a new descriptor for the map with this ID. Raises OSError."""
     return bpf(_GET_FD_BY_ID, struct.pack("=I", id_))

@@ -16,6 +16,8 @@ from appswitch.linux import libc
 from appswitch.linux.process.capabilities import NS_GET_USERNS, SIOCGSKNS
 from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
 
+_TUNGETDEVNETNS = 0x54E3
+
 
 def of_process(pid: int, kind: str = "net") -> AbstractContextManager[None]:
     return _inside(os.open(f"/proc/{pid}/ns/{kind}", os.O_RDONLY), kind)
@@ -27,6 +29,10 @@ def of_file(path: str) -> AbstractContextManager[None]:
 
 def of_socket(fd: int) -> AbstractContextManager[None]:
     return _inside(fcntl.ioctl(fd, SIOCGSKNS), "net")
+
+
+def of_tun(fd: int) -> AbstractContextManager[None]:
+    return _inside(fcntl.ioctl(fd, _TUNGETDEVNETNS), "net")
 
 
 def socket_beside(fd: int, family: int, kind: int = socket.SOCK_STREAM, protocol: int = 0) -> socket.socket:

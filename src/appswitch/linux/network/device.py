@@ -36,6 +36,7 @@ TUN, PACKET = "tun", "packet"
 TUN_VNET, PACKET_VNET = _VNET_KINDS = "tun-vnet", "packet-vnet"
 
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x400454CA, 0x0001, 0x1000, 0x4000
+_TUNGETIFF = 0x800454D2
 _TUNSETOFFLOAD, _TUN_F_CSUM, _TUN_F_USO = 0x400454D0, 0x01, 0x20 | 0x40
 _SIOCETHTOOL, _ETHTOOL_GLINK, _ETHTOOL_STXCSUM = 0x8946, 0x0A, 0x17
 _IFF_UP = 0x1
@@ -135,6 +136,11 @@ def open_tun_control() -> int:
     if features.left_out(features.TUN):
         raise OSError(errno.ENODEV, os.strerror(errno.ENODEV))
     return os.open("/dev/net/tun", os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
+
+
+def tun_name(fd: int) -> str:
+    """Return the name of the TUN device behind a descriptor. Raises OSError."""
+    return os.fsdecode(fcntl.ioctl(fd, _TUNGETIFF, bytes(40))[:16].partition(b"\0")[0])
 
 
 def _open_tun(name: str) -> tuple[str, int]:

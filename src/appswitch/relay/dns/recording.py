@@ -11,7 +11,7 @@ from ipaddress import ip_address
 
 from appswitch.dns import message as dns
 from appswitch.dns.addresses import name_text
-from appswitch.dns.lookups import MAX_GROUPS, Lookups
+from appswitch.dns.lookups import MAX_GROUPS, MAX_NAMES, Lookups
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timer, Timers
@@ -40,6 +40,8 @@ class DnsRecording:
         self._table = table
         self._lookups: Lookups[RelayProgram] = Lookups()
         self._denied_at = BoundedDict[tuple[int, str], float](MAX_GROUPS)  # by program and name
+        #: The names that the kernel resolves, by program, first label and version of the table.
+        self._offloaded = BoundedDict[tuple[int, str, int], set[str]](MAX_GROUPS)
         self._timer, self._due = Timer(timers, self._report_failures), math.inf
         self._limiter_created_at = -math.inf
         self._limiter = LogLimiter(INTERVAL, MAX_FLOWS)
@@ -81,6 +83,17 @@ class DnsRecording:
         """Note a denied query. It has its own flow, so the rest of the resolver's search needs none."""
         self._denied_at[asker.id, name] = time.monotonic()
 
+    def note_offloaded(self, asker: RelayProgram, query: bytes, version: int) -> None:
+        """Note that the kernel answers this query, so that a search which ends with it does not count as failed."""
+        if (question := _question_of(query)) is not None:
+            name, _ = question
+            key = asker.id, name.partition(".")[0], version
+            if len(known := self._offloaded.get(key, set())) < MAX_NAMES:
+                self._offloaded[key] = known | {name}
+
+    def forget_offloaded(self) -> None:
+        self._offloaded.clear()
+
     def watch(
         self, asker: RelayProgram | None, query: bytes, deliver: Callable[[bytes], None], *, outside: bool = True
     ) -> Callable[[bytes], None]:
@@ -90,6 +103,8 @@ class DnsRecording:
             return deliver
         name, query_type = question
         group = self._lookups.on_query(asker, name, None if asker.container else _SUFFIX, time.monotonic())
+        if self._offloaded:
+            group.resolved.update(self._offloaded.get((asker.id, name.partition(".")[0], self._table.version()), ()))
 
         def record(answer: bytes) -> None:
             if outside:  # first, because a flow gets the name that its address had before it

@@ -29,7 +29,8 @@ class DnsReplyCache:
 
     def __init__(self, version: Callable[[], int]) -> None:
         self._read_version = version
-        self._version = -1
+        #: The table's version at which the cached replies are valid.
+        self.version = -1
         #: Each reply is stored with its partial UDP checksum, which leaves out the port and the DNS ID.
         self._replies = BoundedDict[tuple[Hashable, bytes], tuple[bytes, int]](MAX_ENTRIES)
 
@@ -37,8 +38,8 @@ class DnsReplyCache:
         """Return the reply packet for this query packet, or None if no equivalent query is cached."""
         if not _is_query(query):
             return None
-        if (version := self._read_version()) != self._version:
-            self._version = version
+        if (version := self._read_version()) != self.version:
+            self.version = version
             self._replies.clear()
         if (cached := self._replies.get(_key(asker, query))) is None:
             return None

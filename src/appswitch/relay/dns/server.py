@@ -5,15 +5,18 @@ A query comes as a packet on the program's device, at a socket on its loopback, 
 
 from __future__ import annotations
 
+import logging
 import os
 import select
 import socket
+from collections import Counter
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from appswitch.dns import message as dns
 from appswitch.dns.forward import PortClosed, Stats
+from appswitch.linux import features
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.network import device
 from appswitch.model.address import is_link_local6, pack
@@ -27,8 +30,15 @@ from appswitch.relay.recovery.open_queries import OpenQueries
 from appswitch.relay.shared_devices import SharedDevices
 from appswitch.table.store import Table
 
+if TYPE_CHECKING:
+    from appswitch.relay.dns.offload import DnsOffload
+
+#: Cached replies after which a program's lookups move into the kernel. For fewer, that would cost more than it saves.
+OFFLOAD_AFTER = 64
 #: How many queries of one socket are read before others are served.
 _READS_PER_EVENT = 64
+
+log = logging.getLogger("appswitch.relay")
 
 
 class DnsServer:
@@ -37,11 +47,15 @@ class DnsServer:
     ) -> None:
         """Raises OSError if the socket for streams cannot be created in `run_dir`."""
         self._loop = loop
+        self._table = table
         self._stats = stats
         self._programs = programs
         self._queries = queries
         self._streams = streams.DnsStreams(loop, os.path.join(run_dir, streams.SOCKET_NAME), self._resolve_stream)
         self._reply_cache = DnsReplyCache(table.version)
+        self._cache_hits = Counter[int]()  # by program
+        self._can_offload = os.geteuid() == 0 and not features.left_out(features.UDP_OFFLOAD)
+        self._offload: DnsOffload | None = None
         self.open_queries = OpenQueries(run_dir)
 
     def attach(self, program: RelayProgram) -> None:
@@ -55,6 +69,9 @@ class DnsServer:
 
     def detach(self, program: RelayProgram) -> None:
         self.forget_answers()
+        self._cache_hits.pop(program.id, None)
+        if self._offload is not None:
+            self._offload.detach(program)
         for sock in program.dns_sockets:
             self._loop.forget(sock.fileno())
 
@@ -62,9 +79,14 @@ class DnsServer:
         """Empty the caches that are kept for each asker. Call this when a program has changed or ended."""
         self._reply_cache.clear()
         self._queries.recent.clear()
+        self._queries.recording.forget_offloaded()
+        if self._offload is not None:
+            self._offload.clear()
 
     def close(self) -> None:
         self._streams.close()
+        if self._offload is not None:
+            self._offload.close()
 
     # ---- Queries on a device ----
 
@@ -77,7 +99,28 @@ class DnsServer:
         self._stats.add("dns_reused")
         program.write(reply)
         self._queries.recording.record_table_answer(program, query[MESSAGE_OFFSET:], reply[MESSAGE_OFFSET:])
+        if self._can_offload and program.container is None and program.kind in (device.TUN, device.TUN_VNET):
+            self._consider_offload(program, query, reply)
         return True
+
+    def _consider_offload(self, program: RelayProgram, query: bytes, reply: bytes) -> None:
+        """Let the kernel repeat a cached reply to a busy program. Errors stay here, because they are recorded."""
+        if dns.rcode(reply[MESSAGE_OFFSET:]):
+            return
+        self._cache_hits[program.id] += 1
+        if self._cache_hits[program.id] < OFFLOAD_AFTER:
+            return
+        if self._offload is None:
+            try:
+                from appswitch.relay.dns.offload import DnsOffload  # imported late, to keep an idle switch small
+
+                self._offload = DnsOffload(self._loop, self._table, self._stats)
+            except OSError as error:
+                log.info("all DNS queries go through the relay: %s", error)
+                self._can_offload = False
+                return
+        if self._offload.put(program, query, reply, self._reply_cache.version):
+            self._queries.recording.note_offloaded(program, query[MESSAGE_OFFSET:], self._reply_cache.version)
 
     def on_packet(self, program: RelayProgram, packet: packets.Packet) -> None:
         """Answer the queries in a packet, which may be a batch of several."""

@@ -102,6 +102,7 @@ DESCRIPTIONS = {
     "grants_evicted": "addresses of outside names forgotten at a limit",
     "udp_options_evicted": "don't-fragment options of open UDP sockets forgotten at a limit",
     "tcp_options_evicted": "unconnected sockets, open or closed, whose options were forgotten at a limit",
+    "dns_offloaded": "DNS queries that the kernel answered with an earlier reply from the table",
 }
 INDEX = {name: index for index, name in enumerate(DESCRIPTIONS)}
 _FILE_SIZE = 4096

@@ -43,10 +43,9 @@ from appswitch.trap.calls import HANDLERS, listen, restarts
 from appswitch.trap.calls.bind import bind_ephemeral, claiming_port, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
-from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inspection.namespaces import is_in_switch_namespace
 from appswitch.trap.listeners import listen_barrier
-from appswitch.trap.options import KERNEL, ProgramOptions
+from appswitch.trap.options import KERNEL
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import name_of
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -54,12 +53,6 @@ from appswitch.trap.worker import Handler, Worker
 
 _IP_BIND_ADDRESS_NO_PORT = 24
 _OnHost = Callable[[TrappedProgram, Call, Borrowed, Hooks], None]
-
-
-class KernelGenerator(SeccompGenerator):
-    """Delivers the remaining trapped calls by seccomp. It is a separate type so that the C extension skips it."""
-
-    __slots__ = ()
 
 
 class KernelCalls(WorkerExtension):
@@ -90,12 +83,10 @@ class KernelCalls(WorkerExtension):
         #: The stored Unix listeners of the program that is being recovered, by cookie.
         self._unix_listeners: dict[int, list[int]] = {}
 
-    def generator(self, options: ProgramOptions, fd: int) -> KernelGenerator | None:
-        return KernelGenerator(fd) if options.generator == KERNEL else None
-
     def attach(self, program: TrappedProgram, message: AttachProgram) -> None:
         if message.fallback is None:
             return
+        program.is_in_host_network = True
         hooks = self._hooks[program.number] = Hooks(message.hooks)
         self._ports[program.number] = FallbackPort(self._worker, program, hooks, message.fallback)
         self._bound_sockets[program.number] = BoundSockets(program, hooks, self._supervisor)
