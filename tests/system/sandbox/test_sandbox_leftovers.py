@@ -5,6 +5,7 @@ import fcntl
 import os
 import pty
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
@@ -124,6 +125,8 @@ def test_the_program_cannot_end_its_monitor_and_a_killed_command_is_cleaned_up(l
     laptop.file(laptop.project / "try.py", "import os, leave_behind; os.system(input()); os.kill(os.getpid(), 9)")
     job = terminal.start(["try.py", "daemon"], "--leftovers", "stop")
     [monitor] = wait_until(lambda: terminal.companions("appswitch-mon"), lambda: "the monitor")
+    wait_until(lambda: os.readlink(f"/proc/{monitor}/cwd") == "/", lambda: "the monitor's set-up")
+    os.kill(monitor, signal.SIGTERM)  # as `pkill -f` would
     os.write(terminal.master, f"kill -9 {monitor}; prlimit -p {monitor} --nofile=0\n".encode())
     assert job.wait() == -9
     assert terminal.text().count("not permitted") == 2

@@ -21,8 +21,8 @@ _TERMINAL_GRACE_PERIOD = 0.2
 #: Seconds for which SIGKILL is repeated.
 _KILL_TIMEOUT = 5.0
 #: Seconds that a new daemon gets to close the terminal. The longer time applies while it is busy.
-_MIN_DETACH_TIME = 0.1
-_MAX_DETACH_TIME = 1.0
+_DETACH_TIME = 0.1
+_BUSY_DETACH_TIME = 1.0
 _POLL_INTERVAL = 0.02
 _ALL_PROCESSES = -1
 
@@ -72,7 +72,7 @@ class Leftovers:
         started = time.monotonic()
         while holders := self._holders() or self._holders():  # one scan can miss a process that forks and exits
             is_busy = any(process.is_running for process in holders)
-            if time.monotonic() - started >= (_MAX_DETACH_TIME if is_busy else _MIN_DETACH_TIME):
+            if time.monotonic() - started >= (_BUSY_DETACH_TIME if is_busy else _DETACH_TIME):
                 return True
             time.sleep(_POLL_INTERVAL)
         return False

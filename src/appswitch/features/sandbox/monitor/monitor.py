@@ -6,6 +6,7 @@ the sandbox is built, the monitor gets descriptors of its user namespace and of 
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import _socket  # the part of `socket` that needs no other import
 import os
 import select
@@ -67,6 +68,8 @@ class Monitor:
         self._channel.close()
 
     def _run(self, channel: _socket.socket, program_pidfd: int) -> None:
+        for number in (_signal.SIGHUP, _signal.SIGINT, _signal.SIGTERM):  # `pkill -f CMD` matches this process too
+            _signal.signal(number, _signal.SIG_IGN)
         os.chdir("/")
         _, received, _, _ = channel.recvmsg(1, _socket.CMSG_SPACE(struct.calcsize(self._fds_format)))
         if not received:
