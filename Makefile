@@ -8,7 +8,7 @@ SHELL := /bin/bash
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
-  bench-all bench-testing test-example bench-detection bench-fleet bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
+  bench-all bench-testing test-example test-agents bench-detection bench-fleet bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -54,6 +54,7 @@ Develop    make venv | core | bpf   Build .venv; add the tools and the core; add
 Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx"); run them on a bare Debian (root)
            make test-all            Run test, test-slow, test-no-core and test-extended (installs 2.5 GB)
            make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
+           make test-agents         Run real coding agents and installed tools in sandboxes (root)
 In depth   make compat | suites | differential       Compare with native sockets
            make suites-projects                      Run the tests of libuv, Node and Twisted (root)
            make soak | fuzz | fuzz-traps             Kill processes under load; fuzz decoders and handlers
@@ -233,6 +234,11 @@ test-nomad: core
 test-example: core
 	@tools/debian-packages.sh postgresql redis-server >/dev/null
 	@$(VENV_PYTHON) -m pytest tests/external/installed/check_pytest_example.py $(PYTEST_ARGS)
+
+# Three coding agents from npm against a scripted model, and tools from their real installers, in sandboxes (as root).
+test-agents: core
+	@tools/debian-packages.sh git iproute2 tmux chromium $$(command -v npm >/dev/null || echo npm) >/dev/null
+	@$(VENV_PYTHON) -m pytest tests/external/agents/check_*.py -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
 # Build a deb, an rpm, a wheel and an sdist into dist/.
 packages: bpf
