@@ -24,6 +24,8 @@ Files that outlive a switch:
     a host's set of parts    0.6.0   PART_SET_FILE       features/apps/part_set.py
     part-hosts.json          0.6.0   PART_HOSTS_FILE     features/apps/supervisor/part_hosts.py
     labels from an image     0.5.0   LABELS_FILE         features/containers/engines/saved_labels.py
+    a profile's home's name  0.6.0                       model/options/profile.py
+    the links of a home      0.6.0                       features/sandbox/launch/lasting_home.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
 

@@ -1,10 +1,14 @@
 """`run --profile`, and the commands around it."""
 
 import json
+import re
 import shutil
 import tomllib
+from pathlib import Path
 
 import pytest
+
+from support.modes import ORDINARY
 
 PROFILES = ".config/appswitch/profiles"
 AGENT = ("--profile", "agent")
@@ -98,3 +102,14 @@ def test_one_command_copies_an_example_that_confines(laptop, example):
     appswitch(laptop, "profile", "add", example)
     assert "already exists" in appswitch(laptop, "profile", "add", example, status=1).stderr
     assert appswitch(laptop, "run", "--profile", example, "--", "test", "!", "-e", str(laptop.secret)).stderr == ""
+
+
+def test_the_guides_first_recipe_brings_commits_back_from_a_clone(laptop, appswitch_command):
+    guide = (Path(__file__).parents[3] / "docs/guides/sandbox.md").read_text()
+    recipe = "".join(re.findall(r"```sh\n(.*?)```", guide, re.DOTALL)[:3])
+    work = "test ! -e ../shop && git config user.name Agent && git commit -q --allow-empty -m work"
+    tools = laptop.script(laptop.home / "bin/codex", work).parent
+    laptop.env["PATH"] = f"{tools}:{appswitch_command(ORDINARY).parent}:/usr/bin:/bin"
+    laptop.file(laptop.home / ".gitconfig", "[user]\nname = Test\nemail = test@example.org\n")
+    laptop.native("git init -q ../shop; git -C ../shop commit -q --allow-empty -m start")
+    assert laptop.native(f"{recipe}git log -1 --format=%an fix").endswith("\nAgent\n")

@@ -29,7 +29,7 @@ from appswitch.trap.options import DENY, ProgramOptions
 log = logging.getLogger("appswitch.supervisor")
 
 #: The maximum number of profiles that the reply to a change names.
-_MAX_PROFILES = 5
+_MAX_NAMED = 5
 
 
 def show(view: View, table: Table, request: GetAllowLists) -> list[Row]:
@@ -108,7 +108,7 @@ class AllowListChanges:
             "programs": [entry.number for entry in entries],
             "changed": changed != [entry.options for entry in entries],
             "warnings": _warnings(entries, lists) if with_warnings else [],
-            "profiles": sorted({entry.profile for entry in entries if entry.profile})[:_MAX_PROFILES],
+            "profiles": sorted({entry.profile for entry in entries if entry.profile})[:_MAX_NAMED],
         }
         sent = [self._apply(entry, options, client.uid) for entry, options in zip(entries, changed, strict=True)]
         reply = {"ok": True, "result": result}
