@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import lru_cache
 from typing import NamedTuple
 
 from appswitch.model import domains
-from appswitch.model.address import is_any, is_loopback, unpack
+from appswitch.model.address import LOOPBACK4, LOOPBACK6, MAPPED, is_any, is_loopback, is_v4, unpack
 from appswitch.model.apps import app_tags
-from appswitch.model.identity import DOMAIN, Identity, Refusal, quoted, vip_behind
+from appswitch.model.identity import DOMAIN, ULA, Identity, Refusal, quoted, vip_behind
 from appswitch.model.options import allow_list
 from appswitch.model.options.allow_list import PortSpans
 from appswitch.model.policy.party import Party
@@ -139,6 +139,18 @@ class InjectedFault(NamedTuple):
         """The text that flows show for a hit."""
         effect = f"{DELAY} {decimal(self.delay)}s" if self.effect == DELAY else self.effect
         return f"injected fault {self.id}: {effect or 'cut'}"
+
+
+def is_wrong_family(address: bytes, is_served: Callable[[bytes], bool]) -> bool:
+    """Return whether a port is served only at the address's counterpart in the other IP version, as ::1 or 127.0.0.1.
+
+    Such an attempt fails anyway, and clients then try the other address. A hit there would go unnoticed.
+    """
+    if is_loopback(address):
+        counterpart = LOOPBACK6 if is_v4(address) else LOOPBACK4
+    else:
+        counterpart = ULA + address.removeprefix(MAPPED) if is_v4(address) else vip_behind(address)
+    return not is_served(address) and is_served(counterpart)
 
 
 def names_of(name: str | None, tags: app_tags.Tags) -> set[str]:

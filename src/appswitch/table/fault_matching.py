@@ -31,6 +31,10 @@ class FaultMatcher:
         """Return the active faults that apply to a new connection or conversation, oldest first."""
         if not (candidates := self._candidates(client, port, protocol)):
             return []
+        vip, visible = vip_and_destination(client.identity, address)
+        rows, _ = self._table.lookup(vip, port, protocol, client.identity)
+        if faults.is_wrong_family(visible, lambda each: any(row.accepts(each) for row in rows)):
+            return []
         to = self.dialed(client, address, port, protocol)
         return [fault for fault in candidates if fault.to.matches(to)]
 

@@ -87,6 +87,27 @@ def test_a_health_command_meets_no_fault(host, program_on, generator):
     check_health_command(host, program_on, f"--generator={generator}")
 
 
+@pytest.mark.parametrize(("served", "other"), [("127.0.0.1", "::1"), ("::1", "127.0.0.1")])
+def test_no_hit_is_spent_on_the_family_without_a_listener(host, program_on, served, other):
+    server = program_on(host, "families")
+    client = program_on(host, "families")
+    server(f"listen(8000, {other!r}).close(); accepted = serve(8000, {served!r})")
+    wait_until(lambda: any(row["protocol"] == "udp" for row in host.services("families")), lambda: "the UDP port")
+    for code in ("attempt({!r}, 8000)", "round_trip(conversation({!r}, 8000))"):
+        add(host, "localhost:8000", first=1)
+        assert [client(code.format(address)) for address in (other, served, served)] == [REFUSED, REFUSED, "ok"]
+        assert clear(host) == [1]
+    add(host, "localhost:8001", first=1)
+    assert (client(f"attempt({other!r}, 8001)"), clear(host)) == (REFUSED, [1]), "neither family has a listener"
+
+
+def test_no_hit_is_spent_on_the_ipv6_address_of_an_ipv4_server(host, web, program_on):
+    program_on(host, "four")("accepted = serve(80, '0.0.0.0')")
+    add(host, "four", first=1)
+    web("four = gethostbyname('four'); six = 'fd61:7070:7377:6974:6368::' + four")
+    assert web("[attempt(address, 80) for address in (six, four, four)]") == [REFUSED, REFUSED, "ok"]
+
+
 def test_rate_takes_a_share_and_counts_it(host, web):
     web("attempt(DB, 80), lookup('db'), round_trip(conversation(DB, 80))")
     for effect, code, failure in [

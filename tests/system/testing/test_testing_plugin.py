@@ -72,7 +72,7 @@ def test_each_worker_has_a_closed_network_and_reports_explain_failures(project: 
         ini = f"[pytest]\nappswitch_allow = @allowed.txt\nappswitch_host_ports = {ini_port}\n"
         (project.path / "pytest.ini").write_text(ini)
         output = project.run("-p", "xdist", "-n", "2", "--dist", "each", "--appswitch", "--strict-markers", status=1)
-    assert "2 failed, 6 passed, 2 errors" in output, output
+    assert "2 failed, 8 passed, 2 errors" in output, output
     assert "the marker appswitch " in output
     assert 'tests -> tracker.example: it is outside; to allow it, add @pytest.mark.appswitch(allow=["tracker.' in output
     assert f'allow=["{OUTSIDE}:9"]' in output

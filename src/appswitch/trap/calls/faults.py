@@ -15,8 +15,10 @@ from appswitch.launch import check_runner
 from appswitch.linux.events.timers import Timer
 from appswitch.model import faults
 from appswitch.model.faults import InjectedFault
+from appswitch.model.options import host_ports
 from appswitch.model.options.health import COMMAND
 from appswitch.model.routing import cluster_ip
+from appswitch.model.routing.host_loopback import MACHINE
 from appswitch.model.routing.results import Deny
 from appswitch.model.service import TCP
 from appswitch.model.telemetry.flow import FAILED, REFUSED
@@ -35,6 +37,8 @@ def take(
     """
     matching = worker.decisions.fault_matcher.matching(program.linked_caller, address, port, TCP)
     if not matching or _is_denied(worker, program, address, port):
+        return None
+    if faults.is_wrong_family(address, partial(_is_served_host_port, worker, program, port)):
         return None
     if _is_health_command(program, thread, source_port, port):
         return None
@@ -97,6 +101,14 @@ def _is_health_command(program: TrappedProgram, thread: int, source_port: int, p
             if sock.getsockname()[1:2] == (source_port,) and sock.getpeername()[1] == port:
                 return True
     return False
+
+
+def _is_served_host_port(worker: Worker, program: TrappedProgram, port: int, address: bytes) -> bool:
+    """Return whether `--host-port` leads from this address to a server of the machine."""
+    if not host_ports.includes(program.options.host_port, port):
+        return False
+    to = worker.machine_ports.lookup(program.identity, address, port)
+    return to is not None and to.listener == MACHINE and not to.binder
 
 
 def _is_denied(worker: Worker, program: TrappedProgram, address: bytes, port: int) -> bool:

@@ -54,6 +54,14 @@ def test_the_next_test_has_only_what_the_ini_file_allows(appswitch: Network) -> 
     assert b"PermissionError" in appswitch.run(connects(MARKER_PORT), capture_output=True).stderr
 
 
+def test_no_hit_is_spent_on_ipv6_at_a_host_port(appswitch: Network) -> None:
+    fault = appswitch.fault(f"localhost:{INI_PORT}", refuse=True, first=1)
+    for host, hits in (("::1", 0), ("127.0.0.1", 1)):
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection((host, INI_PORT), 30)
+        assert fault.hits == hits
+
+
 @pytest.mark.appswitch(allow=["not a name!"])
 def test_invalid_marker() -> None:
     pass
