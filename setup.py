@@ -9,14 +9,14 @@ from setuptools import Distribution, Extension, setup
 from setuptools.command.build_py import build_py
 
 sys.path[:0] = [os.path.abspath("src"), os.path.abspath("tools")]
-import build_bpf  # noqa: E402
-import build_core  # noqa: E402
-import build_launcher  # noqa: E402
-import build_runtime  # noqa: E402
 
 
 class BuildWithRuntime(build_py):
     def run(self) -> None:
+        import build_bpf
+        import build_launcher
+        import build_runtime
+
         if not self.editable_mode:  # an earlier build in this clone may have left files of another version
             shutil.rmtree(Path(self.build_lib, "appswitch"), ignore_errors=True)
         super().run()
@@ -32,20 +32,29 @@ class BinaryDistribution(Distribution):
         return True
 
 
-core = Extension(
-    build_core.core.MODULE,
-    [os.path.relpath(path) for path in build_core.SOURCES],
-    depends=[os.path.relpath(path) for path in build_core.core.SOURCES.rglob("*.h")],
-    extra_compile_args=[*build_core.FLAGS, "-Wno-error"],  # a new warning must not cost a user the core
-    py_limited_api=True,
-    optional=True,
-)
-# Units, completion and man pages: `make packages` puts them into the sdist.
-data = [(str(path.parent.relative_to("data")), [str(path)]) for path in Path("data").rglob("*") if path.is_file()]
-setup(
-    distclass=BinaryDistribution,
-    ext_modules=[] if build_core.core.IS_FREE_THREADED else [core],
-    data_files=data,
-    cmdclass={"build_py": BuildWithRuntime},
-    options={} if build_core.core.IS_FREE_THREADED else {"bdist_wheel": {"py_limited_api": "cp311"}},
-)
+def setup_for_linux() -> None:
+    import build_core
+
+    core = Extension(
+        build_core.core.MODULE,
+        [os.path.relpath(path) for path in build_core.SOURCES],
+        depends=[os.path.relpath(path) for path in build_core.core.SOURCES.rglob("*.h")],
+        extra_compile_args=[*build_core.FLAGS, "-Wno-error"],  # a new warning must not cost a user the core
+        py_limited_api=True,
+        optional=True,
+    )
+    # Units, completion and man pages: `make packages` puts them into the sdist.
+    data = [(str(path.parent.relative_to("data")), [str(path)]) for path in Path("data").rglob("*") if path.is_file()]
+    setup(
+        distclass=BinaryDistribution,
+        ext_modules=[] if build_core.core.IS_FREE_THREADED else [core],
+        data_files=data,
+        cmdclass={"build_py": BuildWithRuntime},
+        options={} if build_core.core.IS_FREE_THREADED else {"bdist_wheel": {"py_limited_api": "cp311"}},
+    )
+
+
+if sys.platform == "linux":
+    setup_for_linux()
+else:  # a team's requirements must install everywhere; the build tools import modules that load only on Linux
+    setup()

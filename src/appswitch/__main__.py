@@ -10,6 +10,8 @@ def main() -> int:
     import gc
     import sys
 
+    if sys.platform != "linux":
+        sys.exit("appswitch: this command needs Linux: run it in a Linux virtual machine")
     gc.disable()  # imports create many objects, but hardly any garbage
     _leave_installation_to_its_owner()
     if sys.argv[1:2] == ["--build-sandbox"]:

@@ -19,29 +19,32 @@ import pytest
 from appswitch.control.errors import SwitchError
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT, SO_PROTOCOL
-from appswitch.pytest_plugin import outside, report
+from appswitch.pytest_plugin import child_run, outside, report, servers
+from appswitch.pytest_plugin.opt_out import refusal
 from appswitch.testing import entry
 from appswitch.testing.options import flags, with_name
 
 
-def restart_if_needed(config: pytest.Config) -> None:
-    """Execute pytest's command line again under a switch, unless it is there or only distributes the tests."""
+def restart_if_needed(config: pytest.Config, args: list[str]) -> None:
+    """Execute pytest's command line again under a switch, unless it is there or only distributes the tests.
+
+    `args` are the arguments that pytest has yet to parse. Raises UsageError.
+    """
     if outside.is_inside():
         return
     if "pydevd" in sys.modules:  # the debugger of VS Code and PyCharm
         raise pytest.UsageError(
             "--appswitch must start Python again, which an editor's debugger cannot follow: use --pdb or breakpoint() "
-            "instead, or debug without --appswitch"
+            "in a terminal, or turn the plugin off in the debugger's configuration (in VS Code, `env` in launch.json)"
         )
+    outside.access(config)  # refuse invalid settings before any worker starts
     if _will_distribute(config):
         return
     if list(config.invocation_params.args) != sys.argv[1:]:
-        raise pytest.UsageError(
-            "--appswitch must start pytest again, but here another program has called pytest.main(): run `pytest` "
-            "itself, or add `-n 1` with pytest-xdist"
-        )
+        child_run.delegate(config, args, _launcher(config))
+        return
     try:
-        entry.execute_inside(_run_flags(config), [sys.executable, *sys.orig_argv[1:]])
+        entry.execute_inside(_run_flags(config), [sys.executable, *sys.orig_argv[1:]], try_first=True)
     except SwitchError as error:
         raise pytest.UsageError(f"--appswitch: {error}") from None
 
@@ -58,6 +61,11 @@ def _will_distribute(config: pytest.Config) -> bool:
 def _run_flags(config: pytest.Config, more_ports: Sequence[str] = ()) -> list[str]:
     access = outside.access(config)
     return flags(with_name(access._replace(host_ports=(*access.host_ports, *more_ports)).options()))
+
+
+def _launcher(config: pytest.Config, more_ports: Sequence[str] = ()) -> list[str]:
+    """Return the words that run the command after them in a new private network."""
+    return [sys.executable, "-P", "-m", entry.__name__, *_run_flags(config, more_ports), "--"]
 
 
 def _own_random_ports() -> list[str]:
@@ -93,6 +101,7 @@ def register_hooks(config: pytest.Config) -> None:
     if outside.is_inside():
         config.pluginmanager.register(outside.MarkerEnforcer(config))
         report.reporter(config)
+        servers.announce_worker(config)
 
 
 class WorkerLauncher:
@@ -107,14 +116,18 @@ class WorkerLauncher:
     def pytest_xdist_setupnodes(self, specs: Sequence[Any]) -> None:
         if outside.is_inside():
             raise pytest.UsageError(
-                "--appswitch cannot give each worker a network, because pytest already runs in one: give -n on the "
-                "command line or in addopts of the outermost pytest"
+                refusal(
+                    "--appswitch cannot give each worker a network, because pytest already runs in one: give -n on the "
+                    "command line or in addopts of the outermost pytest"
+                )
             )
         self._own_ports = _own_random_ports()
-        launcher = [sys.executable, "-P", "-m", entry.__name__, *_run_flags(self._config, self._own_ports), "--"]
+        launcher = _launcher(self._config, self._own_ports)
         for spec in specs:
             if not spec.popen or spec.via:
-                raise pytest.UsageError(f"--appswitch works only with workers on this machine, not with --tx {spec}")
+                raise pytest.UsageError(
+                    refusal(f"--appswitch works only with workers on this machine, not with --tx {spec}")
+                )
             spec.python = f"{shlex.join(launcher)} {spec.python or shlex.quote(sys.executable)}"
         self._is_starting_worker = True
 
@@ -126,12 +139,16 @@ class WorkerLauncher:
     def pytest_sessionstart(self) -> Generator[None, Any, None]:
         if not outside.is_inside() and not self._config.pluginmanager.has_plugin("dsession"):
             raise pytest.UsageError(
-                "--appswitch came too late to start the tests under a switch: load the plugin with `-p appswitch` "
-                "instead of in conftest.py, and give -n only on the command line or in addopts"
+                refusal(
+                    "--appswitch came too late to start the tests under a switch: load the plugin with `-p appswitch` "
+                    "instead of in conftest.py, and give -n only on the command line or in addopts"
+                )
             )
         outcome = yield
         if self._is_starting_worker and outcome.excinfo and issubclass(outcome.excinfo[0], EOFError | OSError):
-            outcome.force_exception(pytest.UsageError("--appswitch: a worker could not start, for the reason above"))
+            outcome.force_exception(
+                pytest.UsageError(refusal("--appswitch: a worker could not start, for the reason above"))
+            )
 
     def pytest_report_header(self) -> str:
         return f"appswitch: {outside.access(self._config).describe()}"

@@ -13,6 +13,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListPrograms, SetOutsideAccess
 from appswitch.launch import allow_list_file
 from appswitch.model.options import allow_list, host_ports
+from appswitch.pytest_plugin import settings
 from appswitch.testing.manager_client import ENCLOSING_DIRECTORY, ManagerClient
 from appswitch.testing.options import DEFAULT_NAME, RunOptions
 
@@ -51,7 +52,8 @@ def is_inside() -> bool:
 
 def access(config: pytest.Config, item: pytest.Item | None = None) -> OutsideAccess:
     """Return what all tests may reach, and what the markers of `item` add. Raises UsageError if that is invalid."""
-    allow, ports = list(config.getini("appswitch_allow")), list(config.getini("appswitch_host_ports"))
+    allow = settings.words_of(config, "appswitch_allow")
+    ports = settings.words_of(config, "appswitch_host_ports")
     ports += getattr(config, "workerinput", {}).get(MAIN_PORTS_KEY, ())
     markers = list(item.iter_markers("appswitch")) if item is not None else []
     for marker in markers:

@@ -9,11 +9,24 @@ that runs under AppSwitch can neither start programs nor change the switch, so a
 (`manager.py`, `manager_client.py`). Its parent removes whatever is left when the manager ends (`reaper.py`).
 """
 
+import sys
+
 from appswitch.control.errors import SwitchError
-from appswitch.testing.application import RunningApp
-from appswitch.testing.fault import ActiveFault
-from appswitch.testing.network import Network
-from appswitch.testing.options import RunOptions
-from appswitch.testing.process import NotReadyError, RunningProgram
+
+if sys.platform == "linux":
+    from appswitch.testing.application import RunningApp
+    from appswitch.testing.fault import ActiveFault
+    from appswitch.testing.network import Network
+    from appswitch.testing.options import RunOptions
+    from appswitch.testing.process import NotReadyError, RunningProgram
+else:
+    from appswitch.testing.other_systems import (
+        ActiveFault,
+        Network,
+        NotReadyError,
+        RunningApp,
+        RunningProgram,
+        RunOptions,
+    )
 
 __all__ = ["ActiveFault", "Network", "NotReadyError", "RunOptions", "RunningApp", "RunningProgram", "SwitchError"]

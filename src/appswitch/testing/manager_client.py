@@ -6,6 +6,7 @@ The manager's directory is removed when it ends, and has these entries:
     private/manager.sock    takes one request on each connection, in the format of the control socket
     private/*.log           the programs' output
     private/state/          the state and the logs of applications
+    private/worker-RUN      the name of the xdist worker that owns the network
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
 from appswitch.linux import libc
 
+#: The start of the name of each manager's directory.
+DIRECTORY_PREFIX = "appswitch-test-"
 #: Under `pytest --appswitch`, this variable has the directory of the manager whose switch serves the tests.
 DIRECTORY_VARIABLE = "PYTEST_APPSWITCH"
 #: Its value, if any. It is read at the start, because tests may clear the environment.

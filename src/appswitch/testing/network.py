@@ -17,6 +17,8 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RUN_DIR_VARIABLE
 from appswitch.control.requests import AddFault, ListFlows, ManagePolicy
+from appswitch.features.apps import logs
+from appswitch.features.apps.state import StateDir
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.telemetry.flow import MAX_LIMIT
 from appswitch.switch.api import documents
@@ -335,9 +337,20 @@ class Network:
         """
         verdicts = [verdict] if isinstance(verdict, str) else verdict
         request = ListFlows(client=from_, service=to, verdicts=verdicts, limit=MAX_LIMIT)
-        since = self._manager.call("wall_time", monotonic=self._opened_at) - _FLOW_TIME_RESOLUTION
+        since = self._opening_time() - _FLOW_TIME_RESOLUTION
         rows = client.request(self._manager.run_dir, request)["result"]["flows"]
         return [row for row in rows if datetime.fromisoformat(row["time"]).timestamp() > since]
+
+    def _opening_time(self) -> float:
+        """Return when the `with` block began, by the real clock."""
+        return float(self._manager.call("wall_time", monotonic=self._opened_at))
+
+    def _recent_output(self, app: RunningApp) -> str:
+        """Return the lines that an application has logged since the `with` block began."""
+        folder = StateDir(self._manager.run_dir, app.name, f"{self._manager.private}/state/appswitch").logs
+        since = self._opening_time()
+        lines = logs.read(folder, [path.stem for path in folder.glob("*.log")], None)
+        return "\n".join(f"{line.name} | {logs.COLOR.sub('', line.text)}" for line in lines if line.time >= since)
 
     # Starting processes
 

@@ -64,7 +64,9 @@ class RunningProgram:
         self._manager, self._spec = manager, spec
         self._transfers: list[threading.Thread] | None = None
         self._received: dict[str, Any] = {}
-        self._final_output: str | None = None
+        self._final_output: bytes | None = None
+        #: Its rows of `services` when it became ready, for the reports of failed tests.
+        self._ready_services: Sequence[Mapping[str, Any]] = ()
         with ExitStack() as theirs, ExitStack() as ours:
             log, self._log_path = tempfile.mkstemp(suffix=".log", dir=manager.private)
             theirs.callback(os.close, log)
@@ -92,9 +94,18 @@ class RunningProgram:
     @property
     def output(self) -> str:
         """The text that the program has written so far to standard output and error, unless you redirected them."""
-        if self._final_output is not None:
-            return self._final_output
-        return Path(self._log_path).read_text(errors="replace")
+        return self._output_from(0)
+
+    def _output_from(self, offset: int) -> str:
+        data = Path(self._log_path).read_bytes() if self._final_output is None else self._final_output
+        return io.TextIOWrapper(io.BytesIO(data[offset:]), errors="replace").read()
+
+    def _output_size(self) -> int:
+        return os.path.getsize(self._log_path) if self._final_output is None else len(self._final_output)
+
+    @property
+    def _is_stopped(self) -> bool:
+        return self._final_output is not None
 
     def poll(self) -> int | None:
         """Return the exit code, or None if the program is still running."""
@@ -169,11 +180,11 @@ class RunningProgram:
         They get the program's stop signal first, and SIGKILL after `timeout` seconds.
         """
         check_timeout(timeout)
-        if self._final_output is not None:
+        if self._is_stopped:
             return
         self._manager.call("stop", child=self._id, number=self._spec.stop_signal, timeout=timeout)
         self.wait()
-        self._final_output = self.output
+        self._final_output = Path(self._log_path).read_bytes()
         os.unlink(self._log_path)
         if self._transfers is None:  # otherwise those close the pipes
             for pipe in filter(None, (self.stdin, self.stdout, self.stderr)):

@@ -5,9 +5,11 @@ from __future__ import annotations
 import shlex
 import subprocess
 from contextlib import suppress
-from typing import Literal
+from typing import Any, Literal
 
+from appswitch.control import client
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import ListServices
 from appswitch.features.apps.readiness import Observation, observe
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.states import UP
@@ -31,6 +33,7 @@ def wait_until_ready(
             return
         observation = observe(run_dir, "", [process.name or ""])
         if (unmet := unmet_condition(observation, process.pid, ready, has_check=has_check)) is None:
+            process._ready_services = _services_of(run_dir, observation, process.pid)
             return
         has_daemon = process.returncode == 0 and any(program.pid == process.pid for program in observation.programs)
         if process.returncode is not None and not has_daemon:
@@ -42,6 +45,11 @@ def wait_until_ready(
         interval = min(interval * 1.3, _MAX_INTERVAL)
     process.stop()
     raise NotReadyError(f"`{shlex.join(process.args)}` {problem}. Its last output:\n{tail(process.output)}")
+
+
+def _services_of(run_dir: RunDir, observation: Observation, pid: int) -> list[dict[str, Any]]:
+    numbers = {program.number for program in observation.programs if program.pid == pid}
+    return [row for row in client.request(run_dir, ListServices())["result"] if row["program"] in numbers]
 
 
 def unmet_condition(observation: Observation, pid: int, ready: Ready, *, has_check: bool) -> str | None:

@@ -21,6 +21,7 @@ from functools import partial
 from appswitch.linux import libc
 from appswitch.linux.process import procfs, signalling, subreaper
 from appswitch.testing.manager import NetworkManager
+from appswitch.testing.manager_client import DIRECTORY_PREFIX
 
 #: A longer temporary folder would leave no room for the paths of sockets (unix(7)).
 _MAX_TEMPORARY_PATH = 40
@@ -34,7 +35,7 @@ def main(owner_pid: int, owner_pidfd: int, up_options: Sequence[str]) -> int:
     for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGCHLD):
         signal.signal(number, signal.SIG_DFL)  # programs would inherit what a background job ignores
     parent = tempfile.gettempdir()
-    directory = tempfile.mkdtemp(prefix="appswitch-test-", dir=parent if len(parent) <= _MAX_TEMPORARY_PATH else "/tmp")
+    directory = tempfile.mkdtemp(prefix=DIRECTORY_PREFIX, dir=parent if len(parent) <= _MAX_TEMPORARY_PATH else "/tmp")
     try:
         if (manager := os.fork()) == 0:
             _manage(directory, owner_pid, owner_pidfd, up_options)

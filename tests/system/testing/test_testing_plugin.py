@@ -23,6 +23,8 @@ ROOT = Path(__file__).parents[3]
 SOURCES = Path(__file__).with_name("src")
 #: The address that tests/support/offline.py gives the machine.
 OUTSIDE = "192.0.2.2"
+OTHER_SYSTEM = [sys.executable, str(SOURCES / "other_system.py")]
+WAY_OUT = "to run the tests without AppSwitch, add --no-appswitch or set PYTEST_NO_APPSWITCH=1"
 _GUIDE_FILE = re.compile(r"^<!-- file: (\S+) -->\n```\w+\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
@@ -72,14 +74,14 @@ def test_each_worker_has_a_closed_network_and_reports_explain_failures(project: 
         ini = f"[pytest]\nappswitch_allow = @allowed.txt\nappswitch_host_ports = {ini_port}\n"
         (project.path / "pytest.ini").write_text(ini)
         output = project.run("-p", "xdist", "-n", "2", "--dist", "each", "--appswitch", "--strict-markers", status=1)
-    assert "2 failed, 8 passed, 2 errors" in output, output
+    assert "2 failed, 10 passed, 2 errors" in output, output
     assert "the marker appswitch " in output
     assert 'tests -> tracker.example: it is outside; to allow it, add @pytest.mark.appswitch(allow=["tracker.' in output
     assert f'allow=["{OUTSIDE}:9"]' in output
     assert f"host_ports=[{marker_port}]" in output
     assert f'allow=["{OUTSIDE}:{marker_port}"]' not in output, "that denial belongs to an earlier test"
     assert re.search(r"AppSwitch output of cache -+\nthe cache is listening", output)
-    assert re.search(r"AppSwitch output of db -+\ngw1 is listening", output)
+    assert "AppSwitch output of db" not in output, "it has written nothing since an earlier test"
 
 
 def test_other_plugins_may_serve_the_workers_and_fork(project: Project) -> None:
@@ -119,7 +121,8 @@ def test_unused_it_imports_and_starts_nothing(project: Project) -> None:
     (project.path / "test_it.py").write_text(
         "import os, sys\n"
         "def test_it():\n"
-        "    assert [name for name in sys.modules if 'appswitch.' in name] == ['appswitch.pytest_plugin']\n"
+        "    loaded = {name for name in sys.modules if 'appswitch.' in name}\n"
+        "    assert loaded == {'appswitch.pytest_plugin', 'appswitch.pytest_plugin.opt_out'}\n"
         "    assert not [name for name in os.environ if 'APPSWITCH' in name and name != 'APPSWITCH_WITHOUT']\n"
         "    import appswitch.formats\n"
         "    assert 'pytest' not in repr(appswitch.formats.__loader__)\n"
@@ -141,6 +144,9 @@ def test_without_the_option_the_fixture_works_from_outside(project: Project) -> 
     ("args", "variables", "message"),
     [
         (["-o", "appswitch_host_ports=x"], {}, "takes ports from 1 to 65535"),
+        (["-o", "appswitch_allow='a"], {}, "has an unclosed quote"),
+        ([], {"APPSWITCH_RANGE": "x"}, "the private switch cannot start"),
+        ([], {"APPSWITCH_WITHOUT": "landlock"}, "Landlock"),
         (["-p", "xdist", "-n", "1"], {"APPSWITCH_RANGE": "x"}, "a worker could not start"),
     ],
 )
@@ -150,6 +156,7 @@ def test_a_run_that_cannot_be_isolated_is_refused(
     project.environment |= variables
     output = project.run("--appswitch", *args, status=pytest.ExitCode.USAGE_ERROR)
     assert message in output
+    assert output.count(WAY_OUT) == 1
     assert "Traceback" not in output
 
 
@@ -158,13 +165,130 @@ def test_under_an_editors_debugger_only_the_fixture_works(project: Project) -> N
     (project.path / "test_it.py").write_text("def test_it(appswitch): pass\n")
     assert "use --pdb" in project.run("-p", "pydevd", "--appswitch", status=pytest.ExitCode.USAGE_ERROR)
     assert " 1 passed in " in project.run("-p", "pydevd", status=0)
+    assert " 1 skipped in " in project.run("-p", "pydevd", "--appswitch", "--no-appswitch", status=0)
 
 
-def test_a_script_that_calls_pytest_is_not_run_twice(project: Project) -> None:
-    script = "import appswitch, pytest; raise SystemExit(pytest.main(['-p', 'appswitch', '--appswitch']))"
+def start_editor(project: Project, test: str) -> Program:
+    """Run one test of inner_team_suite.py as an editor's Run button does."""
+    adopt(project)
+    (project.path / "selected.txt").write_text(f"test_inner.py::{test}")
+    return project.execute([sys.executable, str(SOURCES / "editor_runner.py"), "--flavor=mint", "-s", "-W", "error"])
+
+
+def test_an_editors_runner_runs_once_and_its_test_is_inside(project: Project) -> None:
+    runner = start_editor(project, "test_private")
+    assert runner.wait(300) == 0, str(runner)
+    assert " 1 passed in " in runner.output()
+    assert "the editor sees: passed" in runner.output()
+    assert runner.output().endswith("pytest has returned 0\n")
+    assert runner.output().count("conftest.py is loaded") == 1
+
+
+def test_killing_an_editors_runner_ends_its_tests(project: Project) -> None:
+    runner = start_editor(project, "test_endless")
+    runner.wait_output("is running")
+    os.kill(runner.pid, signal.SIGKILL)
+    wait_until(lambda: not pids_with_environment(f"PROJECT={project.path}"), lambda: "the tests to end")
+
+
+def test_plugin_objects_of_a_caller_are_not_dropped(project: Project) -> None:
+    script = "import pytest; raise SystemExit(pytest.main(['-p', 'appswitch', '--appswitch'], [object()]))"
     program = project.execute([sys.executable, "-c", script])
     assert program.wait() == pytest.ExitCode.USAGE_ERROR, str(program)
     assert "add `-n 1`" in program.errors()
+    assert WAY_OUT in program.errors()
+
+
+def adopt(project: Project) -> None:
+    """Give the project a suite for which the private network is the default."""
+    shutil.copy(SOURCES / "inner_team_suite.py", project.path / "test_inner.py")
+    shutil.copy(SOURCES / "team_conftest.py", project.path / "conftest.py")
+    (project.path / "pytest.ini").write_text("[pytest]\naddopts = -p appswitch --appswitch --strict-markers -rs\n")
+
+
+@pytest.mark.parametrize("cause", ["--no-appswitch", "PYTEST_NO_APPSWITCH"])
+def test_turned_off_it_skips_the_fixtures_tests_and_says_so(project: Project, cause: str) -> None:
+    adopt(project)
+    is_option = cause.startswith("--")
+    project.environment["PYTEST_NO_APPSWITCH"] = "0" if is_option else "True"
+    output = project.run("-q", *([cause, "-p", "xdist", "-n", "1"] if is_option else []), status=0)
+    assert "1 passed, 2 skipped" in output
+    assert f"needs AppSwitch, which {cause} has turned off" in output
+    assert f"appswitch: turned off by {cause}" in output
+
+
+def test_another_system_is_told_in_one_sentence_and_can_turn_it_off(project: Project) -> None:
+    adopt(project)
+    project.environment["PYTEST_NO_APPSWITCH"] = "false"
+    refused = project.execute([*OTHER_SYSTEM, "pytest"])
+    assert refused.wait() == pytest.ExitCode.USAGE_ERROR, str(refused)
+    assert refused.errors().strip() == f"ERROR: AppSwitch's pytest plugin needs Linux; {WAY_OUT}"
+    for args, text in (
+        (["pytest", "--no-appswitch"], "1 passed, 2 skipped"),
+        (["pytest", "-p", "appswitch", "-o", "addopts="], f"needs Linux; {WAY_OUT}"),
+        (["appswitch", "status"], "this command needs Linux"),
+    ):
+        program = project.execute([*OTHER_SYSTEM, *args])
+        program.wait()
+        assert text in program.output() + program.errors()
+
+
+def test_another_system_builds_a_wheel_without_compiled_parts(project: Project) -> None:
+    for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE", "LICENSE-MIT"):
+        shutil.copy(ROOT / name, project.path)
+    for name in ("src", "tools"):
+        shutil.copytree(ROOT / name, project.path / name, ignore=shutil.ignore_patterns("__pycache__", "*.egg-info"))
+    build = project.execute([*OTHER_SYSTEM, "setup", "-q", "bdist_wheel"])
+    assert build.wait(300) == 0, str(build)
+    assert len(list(project.path.glob("dist/appswitch-*-py3-none-any.whl"))) == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("pytest.ini", "[pytest]\nappswitch_allow = a.example # Ann's\nappswitch_host_ports =\n 1 ; it's old\n 2#x"),
+        ("pyproject.toml", "[tool.pytest.ini_options]\nappswitch_allow = 'a.example'\nappswitch_host_ports = [1, '2']"),
+        ("pyproject.toml", "[tool.pytest]\nappswitch_allow = ['a.example']\nappswitch_host_ports = [1, 2]"),
+        ("pytest.toml", "[pytest]\nappswitch_allow = 'a.example # ours'\nappswitch_host_ports = [1, 2]"),
+    ],
+    ids=["ini", "ini_options", "tool.pytest", "pytest.toml"],
+)
+def test_settings_take_numbers_and_comments(project: Project, name: str, text: str) -> None:
+    (project.path / name).write_text(text)
+    (project.path / "test_it.py").write_text(
+        "from appswitch.pytest_plugin.outside import access\n"
+        "def test_it(pytestconfig): assert access(pytestconfig) == (('a.example',), ('1', '2'))\n"
+    )
+    assert " 1 passed in " in project.run(status=0)
+
+
+def test_reports_name_the_cause_and_have_only_the_tests_own_output(project: Project) -> None:
+    shutil.copy(SOURCES / "inner_causes_suite.py", project.path / "test_inner.py")
+    output = project.run("--appswitch", "--tb=short", status=1)
+    assert "2 failed, 1 passed" in output, output
+    for line in (
+        r"private:80: it listens only on 127.0.0.1, which is private to it; have it listen on 0.0.0.0",
+        r"private:81: it listens on 80, but not on 81",
+        r"127.0.0.1:80: private has that port, but a localhost of its own",
+        r"db(:82)?: its server \(.*\) was ended by signal 9",
+        r"127.0.0.1:83: its server \(.*\) was ended by signal 15",
+        r"private:84: injected fault",
+    ):
+        assert re.search(f"^tests -> {line}", output, re.MULTILINE), output
+    assert "it is outside" not in output
+    assert "no program has this address" not in output
+    assert "worker" not in output
+    assert (output.count("GET /earlier"), output.count("GET /current")) == (0, 2), output
+
+
+def test_a_report_names_the_worker_that_has_the_server(project: Project) -> None:
+    shutil.copy(SOURCES / "inner_workers_suite.py", project.path / "test_inner.py")
+    shutil.copy(SOURCES / "echo_server.py", project.path)
+    output = project.run("-p", "xdist", "-n", "2", "--dist", "each", "--appswitch", status=1)
+    assert "127.0.0.1:8000: a server listens there in worker gw0; each xdist worker has its own" in output, output
+    assert "tests -> db: it runs in worker gw0" in output
+    assert "127.0.0.1:8001: no instance is ready" in output
+    assert "Did another worker start the server?" in output
 
 
 def save_guide(project: Project) -> dict[str, str]:

@@ -45,6 +45,11 @@ def test_a_marker_opens_a_site_and_a_host_port(appswitch: Network) -> None:
         appswitch.run(connects(MARKER_PORT, host), check=True)
 
 
+@pytest.mark.appswitch(host_ports=["all"])
+def test_a_marker_opens_ports_that_are_not_known_in_advance() -> None:
+    socket.create_connection(("localhost", MARKER_PORT), 30).close()
+
+
 def test_the_next_test_has_only_what_the_ini_file_allows(appswitch: Network) -> None:
     for host, error in ((ADDRESS, PermissionError), ("127.0.0.1", ConnectionRefusedError)):
         socket.create_connection((host, INI_PORT), 30).close()
