@@ -63,6 +63,18 @@ def test_settings_last_although_the_real_folder_is_a_link(laptop):
     assert (laptop.home / "agent/.config/copy").read_text() == "[user]\n"
 
 
+def test_git_chooses_the_identity_by_the_projects_place_in_the_real_home(laptop, way):
+    text = '[user]\nemail = private\n[includeIf "gitdir:~/src/"]\npath = ~/.git-work\n'
+    settings = laptop.file(laptop.home / "dotfiles/git", text)
+    laptop.link(laptop.home / ".gitconfig", settings)
+    laptop.file(laptop.home / ".git-work", '[includeIf "gitdir/i:~/SRC/project/"]\npath = .git-client\n')
+    laptop.file(laptop.home / ".git-client", "[user]\nemail = client\n")
+    script = "git init -q; git config user.email"
+    assert laptop.run(script, "--home", "~/agent", way=way).stdout == "client\n"
+    in_dotfiles = laptop.run(f"{script}; cat git", "--home", "~/agent", way=way, cwd=settings.parent)
+    assert in_dotfiles.stdout == f"private\n{text}"
+
+
 def test_links_in_a_home_do_not_lead_the_set_up_outside(laptop):
     with_tool(laptop)
     home = laptop.home / "agent"

@@ -32,6 +32,14 @@ def has_credentials(text: str) -> bool:
     return False
 
 
+def with_absolute_conditions(text: str, home: str) -> str:
+    """Return the text with this folder in the place of the tilde in each condition of `includeIf`."""
+    escaped = home.replace("\\", "\\\\").replace('"', '\\"')
+    for keyword in ("gitdir", "gitdir/i"):
+        text = text.replace(f'"{keyword}:~/', f'"{keyword}:{escaped}/')
+    return text
+
+
 def _split_header(line: str) -> tuple[str, str]:
     """Return the text between the brackets, and the rest of the line. A quoted subsection may contain a bracket."""
     end = line.find('"]') + 1 if '"' in line.partition("]")[0] else line.find("]")

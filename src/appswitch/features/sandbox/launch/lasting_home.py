@@ -12,6 +12,7 @@ from appswitch.features.sandbox.launch import paths
 from appswitch.features.sandbox.launch.own_files import OwnFiles
 from appswitch.linux import libc
 from appswitch.linux.isolation import mounts
+from appswitch.model.sandbox import git_config
 from appswitch.model.sandbox import home as homes
 from appswitch.model.sandbox.layout import READ, SYSTEM_FOLDERS, WRITE, SandboxLayout, contains
 from appswitch.model.sandbox.request import SandboxError
@@ -54,14 +55,24 @@ class LastingHome:
     """The set-up of the lasting home `folder`, planned from a finished layout.
 
     `real_home` is the real path of the user's own, and `closed` a read-only folder around the project, or "".
+    `git_files` has the real paths of the user's settings for git.
     """
 
     def __init__(
-        self, folder: str, layout: SandboxLayout, environment: dict[str, str], real_home: str, closed: str
+        self,
+        folder: str,
+        layout: SandboxLayout,
+        environment: dict[str, str],
+        real_home: str,
+        closed: str,
+        *,
+        git_files: list[str],
     ) -> None:
         self.folder = folder
         self._layout = layout
         self._real_home = real_home
+        # In a repository of dotfiles, an adapted file could be committed.
+        self._git_files = [path for path in git_files if not layout.is_untrusted(path)]
         shown = [*(path for path, access in layout.entries.items() if access in (READ, WRITE)), *layout.copies]
         if closed and not closed.startswith(f"{real_home}/."):  # programs need their own ~/.config
             shown.append(closed)
@@ -82,6 +93,7 @@ class LastingHome:
         if _create_file(f"{private_dir}/home-passwd", passwd) and passwd:
             mounts.mount_over("/etc/passwd", f"{private_dir}/home-passwd")
         _create_file(f"{self.folder}/{homes.LOGIN_SCRIPT}", homes.lasting_login_script(self._real_home))
+        self._adapt_git_files(private_dir)
         self._remove_old_links()
         return [
             f"the sandbox's home has its own ~/{name}, so programs will not find {target} there: remove "
@@ -89,6 +101,15 @@ class LastingHome:
             for name, target in self._links.items()
             if not self._add_link(name, target) and self._layout.is_granted(target)
         ]
+
+    def _adapt_git_files(self, private_dir: str) -> None:
+        """Keep conditions such as `gitdir:~/work/` true, although the projects are not below the new $HOME."""
+        for number, path in enumerate(self._git_files):
+            text = paths.read_text(path)
+            adapted = git_config.with_absolute_conditions(text, self._real_home)
+            if adapted != text and _create_file(copy := f"{private_dir}/home-gitconfig-{number}", adapted):
+                os.chmod(copy, 0o400)
+                mounts.mount_over(path, copy)
 
     def _remove_old_links(self) -> None:
         """Remove the links that only the last start needed, and record today's."""

@@ -42,6 +42,8 @@ class Repositories:
         #: The hooks of each worktree.
         self._hooks: dict[str, Hooks] = {}
         self._warnings: list[str] = []
+        #: The real paths of the user's configuration files, including those that they include.
+        self.user_files: list[str] = []
         #: The checkouts whose `.git` was added for a linked worktree or a submodule.
         self.main_checkouts: list[str] = []
         #: The variables that git needs in the sandbox.
@@ -53,6 +55,7 @@ class Repositories:
             for file, text in self._with_includes(path, trusted_only=True):
                 self._user_hooks += git_config.values(text, "core.hookspath")
                 self._add_settings(file)
+                self.user_files.append(os.path.realpath(file))
                 if git_config.has_credentials(text) and self._layout.is_visible(os.path.realpath(file)):
                     self._warnings.append(
                         f"the program can read a password or token in {file}: move it to a credential helper, or to "

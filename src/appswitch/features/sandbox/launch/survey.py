@@ -78,7 +78,9 @@ class Survey:
             surroundings.close_real_home(self.layout, self.real_home, self.working_folder)
         self.lasting_home: LastingHome | None = None
         if home_folder:
-            self.lasting_home = LastingHome(home_folder, self.layout, environment, self.real_home, closed)
+            self.lasting_home = LastingHome(
+                home_folder, self.layout, environment, self.real_home, closed, git_files=repositories.user_files
+            )
 
     def discard_rules(self) -> DiscardRules:
         """Return the rules for the report of the files that disappear with the sandbox."""
