@@ -51,6 +51,11 @@ def test_a_write_beside_the_project_or_above_a_subfolder_fails(laptop, profile, 
         assert "'../lost': Read-only file system" in laptop.run(script, *AGENT, cwd=cwd).stderr
 
 
+def test_a_project_in_gos_folder_leaves_the_module_cache_writable(laptop, profile):
+    project = laptop.folder(laptop.home / "go/src/project")
+    laptop.run("mkdir -p ~/go/pkg/mod; ! touch ../lost", *AGENT, cwd=project)
+
+
 def test_a_profile_that_the_sandbox_could_write_is_refused_and_others_warn(laptop, profile):
     def check(*options):
         assert "change its own profile" in laptop.refusal(*AGENT, *options)

@@ -16,6 +16,8 @@ XDG_FOLDERS = {
     "XDG_STATE_HOME": ".local/state",
 }
 LOGIN_SCRIPT = ".profile"
+#: Tools keep packages in these folders of the home, and some people also keep projects there.
+_VISIBLE_TOOL_FOLDERS = ("go", "perl5", "R", "sdk")
 _PASSWD_FIELDS, _PASSWD_UID, _PASSWD_HOME = 7, 2, 5
 
 
@@ -29,6 +31,12 @@ def lasting_login_script(real_home: str) -> str:
     """Return the first ~/.profile of a lasting home. It belongs to the program, so it cannot hold today's PATH."""
     script = _quoted(f"{real_home}/{LOGIN_SCRIPT}")
     return f"# In a sandbox of AppSwitch, this restores your PATH.\nif [ -r {script} ]; then . {script}; fi\n"
+
+
+def is_used_by_tools(folder: str, home: str) -> bool:
+    """Return whether programs expect to write to this folder of the home, as they do to ~/.config."""
+    name = folder.removeprefix(f"{home}/")
+    return name.startswith(".") or name in _VISIBLE_TOOL_FOLDERS
 
 
 def links(shown: list[str], places: dict[str, str], lasting_home: str) -> dict[str, str]:

@@ -74,7 +74,7 @@ class LastingHome:
         # In a repository of dotfiles, an adapted file could be committed.
         self._git_files = [path for path in git_files if not layout.is_untrusted(path)]
         shown = [*(path for path, access in layout.entries.items() if access in (READ, WRITE)), *layout.copies]
-        if closed and not closed.startswith(f"{real_home}/."):  # programs need their own ~/.config
+        if closed and not homes.is_used_by_tools(closed, real_home):
             shown.append(closed)
         places = {"": real_home}
         for link in layout.links:
