@@ -56,6 +56,14 @@ def test_added_paths_appear_in_the_home_only_while_they_are_added(laptop):
     assert "has its own ~/.cache/uv" in laptop.run("true", "--home", "~/agent", "--write", cache).stderr
 
 
+def test_commands_can_be_installed_in_the_home_beside_the_users(laptop):
+    tool = laptop.script(laptop.home / ".local/bin/tool", "echo found")
+    laptop.env["PATH"] = f"{tool.parent}:/usr/bin:/bin"
+    laptop.run("cp ~/.local/bin/tool ~/.local/bin/installed", "--home", "~/agent")
+    assert laptop.run("tool; installed", "--home", "~/agent").stdout == "found\nfound\n"
+    assert os.listdir(tool.parent) == ["tool"]
+
+
 def test_settings_last_although_the_real_folder_is_a_link(laptop):
     laptop.file(laptop.home / "dotfiles/config/git/config", "[user]\n")
     laptop.link(laptop.home / ".config", "dotfiles/config")

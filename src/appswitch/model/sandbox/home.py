@@ -15,6 +15,8 @@ XDG_FOLDERS = {
     "XDG_DATA_HOME": ".local/share",
     "XDG_STATE_HOME": ".local/state",
 }
+#: Installers put commands into these folders. A lasting home has its own, with a link to each of the user's commands.
+COMMAND_FOLDERS = (".local/bin", ".cargo/bin", "go/bin")
 LOGIN_SCRIPT = ".profile"
 #: Tools keep packages in these folders of the home, and some people also keep projects there.
 _VISIBLE_TOOL_FOLDERS = ("go", "perl5", "R", "sdk")
@@ -31,6 +33,19 @@ def lasting_login_script(real_home: str) -> str:
     """Return the first ~/.profile of a lasting home. It belongs to the program, so it cannot hold today's PATH."""
     script = _quoted(f"{real_home}/{LOGIN_SCRIPT}")
     return f"# In a sandbox of AppSwitch, this restores your PATH.\nif [ -r {script} ]; then . {script}; fi\n"
+
+
+def with_own_commands(search_path: str, home: str, lasting_home: str) -> str:
+    """Return a PATH in which each of the user's `COMMAND_FOLDERS` follows that of the lasting home."""
+    if ":" in lasting_home:  # the format cannot express it
+        return search_path
+    own_folders = {f"{home}/{name}": f"{lasting_home}/{name}" for name in COMMAND_FOLDERS}
+    folders = []
+    for folder in search_path.split(":"):
+        if own := own_folders.get(folder.rstrip("/")):
+            folders.append(own)
+        folders.append(folder)
+    return ":".join(folders)
 
 
 def is_used_by_tools(folder: str, home: str) -> bool:
@@ -52,7 +67,8 @@ def links(shown: list[str], places: dict[str, str], lasting_home: str) -> dict[s
                 wanted[(place + path[len(folder) :]).lstrip("/")] = path
     outermost: dict[str, str] = {}
     for name in sorted(wanted.keys() - {"", LOGIN_SCRIPT}):
-        if not any(contains(other, name) for other in outermost):
+        parts = name.split("/")
+        if not any("/".join(parts[:depth]) in outermost for depth in range(1, len(parts))):
             outermost[name] = wanted[name]
     return outermost
 

@@ -16,7 +16,7 @@ from appswitch.linux.isolation import landlock
 from appswitch.linux.process import inherited
 from appswitch.model.sandbox import environment as variables
 from appswitch.model.sandbox import layout as layouts
-from appswitch.model.sandbox.home import LOGIN_SCRIPT, XDG_FOLDERS, login_script
+from appswitch.model.sandbox.home import LOGIN_SCRIPT, XDG_FOLDERS, login_script, with_own_commands
 from appswitch.model.sandbox.layout import READ, WRITE
 from appswitch.model.sandbox.request import STOP, SandboxError, SandboxRequest
 
@@ -61,6 +61,9 @@ class Sandbox:
             self.environment[b"HOME"] = os.fsencode(self._lasting_home.folder)
             for name in XDG_FOLDERS.keys() - request.pass_env:
                 self.environment.pop(name.encode(), None)
+            if "PATH" in decoded:
+                extended = with_own_commands(decoded["PATH"], survey.home, self._lasting_home.folder)
+                self.environment[b"PATH"] = os.fsencode(extended)
         if request.env_prefix:
             self.environment |= variables.unprefixed(environment, request.env_prefix)
         if search_path := self.environment.get(b"PATH"):

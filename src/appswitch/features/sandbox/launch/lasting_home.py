@@ -76,6 +76,10 @@ class LastingHome:
         shown = [*(path for path, access in layout.entries.items() if access in (READ, WRITE)), *layout.copies]
         if closed and not homes.is_used_by_tools(closed, real_home):
             shown.append(closed)
+        for commands in (f"{real_home}/{name}" for name in homes.COMMAND_FOLDERS):
+            if layout.entries.get(commands) == READ and not layout.is_granted(commands):
+                shown.remove(commands)
+                shown += [entry.path for entry in paths.list_folder(commands)]
         places = {"": real_home}
         for link in layout.links:
             if layout.is_visible(target := os.path.realpath(link)):
