@@ -44,6 +44,11 @@ def test_a_sandbox_gets_its_defaults_unless_the_profile_says_otherwise(path, tmp
     assert (values.one("--name"), applied.home_name, values.one("--leftovers")) == (None, "", "keep")
 
 
+def test_a_home_leaves_room_for_the_path_of_a_socket():
+    _, home = project_names("opencode", "/home/alexandra/src/customer-portal-frontend")
+    assert len(f"/home/alexandra/.local/state/appswitch/homes/{home}/.gnupg/S.gpg-agent.browser") < 107
+
+
 def test_existing_homes_keep_their_names():
     assert project_names("codex", "/home/alice/src/shop") == ("codex-shop-634ecb82", "codex-shop-634ecb820da56afc")
 

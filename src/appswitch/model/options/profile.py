@@ -12,6 +12,8 @@ NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 #: A sandbox gets these for each project, unless the profile sets them, or turns them off with `false`.
 _DERIVED = ("--name", "--home")
 _MAX_PART_LENGTH = 24
+#: Programs such as gpg-agent put sockets into the home, and a socket's whole path has at most 107 bytes.
+_MAX_HOME_PREFIX_LENGTH = 14
 #: The hexadecimal digits of the hash in a program's name and in a home's. Only the former must be easy to type.
 _NAME_DIGITS, _HOME_DIGITS = 8, 16
 
@@ -45,7 +47,8 @@ def project_names(profile: str, folder: str) -> tuple[str, str]:
     digest = hashlib.sha256(f"{profile}\0{folder}".encode(errors="surrogateescape")).hexdigest()
     words = (re.sub("[^a-z0-9]+", "-", text.lower()) for text in (profile, folder.rpartition("/")[2]))
     start = "-".join(filter(None, (word[:_MAX_PART_LENGTH].strip("-") for word in words)))
-    return f"{start}-{digest[:_NAME_DIGITS]}", f"{start}-{digest[:_HOME_DIGITS]}"
+    home_prefix = start[:_MAX_HOME_PREFIX_LENGTH].rstrip("-")
+    return f"{start}-{digest[:_NAME_DIGITS]}", f"{home_prefix}-{digest[:_HOME_DIGITS]}"
 
 
 def _values(key: str, value: object, option: Option) -> list[str]:
