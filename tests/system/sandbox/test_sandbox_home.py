@@ -140,6 +140,11 @@ def test_many_discarded_files_make_one_line(laptop):
     assert " and 1,995 more: " in line
 
 
+def test_a_tools_many_files_do_not_crowd_discarded_work_out_of_the_report(laptop):
+    script = "cd; mkdir early .tool late; touch early/work late/work; cd .tool; seq 20000 | xargs touch"
+    assert f"discarded {laptop.home}/early/work, {laptop.home}/late/work, " in laptop.reports(script)
+
+
 def test_a_start_in_a_subfolder_and_a_shared_tmp_are_warned_of(laptop):
     laptop.file(laptop.project / ".git/HEAD")
     subfolder = laptop.folder(laptop.project / "packages/web")

@@ -25,10 +25,10 @@ class DiscardedFiles:
         flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
         try:
             with libc.closing_fd(os.open(name, flags, dir_fd=parent)) as folder, os.scandir(folder) as entries:
-                for entry in entries:
-                    if not self._remaining:
-                        return
-                    self._remaining -= 1
+                listed = [entry for _, entry in zip(range(self._remaining), entries, strict=False)]
+                self._remaining -= len(listed)
+                # Hidden folders come last, so that a tool's many files do not crowd out the user's work.
+                for entry in sorted(listed, key=lambda entry: entry.name.startswith(".")):
                     self._visit(f"{path}/{entry.name}", folder, entry, depth)
         except PermissionError:
             self.found.append(path)
