@@ -95,6 +95,12 @@ def test_allow_prints_the_line_that_makes_its_change_last(laptop, profile, sandb
     assert 'egress-allow = ["@sites.txt"]\n' in done.stderr
 
 
+def test_a_variable_in_a_path_is_named_as_the_cause(laptop, profile):
+    for line in ('read = ["$HOME/src"]', 'home = "${HOME}/agent"'):
+        profile.write_text(line)
+        assert "~ for $HOME" in laptop.refusal(*AGENT)
+
+
 def test_an_invalid_value_names_the_profile(laptop, profile):
     for line in ('write = ["missing"]', 'egress-allow = ["a b:c:d"]', "weight = 0", 'pass-env = ["A=b"]'):
         profile.write_text(line)

@@ -222,6 +222,8 @@ def _resolve_option(option: str, given: str, home: str) -> tuple[str, dict[str, 
     """Return the real path of an option's value, and the links on the way. Raises SandboxError."""
     if not given:
         raise SandboxError(f"{option} needs the name of a file or folder: is a variable unset?")
+    if given.startswith("$") and not os.path.lexists(given):
+        raise SandboxError(f"{option} {given} has a variable that was not expanded: write the path, or ~ for $HOME")
     try:
         real, links = paths.resolve(paths.expand_home(given, home), must_exist=option != "--home")
     except FileNotFoundError:
