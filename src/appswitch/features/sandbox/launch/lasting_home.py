@@ -112,7 +112,6 @@ class LastingHome:
             text = paths.read_text(path)
             adapted = git_config.with_absolute_conditions(text, self._real_home)
             if adapted != text and _create_file(copy := f"{private_dir}/home-gitconfig-{number}", adapted):
-                os.chmod(copy, 0o400)
                 mounts.mount_over(path, copy)
 
     def _remove_old_links(self) -> None:

@@ -80,6 +80,16 @@ def offer_exactly(layout: SandboxLayout, path: str) -> None:
         layout.offer(path)
 
 
+def keep_links(layout: SandboxLayout, path: str) -> None:
+    """Keep the user's own links to a file that the sandbox shows anyway, as in a repository of dotfiles."""
+    try:
+        real, links = resolve(path)
+    except OSError:
+        return
+    if layout.is_visible(real) and not any(map(layout.is_untrusted, links)):
+        layout.links |= links
+
+
 def hide_matching(layout: SandboxLayout, folder: str, *patterns: str) -> None:
     """Hide the paths of `matching` that are read-only in the sandbox."""
     for path in matching(folder, *patterns):

@@ -73,6 +73,7 @@ class Repositories:
         if os.path.isfile(path):
             paths.offer(self._layout, path)
             paths.protect(self._layout, path)
+            paths.keep_links(self._layout, path)
 
     def add_worktree(self, folder: str) -> None:
         """Add and protect the repository of a writable folder, if that is the top of a worktree."""
