@@ -51,9 +51,16 @@ def test_the_users_account_names_the_lasting_home(switch):
 def test_added_paths_appear_in_the_home_only_while_they_are_added(laptop):
     cache = laptop.folder(laptop.home / ".cache/uv")
     laptop.run("touch ~/.cache/uv/shared", "--home", "~/agent", "--write", cache)
-    laptop.run("mkdir ~/.cache/uv; touch ~/.cache/uv/own", "--home", "~/agent")
+    laptop.run("mkdir -p ~/.cache/uv; touch ~/.cache/uv/own", "--home", "~/agent")
     assert os.listdir(cache) == ["shared"]
     assert "has its own ~/.cache/uv" in laptop.run("true", "--home", "~/agent", "--write", cache).stderr
+
+
+def test_a_folder_can_be_added_after_a_path_inside_it(laptop):
+    inner = laptop.folder(laptop.home / ".tool/versions/1")
+    laptop.run("true", "--home", "~/agent", "--read", inner)
+    assert laptop.run("touch ~/.tool/shared", "--home", "~/agent", "--write", "~/.tool").stderr == ""
+    assert (laptop.home / ".tool/shared").exists()
 
 
 def test_commands_can_be_installed_in_the_home_beside_the_users(laptop):

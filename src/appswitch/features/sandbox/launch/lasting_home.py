@@ -126,13 +126,20 @@ class LastingHome:
                 with libc.closing_fd(self._open_parent(name, create=False)) as parent:
                     if os.readlink(os.path.basename(name), dir_fd=parent) == target:
                         os.unlink(os.path.basename(name), dir_fd=parent)
+                        self._remove_empty_parents(name)
             except OSError:
-                continue  # the program has removed or replaced it
+                continue  # the program has removed or replaced it, or its folder has other files
         try:
             os.unlink(path)
         except OSError:
             pass  # this is the first start
         _create_file(path, "".join(f"{name}\0{target}\0" for name, target in self._links.items()))
+
+    def _remove_empty_parents(self, name: str) -> None:
+        """Remove the folders that held only this link, since a new link may need their place. Raises OSError."""
+        while name := name.rpartition("/")[0]:
+            with libc.closing_fd(self._open_parent(name, create=False)) as parent:
+                os.rmdir(os.path.basename(name), dir_fd=parent)
 
     def _add_link(self, name: str, target: str) -> bool:
         """Create a link unless something is in its place. Return whether the link is there."""
