@@ -63,6 +63,12 @@ def test_a_folder_can_be_added_after_a_path_inside_it(laptop):
     assert (laptop.home / ".tool/shared").exists()
 
 
+def test_settings_and_toolchains_are_found_although_the_whole_real_home_is_readable(laptop):
+    laptop.file(laptop.home / ".gitconfig")
+    laptop.folder(laptop.home / ".rustup/toolchains")
+    laptop.run("ls ~/.gitconfig ~/.rustup/toolchains/; test ! -e ~/.ssh", "--home", "~/agent", "--read", "~")
+
+
 def test_commands_can_be_installed_in_the_home_beside_the_users(laptop):
     tool = laptop.script(laptop.home / ".local/bin/tool", "echo found")
     laptop.env["PATH"] = f"{tool.parent}:/usr/bin:/bin"

@@ -57,6 +57,8 @@ class SandboxLayout:
         self.copies: dict[str, dict[str, bytes] | None] = {}
         #: The texts of the files that the sandbox creates where it shows nothing of the host's.
         self.files: dict[str, str] = {}
+        #: The paths of `offer` and `offer_copy`, including those that needed no entry.
+        self.offered: set[str] = set()
         self._granted: set[str] = set()
 
     def access(self, path: str) -> str | None:
@@ -99,6 +101,7 @@ class SandboxLayout:
 
     def offer(self, path: str, access: str = READ) -> None:
         """Add an automatic entry, unless the user has decided about the path, or it would uncover a private folder."""
+        self.offered.add(path)
         if path in self._granted or self.access(path) in (access, WRITE, HIDDEN):
             return
         if not any(kind == PRIVATE and contains(path, other) for other, kind in self.entries.items()):
@@ -109,6 +112,7 @@ class SandboxLayout:
 
         The copy has the folder's links and executable files, or else the names and contents in `files`.
         """
+        self.offered.add(path)
         if self.access(path) in (None, PRIVATE) and not any(contains(path, other) for other in self.entries):
             self.entries[path] = PRIVATE
             self.copies[path] = files

@@ -14,7 +14,7 @@ from appswitch.linux import libc
 from appswitch.linux.isolation import mounts
 from appswitch.model.sandbox import git_config
 from appswitch.model.sandbox import home as homes
-from appswitch.model.sandbox.layout import READ, SYSTEM_FOLDERS, WRITE, SandboxLayout, contains
+from appswitch.model.sandbox.layout import READ, SYSTEM_FOLDERS, SandboxLayout, contains
 from appswitch.model.sandbox.request import SandboxError
 
 #: Lists the links of the last start, so that the next can remove those that it no longer needs. It has the path and
@@ -73,11 +73,11 @@ class LastingHome:
         self._real_home = real_home
         # In a repository of dotfiles, an adapted file could be committed.
         self._git_files = [path for path in git_files if not layout.is_untrusted(path)]
-        shown = [*(path for path, access in layout.entries.items() if access in (READ, WRITE)), *layout.copies]
+        shown = [*filter(layout.is_visible, {*layout.entries, *layout.offered}), *layout.copies]
         if closed and not homes.is_used_by_tools(closed, real_home):
             shown.append(closed)
         for commands in (f"{real_home}/{name}" for name in homes.COMMAND_FOLDERS):
-            if layout.entries.get(commands) == READ and not layout.is_granted(commands):
+            if commands in shown and layout.access(commands) == READ and not layout.is_granted(commands):
                 shown.remove(commands)
                 shown += [entry.path for entry in paths.list_folder(commands)]
         places = {"": real_home}
