@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import subprocess
 from contextlib import contextmanager
 from pathlib import Path
@@ -180,6 +181,16 @@ def test_no_answer_outlives_a_crash_or_an_upgrade(host, resolvers):
         await_offload(host, resolvers, "db", found(address))
     policies.apply(host, policies.owner("name = 'db'", "user = 'nobody'"))
     assert answers(resolvers, "db") == {FAILED}
+
+
+def test_the_name_of_another_hosts_program_goes_with_it(hosts, asker_on):
+    here, there = lab = hosts(2)
+    lab.up()
+    server, asker = start_server(there, FIRST), asker_on(here)
+    wait_until(lambda: asker("query('db.appswitch')").endswith(socket.inet_aton(FIRST).hex()), here.describe)
+    await_offload(here, [asker], "query('db.appswitch')", known := asker("query('db.appswitch')"))
+    server.stop()
+    wait_until(lambda: known not in asker("replies('db.appswitch')"), here.describe)
 
 
 def test_a_shorter_allow_list_applies_at_once(host, resolvers_on):

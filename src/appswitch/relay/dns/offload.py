@@ -76,8 +76,10 @@ class DnsOffload:
     """The replies that the kernel has for all programs."""
 
     def __init__(self, timers: Timers, table: Table, stats: Stats) -> None:
-        """Raises OSError if the kernel lacks tcx, or this process may not use it."""
-        tcx.check_support()
+        """Raises OSError if this process cannot use tcx, and RuntimeError if it cannot start a thread."""
+        # Attaching takes the kernel about 10 ms, for which other programs' datagrams must not wait.
+        self._thread = ThreadPoolExecutor(1, "appswitch-dns")
+        self._thread.submit(tcx.check_support).result()
         self._table = table
         self._stats = stats
         self._token = OffloadToken(table.directory)
@@ -86,8 +88,6 @@ class DnsOffload:
         self._count_timer = Timer(timers, self._count_hits)
         self._last_expiry = 0.0
         self._programs: dict[int, _ProgramReplies] = {}
-        # Attaching takes the kernel about 10 ms, for which other programs' datagrams must not wait.
-        self._thread = ThreadPoolExecutor(1, "appswitch-dns")
 
     def put(self, program: RelayProgram, query: bytes, reply: bytes, version: int) -> bool:
         """Offer the kernel a reply packet that is valid at this version of the table. Return whether it has it now."""

@@ -115,7 +115,7 @@ class DnsServer:
                 from appswitch.relay.dns.offload import DnsOffload  # imported late, to keep an idle switch small
 
                 self._offload = DnsOffload(self._loop, self._table, self._stats)
-            except OSError as error:
+            except (OSError, RuntimeError) as error:
                 log.info("all DNS queries go through the relay: %s", error)
                 self._can_offload = False
                 return
