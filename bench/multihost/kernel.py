@@ -27,7 +27,8 @@ _KERNEL = ("--generator", "kernel")
 _PORTS = web.PORT, stores.REDIS_PORT
 _CLIENT_TIMEOUT = 30.0
 _BRIDGE, _GATEWAY, _SERVER, _CLIENT = "docker0", "172.17.0.1", "172.17.0.2", "172.17.0.3"
-_VIRTUAL_IP = "10.99.0.1"
+#: Each server has its own, so that the switch can give a client another worker than its server's.
+_VIRTUAL_IPS = {web.PORT: "10.99.0.1", stores.REDIS_PORT: "10.99.0.2"}
 _NAT = f"""
 table ip nat {{
     chain prerouting {{
@@ -44,18 +45,22 @@ table ip nat {{
 
 @dataclass(frozen=True)
 class Network:
-    """The address to which clients connect, and the command prefixes of clients and servers."""
+    """The address to which clients connect, and the command prefixes of the clients and of one server."""
 
     address: str
     client: Sequence[str] = ()
     server: Sequence[str] = ()
 
 
-def _native(bed: Testbed, client: Host, server: Host) -> Network:
-    return Network("127.0.0.1" if client is server else server.address)
+#: The network of each server, by its port.
+Networks = dict[int, Network]
 
 
-def _bridged(bed: Testbed, client: Host, server: Host) -> Network:
+def _native(bed: Testbed, client: Host, server: Host) -> Networks:
+    return dict.fromkeys(_PORTS, Network("127.0.0.1" if client is server else server.address))
+
+
+def _bridged(bed: Testbed, client: Host, server: Host) -> Networks:
     """Set up two containers: on one bridge without a firewall, or on two hosts with NAT and published ports."""
     for host in {client, server}:
         bed.ip(host, f"link add {_BRIDGE} up type bridge")
@@ -68,22 +73,22 @@ def _bridged(bed: Testbed, client: Host, server: Host) -> Network:
         inside = Container(bed, host, address, bridge=_BRIDGE).namespace
         bed.ip(host, f"route add default via {_GATEWAY}", inside)
         prefixes.append(inside.enter())
-    return Network(_SERVER if client is server else server.address, *prefixes)
+    return dict.fromkeys(_PORTS, Network(_SERVER if client is server else server.address, *prefixes))
 
 
 def _switched(
     client_args: Sequence[str], server_args: Sequence[str], bed: Testbed, client: Host, server: Host
-) -> Network:
+) -> Networks:
     """Set up AppSwitch. Clients use a virtual IP, because redis-benchmark would resolve a name for each connection."""
     bed.start_switches()
-    return Network(
-        _VIRTUAL_IP,
-        client.command_line([], options=client_args),
-        server.command_line([], ip=_VIRTUAL_IP, options=server_args),
-    )
+    prefix = client.command_line([], options=client_args)
+    return {
+        port: Network(address, prefix, server.command_line([], ip=address, options=server_args))
+        for port, address in _VIRTUAL_IPS.items()
+    }
 
 
-_NETWORKS: dict[str, Callable[[Testbed, Host, Host], Network]] = {
+_NETWORKS: dict[str, Callable[[Testbed, Host, Host], Networks]] = {
     report.NATIVE: _native,
     report.BRIDGE: _bridged,
     report.DEFAULT: partial(_switched, (), ()),
@@ -99,17 +104,18 @@ class Column:
         self._lab, self._bed, self._name = lab, bed, name
         self._redis = stores.RedisClient(lab, self._run_client, stores.REDIS_PORT)
         server = bed.client if case == report.ONE_HOST else bed.servers[0]
-        self._network = _NETWORKS[name](bed, bed.client, server)
+        self._networks = _NETWORKS[name](bed, bed.client, server)
+        self._client = self._networks[web.PORT].client
         commands = web.nginx(lab, server.base.name, str(web.PORT)), stores.redis(lab)("0.0.0.0", stores.REDIS_PORT)
         for argv, port in zip(commands, _PORTS, strict=True):
-            bed.start(server, [*self._network.server, *argv])
+            bed.start(server, [*self._networks[port].server, *argv])
             if name in (report.NATIVE, report.BRIDGE):
                 until(partial(self._listens, server, port), f"the start of {argv[0]}")
             else:
-                bed.client.wait_service(_VIRTUAL_IP, port)
+                bed.client.wait_service(_VIRTUAL_IPS[port], port)
         if name == report.KERNEL:
             # The map compiler runs only while such a program does, and uses the fallback until it has probed the path.
-            bed.start(bed.client, [*self._network.client, "sleep", "inf"])
+            bed.start(bed.client, [*self._client, "sleep", "inf"])
             until(self._connects_directly, "a connection by the direct path", pause=0.2)
 
     def rate(self, cell: str) -> float:
@@ -124,20 +130,20 @@ class Column:
         return rate
 
     def _load(self, cell: str) -> float:
-        address = self._network.address
+        address = self._networks[stores.REDIS_PORT if cell == report.REDIS else web.PORT].address
         if cell == report.REDIS:
             return self._redis.new_connections(address)
         return web.parse(self._run_client(web.wrk(self._lab, f"{address}:{web.PORT}", keep_alive=cell == report.KEPT)))
 
     def _listens(self, server: Host, port: int) -> bool:
-        return bool(server.namespace.do(*self._network.server, "ss", "-Hltn", f"sport = :{port}"))
+        return bool(server.namespace.do(*self._networks[port].server, "ss", "-Hltn", f"sport = :{port}"))
 
     def _connects_directly(self) -> bool:
-        self._run_client(["redis-cli", "-h", self._network.address, "ping"])
+        self._run_client(["redis-cli", "-h", _VIRTUAL_IPS[stores.REDIS_PORT], "ping"])
         return self._count("kernel") > 0
 
     def _run_client(self, argv: Sequence[str]) -> str:
-        program = self._bed.start(self._bed.client, [*self._network.client, *argv])
+        program = self._bed.start(self._bed.client, [*self._client, *argv])
         if program.wait(_CLIENT_TIMEOUT):
             raise Unavailable(f"{argv[0]} failed: {brief(program.errors())}")
         return program.output()
