@@ -375,11 +375,12 @@ bench-host: core
 	  haproxy passt slirp4netns >/dev/null
 	@$(VENV_PYTHON) bench/run.py $(BENCH_ARGS)
 
-# Measure gunicorn, PHP-FPM, Go, Node and more beside native and a bridge (as root); writes docs/results/workload-benchmarks.md.
+# Measure WordPress, Django, Go, Node and more beside native and a bridge (as root); writes docs/results/workload-benchmarks.md.
 # BENCH_ARGS="--only gunicorn,go --networks bridge,appswitch --rounds 3 --seconds 2" prints one comparison instead.
-bench-workloads: core
+bench-workloads: bpf
 	@tools/debian-packages.sh curl dnsmasq-base golang-go gunicorn iperf iproute2 nftables nginx-light nodejs php-fpm \
-	  php-redis python3-flask python3-redis python3-requests redis-server redis-tools wrk >/dev/null
+	  php-redis python3-flask python3-redis python3-requests redis-server redis-tools wrk \
+	  mariadb-server php-cli php-mysql wordpress wordpress-theme-twentytwentythree postgresql python3-django python3-psycopg2 >/dev/null
 	@$(VENV_PYTHON) -m bench.workloads $(BENCH_ARGS)
 
 # Measure busy servers, and UDP and DNS to the outside, beside a bridge and pasta (as root); writes docs/results/busy-benchmarks.md.

@@ -173,7 +173,7 @@ def _database(lab: Lab) -> Serve:
         os.chown(folder, user.pw_uid, user.pw_gid)
         as_user = ["setpriv", f"--reuid={PG_USER}", f"--regid={user.pw_gid}", "--init-groups", "--"]
     template = str(folder / "template")
-    initdb, postgres, pgbench = (_postgres_program(name) for name in ("initdb", "postgres", "pgbench"))
+    initdb, postgres, pgbench = (postgres_program(name) for name in ("initdb", "postgres", "pgbench"))
     trust = ["--auth=trust", "--no-sync", "--username=postgres"]
     lab.procs.run([*as_user, initdb, "-D", template, *trust], seconds=60)
     with open(Path(template, "pg_hba.conf"), "a") as rules:
@@ -203,7 +203,7 @@ def _database(lab: Lab) -> Serve:
     return server
 
 
-def _postgres_program(name: str) -> str:
+def postgres_program(name: str) -> str:
     """Find a PostgreSQL program. Debian keeps most of them off the path, in a directory per version."""
     found = shutil.which(name) or next(iter(sorted(map(str, Path("/usr/lib/postgresql").glob(f"*/bin/{name}")))), None)
     if found is None:
@@ -215,7 +215,7 @@ def _ask_postgres(lab: Lab, execute: Execute, port: int) -> Callable[[str, str],
     load = ["-c", str(PG_CLIENTS), "-T", str(max(1, round(lab.settings.requests_s)))]
 
     def measure(cell: str, host: str) -> float:
-        command = [_postgres_program("pgbench"), "-h", host, "-p", str(port), "-U", "postgres", "-n", "-S"]
+        command = [postgres_program("pgbench"), "-h", host, "-p", str(port), "-U", "postgres", "-n", "-S"]
         return parse_pgbench(execute([*command, *load, *(["-C"] if cell == PG_NEW else []), "postgres"]))
 
     return measure

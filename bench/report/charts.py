@@ -60,7 +60,7 @@ def ratios(
     """Draw each row's ratios, by variant, as bars that start at 1. The scale is logarithmic, so 0.5 mirrors 2."""
     from matplotlib.figure import Figure
 
-    chart = Figure(figsize=(9.6, 1.4 + 0.46 * len(rows)), layout="constrained")
+    chart = Figure(figsize=(9.6, 1.4 + 0.2 * len(colours) * len(rows)), layout="constrained")
     chart.suptitle(title, fontweight="bold")
     axes, height = chart.subplots(), 0.8 / len(colours)
     axes.axvline(1, color="black", lw=1, label=reference)

@@ -13,10 +13,20 @@ from .tables import TRAPS_LEGEND, figure, gaps, idle_cores, made, reflow, spread
 
 NAME, PLOT = "workload-benchmarks", "workloads.svg"
 CASE, SWITCH_TIME, KERNEL_SHARE = "workloads", "workloads switch time", "workloads switch time in the kernel"
-NATIVE, BRIDGE, FLOOR, APPSWITCH = NETWORKS = "native", "bridge", "floor", "AppSwitch"
+NATIVE, BRIDGE, FLOOR, APPSWITCH, USER, KERNEL = NETWORKS = "native", "bridge", "floor", "AppSwitch", "user", "kernel"
+#: The workloads and networks that `run` refuses to combine.
+REFUSED = {("outside-allowed", KERNEL)}
 
 #: The title and the description of each workload.
 WORKLOADS = {
+    "wordpress": (
+        "WordPress with MariaDB",
+        "Four clients get a new site's front page from nginx and PHP-FPM. Each page connects to the database.",
+    ),
+    "django": (
+        "Django with PostgreSQL",
+        "Four clients get the admin site's list of 20 users from nginx and gunicorn. Each page connects likewise.",
+    ),
     "gunicorn": ("gunicorn behind nginx", "Three sync workers run a Flask page with one query to Redis, pooled."),
     "php": ("PHP-FPM behind nginx", "Four workers run a page that looks Redis up, connects and makes one query."),
     "php-unix": ("PHP-FPM by Unix socket", "The same, but nginx reaches PHP-FPM through a Unix socket."),
@@ -48,7 +58,9 @@ def files(run: Run) -> dict[str, str]:
 # Applications, measured
 
 This page measures ordinary servers and clients with their default settings:
-on native loopback, on a Linux bridge, and under AppSwitch.
+on native loopback, on a Linux bridge, and under AppSwitch. The column *AppSwitch* is root's switch with its defaults.
+*User* is an ordinary user's switch with TCP on one host, which is what that user gets on a stock kernel. *Kernel* has
+the [kernel generator](../reference/generators.md#the-kernel-generator) for all programs, and refuses allow lists.
 The *floor* is native loopback with AppSwitch's traps, and a handler that only hands over a descriptor for each
 connect and accept, and lets the call continue. It shows what a switch would cost if it did nothing else.
 
@@ -64,12 +76,14 @@ connect and accept, and lets the call continue. It shows what a switch would cos
 
 Each network has its own host, which is a network namespace, and a veth pair from there to another one, the *outside*.
 On the bridge each program has its own namespace. The bridge has no firewall, which is its best case, and NAT to the
-outside. AppSwitch uses its default generator and transport. TIME_WAIT is off everywhere.
+outside. The column *user* sets `--transport tcp` instead of lowering the machine's `net.core.wmem_max`. TIME_WAIT is
+off everywhere.
 
 All networks run the same commands. Where a client looks a name up, dnsmasq answers natively and on the bridge. Clients
 make {web.CONNECTIONS} requests at a time, unless the list says otherwise. One failed request discards the figure. Each
-rate is divided by the bridge's of the same round. The pages do almost nothing, so a real application notices the
-network less.
+rate is divided by the bridge's of the same round. Apart from those of WordPress and Django, the pages do almost
+nothing. Applications get their database's name from a variable, nginx has its upstream's name in its configuration,
+and the load generators have theirs on the command line.
 
 {_descriptions(run, cells)}
 
@@ -82,16 +96,19 @@ To repeat one comparison without writing this page:
 
 
 def _rates(results: Results, cells: Sequence[str], networks: Sequence[str]) -> str:
-    compared = [each for each in (APPSWITCH, FLOOR) if each in networks and BRIDGE in networks]
-    rows = [
-        [
-            WORKLOADS[cell][0],
-            *(spread(results.get(CASE, cell, network), 0) for network in networks),
-            *(spread(results.ratios(CASE, cell, each, BRIDGE), 2) for each in compared),
-        ]
-        for cell in cells
-    ]
-    return table(["requests a second", *networks, *(f"{each} ÷ {BRIDGE}" for each in compared)], rows)
+    """Return the table of ratios to the bridge, or of plain rates if the run has no bridge."""
+
+    def value(cell: str, network: str) -> str:
+        if (cell, network) in REFUSED:
+            return "refused"
+        if network == BRIDGE or BRIDGE not in networks:
+            return spread(results.get(CASE, cell, network), 0)
+        return spread(results.ratios(CASE, cell, network, BRIDGE), 2)
+
+    columns = [each for each in (BRIDGE, USER, APPSWITCH, KERNEL, FLOOR, NATIVE) if each in networks]
+    titles = [each if each == BRIDGE or BRIDGE not in networks else f"{each} ÷ {BRIDGE}" for each in columns]
+    rows = [[WORKLOADS[cell][0], *(value(cell, each) for each in columns)] for cell in cells]
+    return table(["requests a second", *titles], rows)
 
 
 def _costs(results: Results, cells: Sequence[str]) -> str:
@@ -102,16 +119,21 @@ def _costs(results: Results, cells: Sequence[str]) -> str:
             figure(results.median(SWITCH_TIME, cell, APPSWITCH), 0),
             figure(results.median(KERNEL_SHARE, cell, APPSWITCH), 0),
             idle_cores(results, CASE, cell, [APPSWITCH]),
+            *(
+                figure(results.median(SWITCH_TIME, cell, each), 0) if (cell, each) not in REFUSED else "refused"
+                for each in (USER, KERNEL)
+            ),
         ]
         for cell in cells
     ]
+    titles = [*traps.COLUMNS, "switch, µs", "% in the kernel", "idle cores", f"{USER}, µs", f"{KERNEL}, µs"]
     return f"""
 ## What the switch does for a request
 
-{table(["for each request", *traps.COLUMNS, "switch, µs", "% in the kernel", "idle cores"], rows)}
+{table(["for each request", *titles], rows)}
 
 {TRAPS_LEGEND} *Switch* is the processor time of all the switch's processes. A faster language could
-shorten only the part outside the kernel.
+shorten only the part outside the kernel. The last two columns have that time for the other two switches.
 """
 
 
@@ -125,7 +147,7 @@ def _descriptions(run: Run, cells: Sequence[str]) -> str:
 
 
 def _plot(results: Results, cells: Sequence[str]) -> str:
-    colours = {NATIVE: charts.SKY, APPSWITCH: charts.ORANGE}
+    colours = {USER: charts.SKY, APPSWITCH: charts.ORANGE, KERNEL: charts.GREEN}
     ratios = {
         WORKLOADS[cell][0]: {network: results.ratios(CASE, cell, network, BRIDGE) for network in colours}
         for cell in cells

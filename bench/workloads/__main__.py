@@ -18,8 +18,11 @@ from ..harness.procs import Unavailable
 from ..harness.stats import Load
 from ..harness.switch import Switch
 from ..report import workloads as report
+from . import applications, stacks
 from .networks import NETWORKS, Network, Switched
-from .stacks import PYTHON, WORKLOADS, Stack, php_fpm
+from .stacks import PYTHON, Stack, php_fpm
+
+WORKLOADS = applications.WORKLOADS | stacks.WORKLOADS
 
 
 def measure(lab: Lab, workloads: Sequence[str]) -> None:
@@ -31,12 +34,16 @@ def measure(lab: Lab, workloads: Sequence[str]) -> None:
         networks = {name: NETWORKS[name](lab, cleanup) for name in lab.networks or NETWORKS}
         for workload in workloads:
             lab.say(workload)
-            _compare(lab, workload, networks)
+            _compare(
+                lab, workload, {name: networks[name] for name in networks if (workload, name) not in report.REFUSED}
+            )
 
 
 def _versions(workloads: Sequence[str]) -> dict[str, str]:
     """Return the versions of the programs whose defaults decide how these workloads use the network."""
     commands = {
+        "wordpress": ["php", "-r", "require '/usr/share/wordpress/wp-includes/version.php'; echo $wp_version;"],
+        "django": [PYTHON, "-I", "-m", "django", "--version"],
         "gunicorn": ["gunicorn", "--version"],
         "php": [php_fpm(), "--version"],
         "go": ["go", "version"],
@@ -58,7 +65,8 @@ def _compare(lab: Lab, workload: str, networks: Mapping[str, Network]) -> None:
         if name in switches:
             requests = sum(load.requests for load in loads)
             (counters, seconds), (counters_after, seconds_after) = before[name], _work(switches[name])
-            traps.record(lab.results, report.CASE, cell, counters, counters_after, requests)
+            if name == report.APPSWITCH:
+                traps.record(lab.results, report.CASE, cell, counters, counters_after, requests)
             # An idle worker may have exited, and another one started.
             spent = [map(sub, times, seconds.get(pid, (0, 0, 0))) for pid, times in seconds_after.items()]
             used, user, system = map(sum, zip(*spent, strict=True))

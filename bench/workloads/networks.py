@@ -10,12 +10,15 @@ from ..harness import bridge, names
 from ..harness.lab import Lab, need
 from ..harness.namespace import Namespace
 from ..harness.switch import Switch
-from ..report.workloads import APPSWITCH, BRIDGE, FLOOR, NATIVE
+from ..report.workloads import APPSWITCH, BRIDGE, FLOOR, KERNEL, NATIVE, USER
 
 #: The names of the programs on a host. On the bridge and under AppSwitch, each has its own address.
 WEB, APP, STORE, DNS, CLIENT = PROGRAMS = "web", "app", "store", "dns", "client"
 #: The name of a server in the outside.
 OUTSIDE = f"outside.{names.DOMAIN}"
+
+#: An ordinary user who has an account on every system, which PostgreSQL needs.
+NOBODY = 65534
 
 #: The device that links a host and its outside.
 UPLINK = "uplink"
@@ -106,6 +109,9 @@ class Bridged(Network):
 class Switched(Network):
     """The programs run under a switch with its defaults. It forwards other names to the outside."""
 
+    _transport = "auto"
+    _generator = "auto"
+
     def __init__(self, lab: Lab, cleanup: ExitStack, user: int | None = None, options: Sequence[str] = ()) -> None:
         super().__init__(lab, Namespace(lab.procs))
         self.user = user
@@ -118,9 +124,25 @@ class Switched(Network):
 
     def _command(self, program: str, argv: Sequence[str], allowed: str) -> list[str]:
         options = ["--ip", self.address(program), *(["--egress-allow", allowed] if allowed else [])]
+        options += ["--generator", self._generator]
         switch = self._switch_of(program)
         variables = [f"{name}={value}" for name, value in switch.env.items()]
-        return ["env", *variables, *switch.run(*argv, name=program, options=options)]
+        return ["env", *variables, *switch.run(*argv, name=program, transport=self._transport, options=options)]
+
+
+class Rootless(Switched):
+    """An ordinary user's switch. With a stock kernel's small socket buffers, it would choose TCP by itself."""
+
+    _transport = "tcp"
+
+    def __init__(self, lab: Lab, cleanup: ExitStack) -> None:
+        super().__init__(lab, cleanup, NOBODY)
+
+
+class InKernel(Switched):
+    """All programs use the kernel generator."""
+
+    _generator = "kernel"
 
 
 def _disable_time_wait(namespace: Namespace) -> None:
@@ -128,4 +150,4 @@ def _disable_time_wait(namespace: Namespace) -> None:
     namespace.sysctl("net.ipv4.tcp_max_tw_buckets=0")
 
 
-NETWORKS = {NATIVE: Native, BRIDGE: Bridged, FLOOR: Trapped, APPSWITCH: Switched}
+NETWORKS = {NATIVE: Native, BRIDGE: Bridged, FLOOR: Trapped, APPSWITCH: Switched, USER: Rootless, KERNEL: InKernel}

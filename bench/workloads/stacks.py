@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -22,16 +23,18 @@ PYTHON = "/usr/bin/python3"
 _PROGRAMS = Path(__file__).with_name("programs")
 _APP_PORT = 9000
 _NO_PROXY = {"no_proxy": "*", "NO_PROXY": "*"}
+_REDIS_VARIABLES = {"REDIS_HOST": STORE}
 _START_S = 60.0
 _FPM_CONFIG = """\
 [global]
-error_log = /dev/stderr
+error_log = /dev/null
 log_level = error
 [pool]
 user = nobody
 group = nogroup
 listen = {listen}
 listen.mode = 0666
+clear_env = no
 pm = static
 pm.max_children = 4
 """
@@ -52,14 +55,19 @@ class Stack:
         return Stack(self.network, f"{self.name}-{suffix}", self._cleanup)
 
     def file(self, suffix: str) -> Path:
-        """Return the path for a file of this stack."""
-        return self.lab.folder / f"{self.name}-{suffix}"
+        """Return the path for a file of this stack, in a folder that its servers can write."""
+        folder = self.lab.folder / f"stack-{self.name}"
+        folder.mkdir(exist_ok=True)
+        if self.network.user is not None:
+            os.chown(folder, self.network.user, self.network.user)
+        return folder / suffix
 
-    def serve(self, program: str, argv: Sequence[str]) -> None:
-        """Start a server."""
+    def serve(self, program: str, argv: Sequence[str], variables: Mapping[str, str] | None = None) -> None:
+        """Start a server, with further environment variables."""
         need(argv[0])
         log = self.file(f"{program}.log")
-        self._servers[program] = self.lab.procs.spawn(self.network.command(program, argv), out=log, err=log)
+        command = self.network.command(program, argv)
+        self._servers[program] = self.lab.procs.spawn(command, out=log, err=log, env=variables)
         self._cleanup.callback(self.lab.procs.stop, self._servers[program])
 
     def run(self, argv: Sequence[str], allowed: str = "") -> str:
@@ -93,6 +101,10 @@ class Stack:
             self.check_servers()
             raise Unavailable(f"{error}: {failure}") from None
 
+    def wait_for_port(self, program: str, port: int) -> None:
+        """Connect to a TCP port until that succeeds."""
+        self.wait("bash", "-c", f": </dev/tcp/{self.network.address(program)}/{port}")
+
     def wait_for_page(self, url: str) -> None:
         """Request a page until it is served."""
         self.wait("curl", "--disable", "--fail", "--silent", "--show-error", "--max-time", "5", url)
@@ -119,10 +131,10 @@ def php_fpm() -> str:
     return shutil.which("php-fpm") or max(map(str, Path("/usr/sbin").glob("php-fpm*")), default="php-fpm")
 
 
-def _start_nginx(stack: Stack, location: str = "", program: str = WEB) -> None:
+def start_nginx(stack: Stack, location: str = "", program: str = WEB, path: str = "/") -> None:
     """Start nginx, which serves a file unless `location` has other directives, and wait for its first page."""
-    stack.serve(program, web.nginx(stack.lab, stack.name, str(web.PORT), location=location))
-    stack.wait_for_page(_url(program))
+    stack.serve(program, web.nginx(stack.lab, stack.name, str(web.PORT), location=location, owner=stack.network.user))
+    stack.wait_for_page(_url(program, path))
 
 
 def _start_redis(stack: Stack) -> None:
@@ -130,8 +142,8 @@ def _start_redis(stack: Stack) -> None:
     stack.wait("redis-cli", "-h", STORE, "ping")
 
 
-def _url(program: str = WEB) -> str:
-    return f"http://{program}:{web.PORT}/"
+def _url(program: str = WEB, path: str = "/") -> str:
+    return f"http://{program}:{web.PORT}{path}"
 
 
 def _wrk(stack: Stack, host: str, *, keep_alive: bool = True, allowed: str = "") -> Client:
@@ -146,25 +158,37 @@ def timed(stack: Stack, *argv: str) -> Client:
     return lambda: parse_load(stack.run([*argv, stack.seconds]))
 
 
+def start_gunicorn(stack: Stack, site: str, variables: Mapping[str, str]) -> str:
+    """Serve a Python file's `app`, and return the directives with which nginx passes requests to it."""
+    options = ["--workers=3", "--preload", "--log-level=error", f"--bind=0.0.0.0:{_APP_PORT}"]
+    stack.serve(APP, ["gunicorn", *options, f"--chdir={Path(site).parent}", f"{Path(site).stem}:app"], variables)
+    stack.wait_for_port(APP, _APP_PORT)
+    return f"proxy_pass http://{APP}:{_APP_PORT};"
+
+
+def start_php(stack: Stack, site: str, variables: Mapping[str, str], *, unix: bool = False) -> str:
+    """Serve a PHP file, and return the directives with which nginx passes requests to it."""
+    socket, config = stack.file("fpm.sock"), stack.file("fpm.conf")
+    config.write_text(_FPM_CONFIG.format(listen=socket if unix else f"0.0.0.0:{_APP_PORT}"))
+    stack.serve(APP, [php_fpm(), "--nodaemonize", "--force-stderr", "--fpm-config", str(config)], variables)
+    if not unix:
+        stack.wait_for_port(APP, _APP_PORT)
+    upstream = f"unix:{socket}" if unix else f"{APP}:{_APP_PORT}"
+    parameters = {"REQUEST_METHOD": "GET", "REQUEST_URI": "/", "HTTP_HOST": "$http_host", "SCRIPT_FILENAME": site}
+    directives = [f"fastcgi_pass {upstream};", *(f"fastcgi_param {key} {value};" for key, value in parameters.items())]
+    return " ".join(directives)
+
+
 def _gunicorn(stack: Stack) -> Client:
     _start_redis(stack)
-    site = Path(program_file(stack.lab, "flask_site.py"))
-    options = ["--workers=3", "--preload", "--log-level=error", f"--bind=0.0.0.0:{_APP_PORT}"]
-    stack.serve(APP, ["gunicorn", *options, f"--chdir={site.parent}", f"{site.stem}:app"])
-    _start_nginx(stack, f"proxy_pass http://{stack.network.address(APP)}:{_APP_PORT};")
-    return _wrk(stack, stack.network.address(WEB))
+    start_nginx(stack, start_gunicorn(stack, program_file(stack.lab, "flask_site.py"), _REDIS_VARIABLES))
+    return _wrk(stack, WEB)
 
 
 def _php(stack: Stack, *, unix: bool) -> Client:
     _start_redis(stack)
-    socket, config = stack.file("fpm.sock"), stack.file("fpm.conf")
-    config.write_text(_FPM_CONFIG.format(listen=socket if unix else f"0.0.0.0:{_APP_PORT}"))
-    stack.serve(APP, [php_fpm(), "--nodaemonize", "--fpm-config", str(config)])
-    upstream = f"unix:{socket}" if unix else f"{stack.network.address(APP)}:{_APP_PORT}"
-    parameters = {"REQUEST_METHOD": "GET", "SCRIPT_FILENAME": program_file(stack.lab, "site.php")}
-    directives = [f"fastcgi_pass {upstream};", *(f"fastcgi_param {key} {value};" for key, value in parameters.items())]
-    _start_nginx(stack, " ".join(directives))
-    return _wrk(stack, stack.network.address(WEB))
+    start_nginx(stack, start_php(stack, program_file(stack.lab, "site.php"), _REDIS_VARIABLES, unix=unix))
+    return _wrk(stack, WEB)
 
 
 def go_client(lab: Lab) -> str:
@@ -178,17 +202,17 @@ def go_client(lab: Lab) -> str:
 
 def _go(stack: Stack) -> Client:
     client = go_client(stack.lab)
-    _start_nginx(stack)
+    start_nginx(stack)
     return timed(stack, client, _url(), str(web.CONNECTIONS))
 
 
 def _node(stack: Stack) -> Client:
-    _start_nginx(stack)
+    start_nginx(stack)
     return timed(stack, "node", program_file(stack.lab, "get.js"), _url(), str(web.CONNECTIONS))
 
 
 def _requests(stack: Stack) -> Client:
-    _start_nginx(stack)
+    start_nginx(stack)
     return timed(stack, PYTHON, "-I", program_file(stack.lab, "get.py"), _url())
 
 
@@ -204,7 +228,7 @@ def _lookup(stack: Stack) -> Client:
 
 
 def _outside(stack: Stack, *, allowed: str = "") -> Client:
-    _start_nginx(stack, program=OUTSIDE)
+    start_nginx(stack, program=OUTSIDE)
     return _wrk(stack, OUTSIDE, keep_alive=False, allowed=allowed)
 
 
@@ -216,15 +240,15 @@ def _udp(stack: Stack) -> Client:
 
 
 def _nginx(stack: Stack, *, keep_alive: bool) -> Client:
-    _start_nginx(stack)
-    return _wrk(stack, stack.network.address(WEB), keep_alive=keep_alive)
+    start_nginx(stack)
+    return _wrk(stack, WEB, keep_alive=keep_alive)
 
 
 def _iperf(stack: Stack, *, size: int) -> Client:
     """Return a client that counts each write as a request."""
     address = stack.network.address(APP)
     stack.serve(APP, ["iperf", "-s", "-p", str(_APP_PORT)])
-    stack.wait("bash", "-c", f": </dev/tcp/{address}/{_APP_PORT}")
+    stack.wait_for_port(APP, _APP_PORT)
     seconds = stack.lab.settings.transfer_s
     argv = ["iperf", "-c", address, "-p", str(_APP_PORT), "-l", str(size), "-t", f"{seconds:g}", "-y", "C"]
     return lambda: throughput.parse_writes(stack.run(argv), size)

@@ -113,7 +113,7 @@ def lab(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Lab:
 
 def test_the_host_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stores, "_database", lambda lab: lambda address, port: ["postgres"])
-    monkeypatch.setattr(stores, "_postgres_program", lambda name: name)
+    monkeypatch.setattr(stores, "postgres_program", lambda name: name)
     monkeypatch.setattr(footprint, "SETTLE_S", 0)
     monkeypatch.setattr(footprint, "_start_idle_programs", lambda lab, switch, count: [None] * count)
     host.measure(lab, [case for case in host.CASES if case != allow_list.CASE])

@@ -18,7 +18,7 @@ from bench.harness.lab import FULL, Lab
 from bench.harness.record import Run
 from bench.report import workloads as report
 from bench.workloads import stacks
-from bench.workloads.__main__ import PAGE
+from bench.workloads.__main__ import PAGE, WORKLOADS
 
 from support.needs import need
 
@@ -45,21 +45,23 @@ def test_real_workloads_are_counted_and_failed_requests_fail_the_run(results_dir
         need(program)
 
     def failing(stack):
-        stacks._start_nginx(stack, "if ($http_user_agent !~ curl) { return 503; } return 200;")
+        stacks.start_nginx(stack, "if ($http_user_agent !~ curl) { return 503; } return 200;")
         return stacks._wrk(stack, stack.network.address(stacks.WEB))
 
-    monkeypatch.setitem(stacks.WORKLOADS, "nginx-kept", failing)
-    assert page.main(PAGE, ["--only", "outside-allowed,nginx-kept", "--rounds", "1"]) == 1
+    monkeypatch.setitem(WORKLOADS, "nginx-kept", failing)
+    networks = [report.NATIVE, report.BRIDGE, report.FLOOR, report.APPSWITCH]
+    options = ["--only", "outside-allowed,nginx-kept", "--networks", ",".join(networks), "--rounds", "1"]
+    assert page.main(PAGE, options) == 1
     results = Run.load((results_dir / "workload-benchmarks-part.json").read_text()).results
-    assert [gap[1:3] for gap in results.gaps()] == [("nginx-kept", network) for network in report.NETWORKS]
+    assert [gap[1:3] for gap in results.gaps()] == [("nginx-kept", network) for network in networks]
     assert "not measured: workloads, nginx-kept, AppSwitch, run 1 of 1: wrk reports Non-2xx" in capsys.readouterr().err
-    assert all(results.median(report.CASE, "outside-allowed", network) for network in report.NETWORKS)
+    assert all(results.median(report.CASE, "outside-allowed", network) for network in networks)
     assert results.median(traps.traps_case(report.CASE), "outside-allowed", traps.TRAPS) >= 1
     assert not page.ROOT.exists(), "a partial run writes no page"
 
 
 def test_the_page_divides_within_rounds_and_shows_the_counts():
-    assert list(report.WORKLOADS) == list(stacks.WORKLOADS)
+    assert list(report.WORKLOADS) == list(WORKLOADS)
     run = Run("2000-01-02", {"AppSwitch": "9.8.7", "Commit": "abc1234", "gunicorn": "20.1"}, FULL)
     run.results.put(report.CASE, "gunicorn", report.BRIDGE, [100, 200, 400])
     run.results.put(report.CASE, "gunicorn", report.APPSWITCH, [90, 100, 320])
@@ -69,7 +71,7 @@ def test_the_page_divides_within_rounds_and_shows_the_counts():
     files = PAGE.write(run)
     text = files["workload-benchmarks.md"]
     rates, counts = rows(text, "gunicorn behind nginx")
-    assert rates == ["200 (100 to 400)", "100 (90 to 320)", "0.80 (0.50 to 0.90)"]
+    assert rates == ["200 (100 to 400)", "0.80 (0.50 to 0.90)"]
     assert counts[:3] == ["6.00", "1.40", "0.05"]
     assert "abc1234" in text
     assert "PHP" not in text, "a workload that was not run has no row"
