@@ -7,6 +7,7 @@ import contextlib
 import os
 import shlex
 import subprocess
+import time
 import tomllib
 from pathlib import Path
 
@@ -26,6 +27,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 AGENTS = tomllib.loads(Path(__file__).with_name("agents.toml").read_text())
 #: The address of the suite's own network namespace.
 ADDRESS = "192.0.2.2"
+#: Seconds before Enter. The agents take a key that follows others at once for part of a paste.
+TYPING_PAUSE = 2
 OWN_FOLDERS = ("src", ".config/appswitch", ".local/state/appswitch")
 
 
@@ -103,17 +106,15 @@ class Window:
         return self._tmux("capture-pane", "-p")
 
     def expect(self, text):
-        wait_until(lambda: text in self.screen(), lambda: f"{text!r} in:\n{self.screen()}", 60)
+        wait_until(lambda: text in self.screen(), lambda: f"{text!r} in:\n{self.screen()}", 100)
 
     def submit(self, line, answer):
-        """Type a line, and wait for the answer. Enter is repeated, because an early one counts as a paste."""
+        """Type a line, and wait for the answer."""
         self._tmux("send-keys", "-l", line)
         self.expect(line)
-
-        def is_answered():
-            return answer in self.screen() or self._tmux("send-keys", "Enter")
-
-        wait_until(is_answered, lambda: f"{answer!r} in:\n{self.screen()}", 60)
+        time.sleep(TYPING_PAUSE)
+        self._tmux("send-keys", "Enter")
+        self.expect(answer)
 
     def close(self):
         print(self.screen().rstrip())
