@@ -14,6 +14,7 @@ PATH = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 #: The modules and packages that `appswitch run` imports late. A runner needs no others.
 #: Names that this Python lacks are ignored. tests/unit/installation checks that the lists are complete.
 RUN_MODULES = (
+    "_sqlite3",
     "appswitch",
     "difflib",
     "encodings.ascii",
@@ -46,7 +47,6 @@ SWITCH_MODULES = (
     "http",
     "quopri",
     # Podman's database.
-    "_sqlite3",
     "sqlite3",
     # Policies and settings.
     "tomllib",

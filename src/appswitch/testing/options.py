@@ -55,10 +55,13 @@ class RunOptions(TypedDict, total=False):
     egress_report: bool
     egress_proxy: str
     egress_proxy_password_file: StrPath
+    profile: str
     sandbox: bool
     read: Paths
     write: Paths
     hide: Paths
+    home: StrPath
+    leftovers: Literal["auto", "stop", "keep"]
     pass_env: Texts
     env_prefix: str
     workdir: StrPath

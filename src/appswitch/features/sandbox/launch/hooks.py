@@ -18,7 +18,7 @@ _NAMES = (
 _MAX_SHEBANG_SIZE = 256
 
 
-class Hooks:
+class GitHooks:
     """The hooks of one worktree. `folders` are where git may look for them, and `index` is the path of its index."""
 
     def __init__(self, layout: SandboxLayout, worktree: str, folders: list[str], index: str) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 
 from appswitch.features.sandbox.launch import paths, pre_commit
-from appswitch.features.sandbox.launch.hooks import Hooks, scripts_folder
+from appswitch.features.sandbox.launch.hooks import GitHooks, scripts_folder
 from appswitch.model.sandbox import git_config, git_index
 from appswitch.model.sandbox.layout import HIDDEN, WRITE, SandboxLayout
 
@@ -40,7 +40,7 @@ class Repositories:
         #: The values of core.hooksPath in the user's configuration.
         self._user_hooks: list[str] = []
         #: The hooks of each worktree.
-        self._hooks: dict[str, Hooks] = {}
+        self._hooks: dict[str, GitHooks] = {}
         self._warnings: list[str] = []
         #: The real paths of the user's configuration files, including those that they include.
         self.user_files: list[str] = []
@@ -162,7 +162,7 @@ class Repositories:
         if self._layout.is_writable(worktree):
             # The user's own settings may depend on a condition, so any of them could apply, or none.
             folders = [self._expand(path, worktree) for path in hooks[-1:] or (*self._user_hooks, f"{common}/hooks")]
-            self._hooks[worktree] = Hooks(self._layout, worktree, folders, f"{own}/index")
+            self._hooks[worktree] = GitHooks(self._layout, worktree, folders, f"{own}/index")
 
     def _protect_submodules(self, folder: str, depth: int) -> None:
         if depth > _MAX_SUBMODULE_DEPTH or os.path.islink(folder):

@@ -6,7 +6,7 @@ import _signal  # type: ignore[import-not-found]  # the part of `signal` that ne
 import os
 import time
 
-from appswitch.features.sandbox.monitor.processes import Process, SandboxProcesses
+from appswitch.features.sandbox.monitor.processes import LiveProcess, SandboxProcesses
 from appswitch.features.sandbox.monitor.terminal import Terminal
 from appswitch.model.sandbox.reports import name_some
 from appswitch.text import diagnostics
@@ -61,10 +61,10 @@ class Leftovers:
             messages.append(diagnostics.warning(warning))
         return messages
 
-    def _readers(self) -> list[Process]:
+    def _readers(self) -> list[LiveProcess]:
         return list(filter(self._terminal.is_input_of, self._processes.scan()))
 
-    def _holders(self) -> list[Process]:
+    def _holders(self) -> list[LiveProcess]:
         return list(filter(self._terminal.is_open_in, self._processes.scan()))
 
     def _await_daemons(self) -> bool:
@@ -77,7 +77,7 @@ class Leftovers:
             time.sleep(_POLL_INTERVAL)
         return False
 
-    def _terminate(self, select: Callable[[], list[Process]]) -> list[Process]:
+    def _terminate(self, select: Callable[[], list[LiveProcess]]) -> list[LiveProcess]:
         """Send SIGTERM to the selected processes, wait for them for the grace period, and return them."""
         started = time.monotonic()
         selected = remaining = select()
@@ -92,7 +92,7 @@ class Leftovers:
             remaining = select()
         return selected
 
-    def _kill(self, select: Callable[[], list[Process]]) -> list[str]:
+    def _kill(self, select: Callable[[], list[LiveProcess]]) -> list[str]:
         """Send SIGKILL until no selected process is left. Return a warning if that times out."""
         deadline = time.monotonic() + _KILL_TIMEOUT
         while remaining := select():

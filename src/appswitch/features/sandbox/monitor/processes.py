@@ -10,7 +10,7 @@ from appswitch.linux import libc
 _NS_GET_PARENT = 0xB702
 
 
-class Process:
+class LiveProcess:
     """A snapshot of one process, from proc_pid_stat(5). `folder` is that of a live thread in /proc. Raises OSError."""
 
     def __init__(self, pid: int, folder: str) -> None:
@@ -35,12 +35,12 @@ class SandboxProcesses:
     def __init__(self, namespace_fd: int) -> None:
         self._namespace = os.fstat(namespace_fd).st_ino
 
-    def scan(self) -> list[Process]:
+    def scan(self) -> list[LiveProcess]:
         """Return the live processes."""
         found = (self._find(int(name)) for name in os.listdir("/proc") if name.isdecimal())
         return [process for process in found if process is not None]
 
-    def send(self, process: Process, signal_number: int) -> None:
+    def send(self, process: LiveProcess, signal_number: int) -> None:
         """Send a signal, unless the process has exited and its pid has gone to one outside the sandbox."""
         try:
             with libc.closing_fd(os.pidfd_open(process.pid)) as pidfd:
@@ -49,11 +49,11 @@ class SandboxProcesses:
         except OSError:
             pass  # the next scan shows whether it is still there
 
-    def _find(self, pid: int) -> Process | None:
+    def _find(self, pid: int) -> LiveProcess | None:
         try:
             if self._contains(pid):
                 for thread in os.listdir(f"/proc/{pid}/task"):  # the main thread may have exited before the others
-                    if not (process := Process(pid, f"/proc/{pid}/task/{thread}")).has_exited:
+                    if not (process := LiveProcess(pid, f"/proc/{pid}/task/{thread}")).has_exited:
                         return process
         except OSError:
             pass  # it has exited, or is not the sandbox's

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from appswitch.features.sandbox.monitor.processes import Process
+from appswitch.features.sandbox.monitor.processes import LiveProcess
 
 _DEV_TTY = os.makedev(5, 0)
 
@@ -14,14 +14,14 @@ class Terminal:
 
     def __init__(self) -> None:
         self._devices = [os.fstat(fd) for fd in range(3) if os.isatty(fd)]
-        self._caller = Process(os.getpid(), "/proc/self")
+        self._caller = LiveProcess(os.getpid(), "/proc/self")
         self.exists = bool(self._devices) or self._caller.has_controlling_terminal
 
-    def is_input_of(self, process: Process) -> bool:
+    def is_input_of(self, process: LiveProcess) -> bool:
         """Return whether the terminal is the standard input of a process."""
         return self._is_at(process, "0")
 
-    def is_open_in(self, process: Process) -> bool:
+    def is_open_in(self, process: LiveProcess) -> bool:
         """Return whether any descriptor of a process leads to the terminal."""
         try:
             descriptors = os.listdir(f"{process.folder}/fd")
@@ -31,7 +31,7 @@ class Terminal:
             return False
         return any(self._is_at(process, fd) for fd in descriptors)
 
-    def _is_at(self, process: Process, fd: str) -> bool:
+    def _is_at(self, process: LiveProcess, fd: str) -> bool:
         path = f"{process.folder}/fd/{fd}"
         try:
             if not os.readlink(path).startswith("/dev/"):  # stat(2) may block on other files
