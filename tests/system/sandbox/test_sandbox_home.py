@@ -119,6 +119,7 @@ def test_homes_that_would_open_too_much_are_refused_before_they_are_created(lapt
         ("link", "the symbolic link"),
         ("~", "contains your home folder"),
         (laptop.top, "contains your home folder"),
+        ("..", "contains the project"),
         ("~/.config", "your profiles"),
         ("~/.local", "the switch's state"),
         ("~/.local/state/appswitch/homes", "the switch's state"),

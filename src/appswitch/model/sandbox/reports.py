@@ -64,10 +64,10 @@ class DiscardRules:
     def describe(self, paths: list[str]) -> str:
         """Return the report of these files. It names visible files before those that tools keep for themselves."""
         ordered = sorted(paths, key=lambda path: ("/." in path.removeprefix(self._home), path.count("/"), path))
-        remedy = ", or give it a lasting home with --home" if self._suggests_home else ""
-        return (
-            f"the sandbox has discarded {name_some(ordered)}: to keep such files, add their folder with --write{remedy}"
-        )
+        remedy = "to keep work, add its folder with --write"
+        if self._suggests_home:  # sharing the real settings would expose keys, and let the program plant commands
+            remedy += "; to keep settings and logins, give the sandbox its own home with --home"
+        return f"the sandbox has discarded {name_some(ordered)}: {remedy}"
 
     def _is_cache(self, path: str, *, is_folder: bool) -> bool:
         name = path.rpartition("/")[2].lower()

@@ -37,6 +37,8 @@ def check(folder: str, project: str, real_homes: list[str], shared_folders: list
             problems.append(f"overlaps the switch's state in {other}")
     if any(contains(folder, shared) for shared in (*shared_folders, *SYSTEM_FOLDERS)):
         problems.append("holds the files of other programs")
+    if contains(folder, project):
+        problems.append("contains the project, so all that lies beside it would become writable")
     if problems:
         raise SandboxError(f"--home cannot be {folder}, because it {problems[0]}: name a new folder elsewhere")
 
