@@ -16,7 +16,7 @@ from support.program import wait_until
 from system.sandbox.laptop import WAYS
 
 SOURCES = Path(__file__).with_name("src")
-KINDS = ("reader", "holder", "daemon", "polite", "nested", "forking")
+KINDS = ("reader", "holder", "daemon", "polite", "nested", "hidden")
 
 
 class Terminal:
@@ -104,9 +104,10 @@ def test_keep_ends_nothing(laptop, terminal):
 
 @pytest.mark.parametrize("way", ["launcher", "ptrace"])
 def test_stop_ends_all_of_the_sandbox_and_nothing_else(laptop, terminal, way):
+    Path(shutil.copy("/bin/sh", laptop.project / "unreadable-sh")).chmod(0o711)
     namesake = laptop.actor(name="agent")
     unconfined = laptop.actor(sandbox=False, name="agent")
-    assert terminal.run(["reader", "nested", "forking"], "--leftovers", "stop", "--name", "agent", way=way) == ""
+    assert terminal.run(["reader", "nested", "hidden"], "--leftovers", "stop", "--name", "agent", way=way) == ""
     await_only(laptop)
     assert namesake("1 + 1") == unconfined("1 + 1") == 2
 

@@ -29,11 +29,15 @@ def prepare(kind):
         assert ctypes.CDLL(None).unshare(CLONE_NEWUSER | CLONE_NEWNET) == 0
 
 
+def hide(lock, report):
+    """Execute a file that only root can read. Its user can then no longer inspect this process in /proc."""
+    os.set_inheritable(lock, True)
+    os.dup2(report, 1)
+    os.execv("unreadable-sh", ["sh", "-c", "echo; while [ -e hidden ]; do sleep 1; done"])
+
+
 def linger(kind):
     deadline = time.monotonic() + LIFETIME
-    while kind == "forking" and os.path.exists(kind) and time.monotonic() < deadline:
-        if os.fork():  # its pid changes faster than /proc can be searched
-            os._exit(0)
     while os.path.exists(kind) and time.monotonic() < deadline:
         time.sleep(0.1)
 
@@ -45,6 +49,8 @@ for kind in sys.argv[1:]:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         os.write(lock, b"%d" % os.getpid())
         prepare(kind)
+        if kind == "hidden":
+            hide(lock, report)
         os.write(report, b"x")
         linger(kind)
         os._exit(0)
