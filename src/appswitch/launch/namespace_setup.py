@@ -42,7 +42,9 @@ _RP_FILTER = "net/ipv4/conf/all/rp_filter"
 # deprecated, so that getaddrinfo(3) does not prefer IPv6.
 _LINK_LOCAL = "fe80::1"
 # The IPv4 multicast and broadcast prefixes, and the IPv6 multicast prefix, as in model.address.is_multicast.
-_MULTICAST_V4, _MULTICAST_V6 = (("224.0.0.0", 4), ("255.255.255.255", 32)), "ff00::"
+_MULTICAST_V4 = ("224.0.0.0", 4)
+_BROADCAST = ("255.255.255.255", 32)
+_MULTICAST_V6 = ("ff00::", 8)
 # The largest packet that loopback supports, in bytes. It is eight times the kernel's default.
 _MAX_LOOPBACK_PACKET = 524280
 _NO_REMEDY = "AppSwitch does not know why; report it with the output of `uname -a`"
@@ -70,6 +72,15 @@ class NamespacePlan(NamedTuple):
     allow_renames: bool = False  # its Landlock layers let files move between folders, and so forbid mounts
     hostname_address: str = ""  # the instance address of its own hostname, or "" if that resolves to its virtual IP
     ids: tuple[int, Sequence[int]] | None = None  # its user and groups, if this process takes them only later
+    kernel_generator: bool = False  # the program runs in the host's network namespace, but has UDP in this one
+
+    @property
+    def has_local_multicast(self) -> bool:
+        """Whether multicast works among the program's processes.
+
+        The kernel loops each datagram back to the group's members, and the relay drops the copy that the device sends.
+        """
+        return self.engine is None and not self.kernel_generator
 
 
 class ProgramNamespace(NamedTuple):
@@ -145,7 +156,7 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
     with _step("create a network device", "check that this kernel has the tun or veth module"):
         imitated = next(iter(plan.interfaces), _NO_ENGINE_DEVICE)
         name, like = (imitated.name, imitated) if plan.as_engine else (DEVICE, None)
-        kind, device_fd, index = device.open_device(name, like, multicast=plan.multicast)
+        kind, device_fd, index = device.open_device(name, like, multicast=plan.multicast or plan.has_local_multicast)
     with netlink.RouteSocket() as route:
         with _step("bring up loopback", _NO_REMEDY):
             loopback = socket.if_nametoindex("lo")
@@ -193,7 +204,7 @@ def netlink_requests(plan: NamespacePlan, index: int) -> bytes:
     The compiled launcher sends this datagram, and falls back to Python if the kernel refuses any part.
     """
     batch = netlink.Batch()
-    device.bring_up(batch, index)
+    device.bring_up(batch, index, multicast=plan.has_local_multicast)
     _bring_up_loopback(batch, LOOPBACK_INDEX)
     for address in plan.addresses:
         batch.ask(*_address_messages(LOOPBACK_INDEX, address))
@@ -255,7 +266,8 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
         engine_devices.set_gateway(route, index, plan.gateway)
         engine_devices.copy_link_local(route, plan.interfaces)
     # Where multicast and broadcast are unsupported, sending fails with ENETUNREACH, as on a host with no route.
-    messages = [netlink.no_route_message(socket.AF_INET, *group) for group in _MULTICAST_V4 if not plan.multicast]
+    unsupported = [_BROADCAST] if plan.has_local_multicast else [_MULTICAST_V4, _BROADCAST]
+    messages = [netlink.no_route_message(socket.AF_INET, *prefix) for prefix in unsupported if not plan.multicast]
     if not plan.as_engine:
         messages += (netlink.address_message(index, address) for address in (*addresses, plan.source4) if address)
         messages.append(netlink.default_route_message(index, socket.AF_INET, source))
@@ -264,12 +276,13 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
             source = _LINK_LOCAL
             messages += _address_messages(index, source, deprecated=True)
         messages.append(netlink.default_route_message(index, socket.AF_INET6, source))
-        messages.append(netlink.no_route_message(socket.AF_INET6, _MULTICAST_V6, 8))
+        if not plan.has_local_multicast:
+            messages.append(netlink.no_route_message(socket.AF_INET6, *_MULTICAST_V6))
     if messages:
         route.ask(*messages)
     if not plan.as_engine:
         engine_devices.add_addresses(route, index, engine)
-    if ipv6:
+    if ipv6 and not plan.has_local_multicast:
         with suppress(OSError):  # a kernel without multicast has no such route
             route.ask(netlink.no_multicast_message(index))
 

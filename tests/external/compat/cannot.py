@@ -51,15 +51,14 @@ IMPOSSIBLE = (
         ("MSG_FASTOPEN",),
         "as with `net.ipv4.tcp_fastopen` = 0",
     ),
+    Impossible("broadcast", "sendto()", "ENETUNREACH", ("broadcast",), "as without a route"),
     Impossible(
-        "joining a multicast group",
-        "setsockopt()",
-        "ENODEV",
-        ("multicast", "multicast, IPv6"),
-        "as without a device that can",
+        "io_uring",
+        "io_uring_setup()",
+        "ENOSYS",
+        ("io_uring",),
+        "so most programs fall back to epoll; PostgreSQL with `io_method=io_uring` exits",
     ),
-    Impossible("broadcast; multicast without joining", "sendto()", "ENETUNREACH", ("broadcast",), "as without a route"),
-    Impossible("io_uring", "io_uring_setup()", "ENOSYS", ("io_uring",), "programs fall back to epoll"),
 )
 #: Clients in the kernel. An ordinary user may not mount; root gets what the kernel lacks, or what its sockets meet.
 IN_KERNEL = ("NFS", "CIFS")

@@ -25,8 +25,9 @@ The switch runs as root, and so do the programs, unless they refuse to. A case p
 CANNOT = """
 ## What cannot work
 
-Each of these fails at once, with the error that programs get on a host without the feature. Multicast, broadcast and
-`ping` do work in [containers](../reference/container-networks.md#udp-multicast-and-ping).
+Each of these fails at once, with the error that programs get on a host without the feature. Broadcast and
+`ping` do work in [containers](../reference/container-networks.md#udp-multicast-and-ping). Multicast works
+[within one program](../reference/differences.md#multicast).
 
 ROWS
 

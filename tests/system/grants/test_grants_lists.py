@@ -58,8 +58,8 @@ def test_no_other_query_leaves(internet, client_on):
         assert client("[rcode('evil.test', qtype=each) for each in (2, 15, 16, 33, 65, 255)]") == [NXDOMAIN] * 6
         assert client("rcode('version.bind', qtype=16, qclass=3)") == NXDOMAIN
         assert client("[rcode(each) for each in ([], ['a.site', 'test'], '1.2.0.192.in-addr.arpa')]") == [NXDOMAIN] * 3
-        for multicast in (("224.0.0.251", 5353), ("224.0.0.252", 5355)):  # mDNS and LLMNR
-            client.errno(f"socket.socket(type=socket.SOCK_DGRAM).sendto(question(['evil', 'local']), {multicast})")
+        for multicast in (("224.0.0.251", 5353), ("224.0.0.252", 5355), ("224.0.0.1", 53)):  # mDNS, LLMNR and DNS
+            client(f"socket.socket(type=socket.SOCK_DGRAM).sendto(question(['evil', 'local']), {multicast})")
         assert client("reach('secret')") == UNKNOWN  # also with the search domain
         assert (destinations(packets()), internet.asked) == (set(), [])
         # A listed name is resolved by the host's resolver, whichever server the program asks.

@@ -208,13 +208,10 @@ def test_bound_ports_are_services(shared: Switch, udp_actor: Start) -> None:
     wait_until(lambda: not rows(), lambda: "no row")
 
 
-def test_multicast_and_broadcast_are_unreachable(udp_actor: Start) -> None:
-    client = udp_actor("udp-group")
-    for host in ("224.0.0.251", "255.255.255.255", "ff0e::1"):
-        client(f"s = udp(host='{host}'); s.setsockopt(SOL_SOCKET, SO_BROADCAST, 1)")
-        assert client.errno(f"s.sendto(b'x', ('{host}', 4000))") == "ENETUNREACH", host
-    group = "inet_aton('224.0.0.251') + bytes(4)"
-    assert client.errno(f"udp().setsockopt(IPPROTO_IP, IP_ADD_MEMBERSHIP, {group})") == "ENODEV"
+def test_broadcast_is_unreachable(udp_actor: Start) -> None:
+    client = udp_actor("udp-broadcast")
+    client("s = udp(); s.setsockopt(SOL_SOCKET, SO_BROADCAST, 1)")
+    assert client.errno("s.sendto(b'x', ('255.255.255.255', 4000))") == "ENETUNREACH"
 
 
 def test_a_flood_leaves_others_their_turns(udp_actor: Start) -> None:

@@ -95,10 +95,12 @@ def _new_link_message(flags: int, index: int, state: int, change: int, attribute
     return RTM_NEWLINK, flags, _IFINFOMSG.pack(0, 0, index, state, change) + attributes
 
 
-def link_message(index: int, *, up: bool = False, arp: bool = True, multicast: bool = True, mtu: int = 0) -> Message:
-    """Build a request that brings a device up, disables its ARP (and NDP) or multicast, or sets its MTU."""
-    state = (_IFF_UP if up else 0) | (0 if arp else _IFF_NOARP)
-    change = state | (0 if multicast else _IFF_MULTICAST)  # a flag in `change` but not in `state` is cleared
+def link_message(
+    index: int, *, up: bool = False, arp: bool = True, multicast: bool | None = None, mtu: int = 0
+) -> Message:
+    """Build a request that brings a device up, disables its ARP (and NDP), or sets its multicast flag or its MTU."""
+    state = (_IFF_UP if up else 0) | (0 if arp else _IFF_NOARP) | (_IFF_MULTICAST if multicast else 0)
+    change = state | (0 if multicast is None else _IFF_MULTICAST)  # a flag in `change` but not in `state` is cleared
     return _new_link_message(ACK, index, state, change, attribute(IFLA_MTU, struct.pack("=I", mtu)) if mtu else b"")
 
 

@@ -28,16 +28,14 @@ def fast_open():
         sock.sendto(b"early", 0x20000000, ("192.0.2.1", 80))
 
 
-def to_oneself(family, address, *join):
-    """A datagram to a group or to everybody, which the program itself hears."""
+def to_oneself(family, address):
+    """A datagram to everybody, which the program itself hears."""
 
     def act():
         hears, sends = socket.socket(family, socket.SOCK_DGRAM), socket.socket(family, socket.SOCK_DGRAM)
         with hears, sends:
             hears.bind(("", 0))
             hears.settimeout(30)
-            if join:
-                hears.setsockopt(*join)
             sends.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
             sends.sendto(b"hello", (address, hears.getsockname()[1]))
             hears.recv(10)
@@ -49,8 +47,6 @@ def mount(kind, source, options):
     return called("mount", source, b"/mnt", kind, 0, options)
 
 
-GROUP = (socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.inet_aton("239.1.2.3") + bytes(4))
-GROUP6 = (socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, socket.inet_pton(socket.AF_INET6, "ff05::1234") + bytes(4))
 IPPROTO_DCCP, IPPROTO_SMC, AF_SMC = 33, 256, 43
 TRIED = {
     "SCTP, one-to-one": made(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_SCTP),
@@ -72,8 +68,6 @@ TRIED = {
     "AF_XDP": made(44, socket.SOCK_RAW, 0),
     "MSG_FASTOPEN": fast_open,
     "io_uring": called("syscall", 425, 8, None),
-    "multicast": to_oneself(socket.AF_INET, "239.1.2.3", *GROUP),
-    "multicast, IPv6": to_oneself(socket.AF_INET6, "ff05::1234", *GROUP6),
     "broadcast": to_oneself(socket.AF_INET, "255.255.255.255"),
     "NFS": mount(b"nfs4", b"192.0.2.1:/", b"addr=192.0.2.1,clientaddr=0.0.0.0,vers=4.2,proto=tcp,soft,timeo=20"),
     "CIFS": mount(b"cifs", b"//192.0.2.1/share", b"ip=192.0.2.1,user=guest,pass="),

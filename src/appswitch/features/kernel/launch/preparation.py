@@ -41,7 +41,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
     with ExitStack() as stack:
         try:
             with open("/proc/self/ns/net", "rb") as host:
-                program_namespace = namespace_setup.build(plan)
+                program_namespace = namespace_setup.build(plan._replace(kernel_generator=True))
                 namespace_setup.add_link_local_to_loopback(plan)  # the only scope that the host's sockets can report
                 diags = confine.diag_sockets()
                 namespace_inode = procfs.network_namespace(os.getpid())
