@@ -37,6 +37,8 @@ libc6-dev       -
 python3-dev     -
 musl-tools      musl-gcc
 strace          strace
+lsof            lsof
+psmisc          fuser
 gdb             gdb
 ruby            ruby
 perl            -

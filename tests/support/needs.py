@@ -57,6 +57,8 @@ PACKAGES = {
     "cc": "gcc",
     "musl-gcc": "musl-tools",
     "strace": "strace",
+    "lsof": "lsof",
+    "fuser": "psmisc",
     "gdb": "gdb",
     "ruby": "ruby",
     "perl": "perl",

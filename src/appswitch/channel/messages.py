@@ -200,7 +200,7 @@ class OpenPorts(Message, op="open_ports"):
 
     number: int
     places: list[PublishedSocket]
-    ports: list[Fd]  # one listening socket for each of `places`
+    ports: list[Fd]  # one socket for each of `places`, in a wrapper (`linux.sockets.wrapped`)
 
 
 class ClosePorts(Message, op="close_ports"):

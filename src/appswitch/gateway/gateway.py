@@ -96,7 +96,7 @@ class GatewayProcess:
             case messages.Keep(key, fds) if key.startswith(kept_sockets.PREFIX):
                 self._kept.inherit(key, fds)
             case messages.Keep(key, fds):  # sockets of the previous gateway process
-                self._stored.inherited[key] = fds
+                self._stored.inherit(key, fds)
             case messages.SetNode(node):
                 self._context.hosts.join(node)
                 if self._started:

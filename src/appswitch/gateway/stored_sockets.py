@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
+from appswitch.linux.sockets import wrapped
 
 
 class StoredSockets:
@@ -22,8 +23,15 @@ class StoredSockets:
             codec.send(self._control, message)
 
     def store(self, key: str, fds: list[int]) -> None:
-        """Have the supervisor hold copies of these descriptors."""
-        self.send(messages.Keep(key, fds))
+        """Have the supervisor hold copies of these descriptors. The first is a socket, of which it gets a wrapper."""
+        with wrapped.temporary_wrapper(fds[0]) as wrapper:
+            self.send(messages.Keep(key, [wrapper, *fds[1:]]))
+
+    def inherit(self, key: str, fds: list[int]) -> None:
+        """Take ownership of descriptors that the previous gateway process has stored."""
+        if not wrapped.is_wrapper(fds[0]):  # they are from a release up to 0.5.0
+            self.store(key, fds)
+        self.inherited[key] = [wrapped.unwrap(fds[0]), *fds[1:]]
 
     def close(self, key: str, sock: socket.socket) -> None:
         """Shut a socket down for all processes that hold a copy, and have the supervisor drop its copy."""

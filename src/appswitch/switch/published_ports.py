@@ -6,6 +6,9 @@ one socket with their workers and the supervisor, so its queue outlives a worker
 
 A port of `--open` (`by_host`: the HTTP Host header picks the service) is shared by all programs that open it, and
 listens for as long as any of them runs.
+
+The supervisor and the keeper hold only wrappers of these sockets (`linux.sockets.wrapped`). A user who kills the
+processes that have a port thus hits only workers, which are replaced.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ import select
 import socket
 from collections.abc import Container, Iterable, Mapping
 
-from appswitch.linux.sockets import ports
+from appswitch.linux.sockets import ports, wrapped
 from appswitch.model.apps import forwarding
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.apps.link_names import assigned_host
@@ -199,10 +202,10 @@ def release(entry: ProgramEntry, entries: Iterable[ProgramEntry], keep: int = 0)
         entry.fds["ports"], fds = fds[:keep], fds[keep:]
     for place, fd in zip(entry.places[keep:], fds, strict=True):
         if place not in still_published:
-            with socket.socket(fileno=os.dup(fd)) as sock, contextlib.suppress(OSError):  # it may not be listening
+            with contextlib.suppress(OSError), socket.socket(fileno=wrapped.copy_socket(fd)) as sock:
                 # A worker may hold it a moment longer, which must not block the next program's bind().
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                sock.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)  # this fails if it is not listening
     entry.places = entry.places[:keep]
     return fds
 
@@ -252,7 +255,7 @@ def _check_privilege(place: PublishedSocket, uid: int) -> None:
 
 
 def _bind(place: PublishedSocket, uid: int, *, optional: bool) -> int | None:
-    """Return a bound socket, or None if it is `optional` and the host lacks the address. Raises Refusal."""
+    """Return a bound socket's wrapper, or None if it is `optional` and the host lacks the address. Raises Refusal."""
     _check_privilege(place, uid)
     family = socket.AF_INET6 if ":" in place.address else socket.AF_INET
     try:
@@ -266,6 +269,7 @@ def _bind(place: PublishedSocket, uid: int, *, optional: bool) -> int | None:
                 sock.listen(_BACKLOG)
             else:  # keep other sockets off the port while nothing listens
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+            wrapped.wrap(sock.fileno())
             return sock.detach()
     except OSError as error:
         if optional and error.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):

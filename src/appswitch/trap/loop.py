@@ -27,6 +27,7 @@ from appswitch.linux.events import signalfd
 from appswitch.linux.host import allocator
 from appswitch.linux.process import priority
 from appswitch.linux.process.sink import Sink
+from appswitch.linux.sockets import wrapped
 from appswitch.linux.storage import reserve
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.cluster.node import LocalNode
@@ -186,7 +187,7 @@ class WorkerLoop:
             case messages.ReleaseListener(cookie):
                 for extension in self._extensions:
                     extension.release_listener(cookie)
-                self._worker.listeners.release(cookie)
+                self._worker.listeners.release(cookie, self._worker.programs)
             case messages.AdoptListener(number, cookie) if program := self._worker.programs.get(number):
                 self._adopt_listener(program, cookie)
             case messages.DetachProgram(number):
@@ -322,8 +323,15 @@ class WorkerLoop:
         self._monitor.attach(program, -1 if message.runner is None else message.runner)
         self._open_ports(program, dict(zip(message.places, message.ports, strict=True)))
 
-    def _open_ports(self, program: TrappedProgram, ports: dict[PublishedSocket, int]) -> None:
+    def _open_ports(self, program: TrappedProgram, wrappers: dict[PublishedSocket, int]) -> None:
         """Take ownership of ports of the host. Those that no extension takes are the ports of `--expose`."""
+        ports = {}
+        for endpoint, wrapper in wrappers.items():
+            try:
+                ports[endpoint] = wrapped.unwrap(wrapper)
+            except OSError as error:
+                self._worker.handle_fd_shortage(error)
+                log.error("the published port %s cannot be opened: %s", endpoint, error.strerror)
         for extension in self._extensions:
             extension.open_ports(program, ports)
         for endpoint in [endpoint for endpoint in ports if endpoint.by_host]:

@@ -67,9 +67,6 @@ class ProgramNetwork:
 
     # exposing a listener ----------------------------------------------------------------------------
 
-    def on_listen(self, call: Call, native: int, port: int) -> None:
-        """React to a listen() that is about to succeed. `native` is the program's original socket."""
-
     def addresses_to_expose(self, row: Service) -> list[PublishedSocket]:
         """Return where a listener is open on this network without `--expose`. Called whenever its row changes."""
         return []

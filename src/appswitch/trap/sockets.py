@@ -112,6 +112,7 @@ class Listener:
     armed: bool = False  # whether the watch will report the next connection
     held: bool = False  # whether we keep the Unix listener open, at `number`, as a blocked accept() does natively
     is_shared: bool = False  # whether we keep it open for processes that have the native socket (`shared_listeners`)
+    is_stored_wrapped: bool = False  # whether the supervisor gets the native socket in a wrapper, which `lsof` skips
     replaced_cookie: int = 0  # of the shut-down listener that this one replaces; other processes may still have it
     windows: Windows = field(default_factory=Windows)  # replay protection for identity headers
     #: The code address of each thread's last accept() call.
@@ -124,7 +125,7 @@ class Listener:
 
 
 def release_port(native: int) -> None:
-    """Let other sockets bind the port of a closed listener, although a container may keep a copy of its socket.
+    """Let other sockets bind the port of a closed listener, although its process may keep a copy of its socket.
 
     This must work when the worker has no free descriptor, so it creates no socket object.
     """

@@ -14,6 +14,8 @@ from appswitch.model.address import pack
 from support import modes
 from support.program import wait_until
 from system.gateway.edge import BALANCER, GATEWAY, OUTSIDE4, SERVE, echoes, exposed
+from system.service.killing import status
+from system.service.port_tools import named_on_host
 
 USER = modes.ORDINARY
 
@@ -46,6 +48,13 @@ def test_the_server_sees_the_real_client_by_each_gateway_protocol_and_family(edg
     server.close()
     edge.await_word("ECONNREFUSED", port)
     edge.await_word("ECONNREFUSED", port, kind=SOCK_DGRAM)
+
+
+@pytest.mark.slow
+def test_lsof_names_only_the_gateway_process(edge, publish):
+    publish(edge.a, "listed", 1446, at="g1")
+    edge.await_word("listed", 1446)
+    assert edge.g1.namespace.call(lambda: named_on_host(1446)) == {status(edge.g1)[0]["gateway"]}
 
 
 def test_listings_show_gateways(edge, publish):

@@ -43,6 +43,11 @@ def abi() -> int:
         raise
 
 
+def is_available(version: int) -> bool:
+    """Return whether Landlock is enabled, and has at least this ABI version."""
+    return not features.left_out(features.LANDLOCK) and abi() >= version
+
+
 def restrict(*, tcp_connect: bool = False, signals: bool = False, allow_renames: bool = False) -> bool:
     """Add one permanent layer to the Landlock domain of this thread and all its descendants.
 
@@ -55,7 +60,7 @@ def restrict(*, tcp_connect: bool = False, signals: bool = False, allow_renames:
 
     A process without CAP_SYS_ADMIN in its user namespace also gets NO_NEW_PRIVS (prctl(2)).
     """
-    if features.left_out(features.LANDLOCK) or abi() < (SIGNALS_ABI if signals else NETWORK_ABI):
+    if not is_available(SIGNALS_ABI if signals else NETWORK_ABI):
         return False
     # struct landlock_ruleset_attr. An older kernel accepts the fields that it does not know if they are zero.
     attributes = struct.pack(

@@ -11,6 +11,7 @@ import socket
 import struct
 from collections.abc import Container, Iterator
 from contextlib import suppress
+from functools import cache
 from typing import NamedTuple
 
 from appswitch.linux.network import netlink_frames as frames
@@ -48,6 +49,7 @@ _UNIX_ANSWER_SIZE, _INET_ANSWER_SIZE = 16, 72
 #: INET_DIAG_INFO, the attribute with a struct tcp_info, and its field tcpi_last_ack_recv.
 _DIAG_INFO = 2
 _LAST_ACK_MS = slice(56, 60)
+_DIAG_V6ONLY = 11  # INET_DIAG_SKV6ONLY
 
 
 def open_socket() -> socket.socket:
@@ -180,12 +182,30 @@ class PortUser(NamedTuple):
 
     address: bytes
     is_connection: bool
+    is_only_bound: bool
+    #: Whether it is an IPv6 socket that also takes IPv4. The kernel does not tell this of a connection.
+    is_dual: bool
+    inode: int
+
+
+@cache
+def lists_bound_sockets() -> bool:
+    """Return whether the kernel lists the TCP sockets that are only bound, as it does since Linux 6.8."""
+    with socket.socket() as sock, open_socket() as netlink:
+        sock.bind(("0.0.0.0", 0))
+        return any(user.is_only_bound for user in tcp_port_users(netlink, sock.getsockname()[1]))
 
 
 def tcp_port_users(netlink: socket.socket, port: int) -> list[PortUser]:
     """Return the TCP sockets with this local port, also in TIME_WAIT. Those that are only bound need Linux 6.8."""
     return [
-        PortUser(_address(body, _ADDRESS), not 1 << body[1] & (LISTEN | _CLOSE))
+        PortUser(
+            address=_address(body, _ADDRESS),
+            is_connection=not 1 << body[1] & (LISTEN | _CLOSE),
+            is_only_bound=1 << body[1] == _CLOSE,
+            is_dual=frames.attributes(body, _INET_ANSWER_SIZE).get(_DIAG_V6ONLY) == b"\0",
+            inode=_number(body, _INODE),
+        )
         for body in _inet_sockets(netlink, socket.IPPROTO_TCP, _ALL_STATES, port=port)
         if int.from_bytes(body[_PORT]) == port
     ]

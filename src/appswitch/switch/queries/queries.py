@@ -111,7 +111,7 @@ def status(view: View, table: Table) -> StatusRow:
         "injected_faults": _injected_faults(table),
         "trust_problems": [] if view.health.is_router_out else table.records.get(TRUST_PROBLEMS, "") or [],
         "problems": [],
-        "warnings": [*switch_health.warnings(hosts), *slow_programs.warnings(view)],
+        "warnings": [*view.warnings, *switch_health.warnings(hosts), *slow_programs.warnings(view)],
         "health": {},
     }
     health = view.health.with_problems(problems(view, table, rows, hosts, document))

@@ -35,8 +35,9 @@ class View:
     missing: tuple[tuple[str, str], ...] = ()  # each feature that the kernel lacks, and the consequence
     #: The uid of the user who sent the query.
     caller_uid: int = -1
-    #: Problems that only the supervisor knows about.
+    #: Problems and warnings that only the supervisor knows about.
     problems: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
     #: The last measurement, which is current only for the requests of `Dispatcher.measure_before`.
     health: Health = field(default_factory=Health)
     #: The last programs that `appswitch stop` was applied to. `appswitch app` must not restart them.

@@ -12,6 +12,7 @@ import os
 import select
 import signal
 import socket
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
@@ -22,6 +23,7 @@ from appswitch.channel.codec import Message
 from appswitch.control import validation, wire
 from appswitch.control.errors import SwitchError
 from appswitch.installation import pinning
+from appswitch.switch import port_advice
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import EXITS_KEY, LAST_EXIT_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem
 from appswitch.switch.features import Features
@@ -97,6 +99,7 @@ class Supervisor:
         self._children = Children(
             loop, self._on_child_start, self._on_child_message, self._on_child_exit, forks, self._keeper
         )
+        self._children.on_crash = self._on_child_crash
         self._roles = Roles(
             settings,
             worker=features.worker,
@@ -369,6 +372,21 @@ class Supervisor:
             return self._cluster.on_router_exit()
         return True
 
+    def _on_child_crash(self, child: Child) -> None:
+        if child in self._roles.workers:
+            for sentence in self._port_advice(child):
+                log.warning("%s", sentence)
+
+    def _port_advice(self, worker: Child) -> list[str]:
+        """Return how to free the ports of a worker, if it was recently killed."""
+        seconds_ago, status = self._keeper.exits(worker.role)
+        if not seconds_ago:
+            return []
+        exited_at = time.time() - seconds_ago[-1]
+        entries = self._context.registry.programs_of(self._roles.workers.index(worker))
+        served = [entry for entry in entries if entry.since < exited_at]
+        return port_advice.after_exit(worker.role, status, seconds_ago[-1], served)
+
     def _add_worker(self) -> None:
         """Add a worker and notify the others, because programs pass sockets to each other."""
         self._roles.add_worker()
@@ -399,6 +417,7 @@ class Supervisor:
             self._settings.network,
             self._settings.missing,
             problems=(*self._cluster.problems(), *pinning.problems()),
+            warnings=tuple(sentence for worker in self._roles.workers for sentence in self._port_advice(worker)),
             health=self._health.result,
             stopped=tuple(self._draining.stopped),
             why_no_epoll_reader=self._roles.epoll_reader.reason,

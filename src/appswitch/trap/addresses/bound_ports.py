@@ -14,6 +14,7 @@ from collections.abc import Callable
 from socket import AF_INET6, IPPROTO_IPV6, IPV6_V6ONLY, SO_DOMAIN, SO_REUSEADDR, SO_REUSEPORT, SOL_SOCKET
 from typing import NamedTuple
 
+from appswitch.linux.isolation import namespace
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import View
 from appswitch.model.address import ANY, ANY4, is_any, is_v4
@@ -30,6 +31,7 @@ from appswitch.table.connections.ends import (
     End,
     Ends,
 )
+from appswitch.trap.inspection import socket_holders
 from appswitch.trap.program import TrappedProgram
 
 Name = tuple[bytes, int]
@@ -64,15 +66,22 @@ def overlaps(sock: View, address: bytes, other: bytes) -> bool:
 def is_held_by_connections(program: TrappedProgram, sock: View, name: Name) -> bool:
     """Return whether connections in the program's namespace use this address and port, and no socket is only bound.
 
-    In a container, the remains of a closed listener may hold it (`visible_listeners`), and look like a bound socket.
+    The copy of a closed listener (`visible_listeners`) counts as a connection, although it looks like a bound socket.
     """
     address, port = name
     if port not in program.connection_ports and not program.is_recovered:
         return False
-    if program.container is not None:
+    if program.container is not None or not sock_diag.lists_bound_sockets():
         return True
-    users = [user for user in sock_diag.tcp_port_users(program.diag, port) if overlaps(sock, address, user.address)]
-    return bool(users) and all(user.is_connection for user in users)
+    users = [
+        user
+        for user in sock_diag.tcp_port_users(program.diag, port)
+        if overlaps(sock, address, user.address) or (user.address == ANY and user.is_dual)
+    ]
+    if not (bound := {user.inode for user in users if user.is_only_bound}):
+        return bool(users) and all(user.is_connection for user in users)
+    sockets = socket_holders.sockets_in(namespace.of_socket(program.diag.fileno()))
+    return bound.isdisjoint(inode for inode, _ in sockets)
 
 
 def unbound_name(end: End) -> Name:

@@ -30,7 +30,7 @@ from appswitch.trap.inspection.socket_holders import Descriptor
 from appswitch.trap.program import Failure, TrappedProgram, as_int
 
 #: A `PortBinding`, and then the other fields of a `_Claim`. The size divides a page, so a full disk cuts no record.
-_RECORD = struct.Struct("=HB16s????QQQ?ii8x")
+_RECORD = struct.Struct("=HB16s????QQQxii8x")
 _BINDING_FIELDS = len(PortBinding._fields)
 #: A file loses the claims of closed sockets when it has doubled, and grown by at least this many.
 _PRUNE_THRESHOLD = 128
@@ -46,7 +46,6 @@ class _Claim(NamedTuple):
     inode: int
     listener_inode: int
     namespace: int
-    is_container: bool
     pid: int
     number: int
 
@@ -100,7 +99,6 @@ class PortClaims:
                 inode=os.fstat(sock.fileno()).st_ino,
                 listener_inode=0 if listener is None else os.fstat(listener.fileno()).st_ino,
                 namespace=procfs.network_namespace(call.tid),
-                is_container=program.container is not None,
                 pid=program.group(call.tid),
                 number=as_int(call.a0),
             )
@@ -210,6 +208,6 @@ def _still_open(claims: Iterable[_Claim]) -> Iterator[_Claim]:
             yield claim
             continue
         if claim.namespace not in searched:
-            searched[claim.namespace] = dict(socket_holders.sockets_in(claim.namespace, claim.is_container))
+            searched[claim.namespace] = dict(socket_holders.sockets_in(claim.namespace))
         if any(inode in searched[claim.namespace] for inode in inodes):
             yield claim

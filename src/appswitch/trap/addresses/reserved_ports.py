@@ -9,10 +9,12 @@ import logging
 import os
 import socket
 from collections.abc import Callable
+from contextlib import ExitStack
 from typing import NamedTuple
 
 from appswitch.linux import libc
 from appswitch.linux.isolation import other_namespace
+from appswitch.linux.sockets import wrapped
 from appswitch.linux.sockets.view import View, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer.listening import PersistentWindows
@@ -49,7 +51,10 @@ class ReservedPorts:
         fds, windows = [listener.native], listener.windows
         if isinstance(windows, PersistentWindows):
             fds += [listener.real_port_fd, windows.fd]
-        self._supervisor.store(key_of(listener.cookie), listener.program, fds)
+        with ExitStack() as stack:
+            if listener.is_stored_wrapped:
+                fds[0] = stack.enter_context(wrapped.temporary_wrapper(listener.native))
+            self._supervisor.store(key_of(listener.cookie), listener.program, fds)
         if isinstance(windows, PersistentWindows):
             windows.close_fd()
 

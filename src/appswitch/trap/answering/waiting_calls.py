@@ -246,7 +246,8 @@ class PendingBinds:
             self._slots = memoryview(mmap.mmap(file.fileno(), _BIND_SLOTS * 8)).cast("Q")
         self._last = 0
         #: The recently bound ephemeral ports with their virtual IPs, oldest first. They are not stored in the file.
-        self.recent_ports = BoundedDict[tuple[bytes, int], None](_MAX_RECENT_PORTS)
+        #: Each has the cookie of the socket that got it.
+        self.recent_ports = BoundedDict[tuple[bytes, int], int](_MAX_RECENT_PORTS)
 
     def begin(self, cookie: int) -> None:
         free = (slot for slot in range(_BIND_SLOTS) if not self._slots[slot])

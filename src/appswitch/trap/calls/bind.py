@@ -300,7 +300,7 @@ def bind_ephemeral(
             break
     if code:
         raise Failure(code)
-    recent[vip, port] = None
+    recent[vip, port] = cookie_of(sock)
 
 
 def raw_bind(fd: int, address: bytes) -> int:

@@ -32,7 +32,7 @@ from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
 from appswitch.trap.inspection import sigpipe, socket_holders
 from appswitch.trap.inspection.namespaces import is_of_host
 from appswitch.trap.inspection.socket_holders import Descriptor
-from appswitch.trap.listeners import listen_barrier, listener_options, shared_listeners
+from appswitch.trap.listeners import listen_barrier, listener_options, shared_listeners, visible_listeners
 from appswitch.trap.options import TCP
 from appswitch.trap.other_hosts import lease_barrier
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -178,7 +178,8 @@ def _create_listener(
             if other_holder is not None and held is sock:
                 shared_listeners.detach_original(listener)
             publish(worker, listener)
-            worker.listeners.watch_for_close(listener, unix_listener.fileno(), is_forwarded=program.options.forward)
+            is_urgent = program.options.forward or _is_visible(worker, listener)
+            worker.listeners.watch_for_close(listener, unix_listener.fileno(), is_urgent=is_urgent)
             try:
                 program.exchange(call, number, held.fileno(), unix_listener.fileno(), is_single=is_single)
             except (FileNotFoundError, ProcessLookupError):  # after a signal, the restarted call adopts the listener
@@ -192,9 +193,17 @@ def _create_listener(
     _reply_when_listening(worker, program, call, listener)
 
 
+def _is_visible(worker: Worker, listener: Listener) -> bool:
+    """Return whether tools such as `lsof` are to find a listener's process, which costs that process a descriptor.
+
+    They are not if the program has asked for any free port, because test suites do that and count their descriptors.
+    """
+    return worker.pending_binds.recent_ports.get((listener.row.vip, listener.row.port)) != listener.native_cookie
+
+
 def _reply_when_listening(worker: Worker, program: TrappedProgram, call: Call, listener: Listener) -> None:
-    _, port = listener.name
-    program.network.on_listen(call, listener.native, port)
+    if _is_visible(worker, listener):
+        visible_listeners.show(program, call, listener.native, listener.row.port)
     listen_barrier.reply_when_reachable(worker, program, call, listener.row)
 
 
@@ -242,6 +251,7 @@ def new_listener(row: Service, native: Borrowed, family: int) -> Listener:
 def publish(worker: Worker, listener: Listener) -> None:
     """Put a new listener into the table. After an error the caller must drop it."""
     listener.host_ports = worker.programs[listener.program].options.host_ports(listener.row.port)
+    listener.is_stored_wrapped = visible_listeners.can_inspect_switch(worker.programs[listener.program])
     worker.listeners.add(listener)
     worker.listeners.check_balance(listener.row)
     worker.listeners.reserved_ports.store(listener)

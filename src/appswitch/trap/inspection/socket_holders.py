@@ -9,7 +9,7 @@ from typing import NamedTuple
 from appswitch.linux.process import namespace_processes, pidfd, procfs
 
 _PREFIX = "socket:["
-#: The number of copies of its listeners that a container's process can get, so that tools such as `lsof` find them.
+#: The number of copies of its listeners that a process can get, so that tools such as `lsof` find them.
 MAX_COPIES = 32
 #: The descriptor number that those copies stay below.
 _COPY_LIMIT = 1024
@@ -42,13 +42,16 @@ def copy_numbers(limit: int) -> range:
     return range(end - MAX_COPIES, end)
 
 
-def sockets_in(namespace: int, is_container: bool) -> Iterator[tuple[int, Descriptor]]:
-    """Yield the inode and descriptor of each socket of a network namespace's processes, oldest process first."""
+def sockets_in(namespace: int) -> Iterator[tuple[int, Descriptor]]:
+    """Yield the inode and descriptor of each socket of a network namespace's processes, oldest process first.
+
+    The copies of listeners are left out, because the programs do not know of them.
+    """
     seen: set[int] = set()
     for _ in range(2):  # a daemon may fork and exit during the first pass
         for pid in [pid for pid in namespace_processes.of(namespace) if pid not in seen]:
             seen.add(pid)
-            ours = copy_numbers(procfs.open_files_limit(pid)) if is_container else ()
+            ours = copy_numbers(procfs.open_files_limit(pid))
             try:
                 sockets = procfs.sockets(pid)
             except OSError:  # it has exited

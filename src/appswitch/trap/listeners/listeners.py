@@ -18,7 +18,7 @@ import re
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
@@ -27,7 +27,7 @@ from typing import Final
 from appswitch.channel import messages
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.acceptor import Acceptor
-from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets import sock_diag, wrapped
 from appswitch.linux.sockets.view import View, view
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.routing import balance
@@ -42,7 +42,7 @@ from appswitch.trap.events import Events
 from appswitch.trap.inbound import real_port
 from appswitch.trap.inbound.real_port import RealPorts
 from appswitch.trap.inspection.close_watch import CloseWatch
-from appswitch.trap.listeners import listener_options, orphans, shared_listeners
+from appswitch.trap.listeners import listener_options, orphans, shared_listeners, visible_listeners
 from appswitch.trap.listeners.accepting import BlockedAccepts
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.sockets import Listener, release_port
@@ -225,9 +225,12 @@ class Listeners:
         listener_options.publish_window(listener.cookie, listener.options)
         self.sweep_soon()
 
-    def watch_for_close(self, listener: Listener, fd: int, *, is_forwarded: bool) -> None:
-        """Notice the close of the Unix listener `fd` at once if a port of the host would go on accepting for it."""
-        if self._hosts.node.host or is_forwarded:
+    def watch_for_close(self, listener: Listener, fd: int, *, is_urgent: bool) -> None:
+        """Notice the close of the Unix listener `fd` at once if that `is_urgent`, or if it has a real port.
+
+        Until then, a port of the host goes on accepting for the listener, and `lsof` goes on naming its process.
+        """
+        if self._hosts.node.host or is_urgent:
             self._closes.add(fd, listener.cookie)
 
     def _on_close(self, cookie: int) -> None:
@@ -266,7 +269,8 @@ class Listeners:
                 self._closed.pop(row.cookie, None)
                 self.drop(previous)  # its program has exited, and it has a new row
             fds = stored.pop(key_of(row.cookie), [])
-            listener = self._own(row, fds[0] if fds else -1)
+            listener = self._own(row, wrapped.unwrap(fds[0]) if fds else -1)
+            listener.is_stored_wrapped = visible_listeners.can_inspect_switch(program)
             listener.host_ports = program.options.host_ports(row.port)
             self.real_ports.inherit(listener, fds[1:])
             self._register(listener)
@@ -285,8 +289,10 @@ class Listeners:
                 for fd in (native_fd, *others):
                     os.close(fd)
                 continue
-            with socket.socket(fileno=native_fd) as native:
+            with socket.socket(fileno=wrapped.unwrap(native_fd)) as native:
                 self.reserved_ports.forget(key, program.number, native.getsockname()[1])
+                if shared_listeners.find_holder(program, os.fstat(native.fileno()).st_ino) is None:
+                    visible_listeners.hide(native.fileno())
             listener_options.forget(cookie_in(key))
             if others:  # the real port, and its replay-protection state
                 real_port.close(others.pop(0))
@@ -307,7 +313,7 @@ class Listeners:
                 native, *closed_real_port = stored.pop(key_of(cookie))
                 for fd in closed_real_port:
                     os.close(fd)
-                listener = self._from_row(row, native)
+                listener = self._from_row(row, wrapped.unwrap(native))
                 listener.row = replace(row, state=DOWN, real=("", 0), epoch=b"")
                 self._register(listener)
                 self._recover_options(listener)
@@ -379,7 +385,7 @@ class Listeners:
         self._natives.pop(listener.native_cookie, None)
         self._natives.pop(listener.replaced_cookie, None)
 
-    def release(self, cookie: int) -> None:
+    def release(self, cookie: int, programs: Mapping[int, TrappedProgram]) -> None:
         """Let go of a listener that now belongs to another program. Its row, file and real port stay."""
         if (listener := self._by_cookie.pop(cookie, None)) is None:
             return
@@ -388,6 +394,9 @@ class Listeners:
         self._guests[cookie] = listener
         self.real_ports.release(listener)
         if listener.native >= 0:
+            # In a container, the successor may share the network namespace, and then goes on using this socket.
+            if (program := programs.get(listener.program)) is not None and program.container is None:
+                visible_listeners.hide(listener.native)
             os.close(listener.native)
             listener.native = -1
         self.changed(listener.row)

@@ -67,7 +67,7 @@ def take_stored(stored: dict[str, list[int]]) -> dict[int, int]:
 
 def find_holder(program: TrappedProgram, inode: int, except_pid: int = 0) -> Descriptor | None:
     """Return a descriptor of the socket with this inode in one of the program's processes, or None."""
-    sockets = socket_holders.sockets_in(namespace.of_socket(program.diag.fileno()), program.container is not None)
+    sockets = socket_holders.sockets_in(namespace.of_socket(program.diag.fileno()))
     return next((holder for found, holder in sockets if found == inode and holder.pid != except_pid), None)
 
 

@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any
 
-from appswitch.features.containers.worker import engine_ports, visible_listeners
+from appswitch.features.containers.worker import engine_ports
 from appswitch.linux.firewall import firewall_copy
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.process import credentials
@@ -114,11 +114,6 @@ class EngineNetwork(ProgramNetwork):
             return False
 
     # exposing a listener ----------------------------------------------------------------------------
-
-    def on_listen(self, call: Call, native: int, port: int) -> None:
-        # Test suites bind port 0 and count their descriptors. Nothing looks for the process of such a port.
-        if (self._program.identity.vip, port) not in self._worker.pending_binds.recent_ports:
-            visible_listeners.show(self._program, call, native, port)
 
     def addresses_to_expose(self, row: Service) -> list[PublishedSocket]:
         return engine_ports.addresses_to_bind(self._container, self._record(), row)

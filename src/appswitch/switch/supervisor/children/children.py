@@ -58,6 +58,8 @@ class Children:
         #: The monotonic time at which the switch's first supervisor started.
         self.started_at: float = saved.get("started", time.monotonic())
         self.pid_ring = PidRing(saved.get("pids", 0))
+        #: Called when a child's unexpected exit has been recorded, before the child is restarted.
+        self.on_crash: Callable[[Child], None] = lambda child: None
         self._children: list[Child] = []
         self._restart_timers: dict[Child, Timer] = {}
 
@@ -177,6 +179,7 @@ class Children:
             return
         self._keeper.count_restart(child.role, reason)
         log.error("%s %s; restarting it", child.role, reason)
+        self.on_crash(child)
         if delay := child.throttle.on_exit(time.monotonic()):
             self._restart_timers[child].start(delay)
         else:

@@ -22,6 +22,7 @@ from appswitch.cluster import policy_heads
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AttachDescriptors, RegisterProgram
 from appswitch.linux.host import systemd_units
+from appswitch.linux.sockets import wrapped
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.containers.container import Container
@@ -124,6 +125,14 @@ class Programs:
         for entry in self._registry.entries.values():
             self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))
             self._signal_tracers.resume(entry)
+            self._wrap_ports(entry)
+
+    def _wrap_ports(self, entry: ProgramEntry) -> None:
+        """Wrap the published ports that a release up to 0.5.0 has stored as plain sockets."""
+        if plain := [fd for fd in entry.fds.get("ports", ()) if not wrapped.is_wrapper(fd)]:
+            for fd in plain:
+                wrapped.wrap(fd)
+            self._save(entry)
 
     def sync_table(self) -> None:
         """Make the table list exactly these programs. A crash may have left it in the middle of a change."""

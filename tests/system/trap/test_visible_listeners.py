@@ -1,7 +1,7 @@
-"""The descriptor number at which a container's process gets the copy of a listener."""
+"""The descriptor number at which a process gets the copy of a listener."""
 
-from appswitch.features.containers.worker.visible_listeners import free_number
 from appswitch.trap.inspection.socket_holders import MAX_COPIES
+from appswitch.trap.listeners.visible_listeners import free_number
 
 
 def test_copies_take_the_highest_numbers_that_no_other_thread_is_about_to_get() -> None:

@@ -1,4 +1,4 @@
-"""Lets `ss -p`, `lsof -i` and `fuser` find the process of a container's TCP listener.
+"""Lets `ss -p`, `lsof -i` and `fuser` find the process of a program's TCP listener.
 
 They match the inodes in /proc/net/tcp with those of each process's descriptors. listen() replaces the program's TCP
 socket (the *native* one) by a Unix socket, so the process gets a copy of the native one at a high number. The worker
@@ -7,13 +7,18 @@ cannot close that copy. It shuts the socket down with the listener, and lets the
 
 from __future__ import annotations
 
+import os
+import socket
 from collections.abc import Collection
 from contextlib import suppress
 
+from appswitch.linux.isolation import landlock
 from appswitch.linux.process import procfs
+from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.trap.inspection.socket_holders import copy_numbers
+from appswitch.trap.inspection.socket_holders import Descriptor, copy_numbers
 from appswitch.trap.program import Failure, TrappedProgram
+from appswitch.trap.sockets import release_port
 
 #: The number of free descriptors below the copies. Another thread must not reach the chosen one before it is filled.
 _MIN_FREE_BELOW = 512
@@ -27,11 +32,31 @@ def free_number(used: Collection[int], limit: int) -> int | None:
     return next((number for number in reversed(copy_numbers(limit)) if number not in used), None)
 
 
+def can_inspect_switch(program: TrappedProgram) -> bool:
+    """Return whether a program's tools can read the descriptors of the switch's processes, and so would name those too.
+
+    Otherwise its user, its container or its Landlock domain prevents that.
+    """
+    return program.identity.uid == 0 and program.container is None and not landlock.is_available(landlock.NETWORK_ABI)
+
+
 def show(program: TrappedProgram, call: Call, native: int, port: int) -> None:
     """Give the calling process a copy of the native socket, if it has room."""
     with suppress(OSError, Failure):  # the call was interrupted, or its process has exited
         limit = procfs.open_files_limit(call.tid)
-        number = free_number(procfs.low_descriptors(call.tid, copy_numbers(limit).stop), limit)
-        if number is not None and not procfs.same_socket(call.tid, native):
+        numbers = copy_numbers(limit)
+        if os.path.lexists(f"/proc/{call.tid}/fd/{numbers.start}"):  # this spares a large process the listing
+            return
+        used = procfs.low_descriptors(call.tid, numbers.stop)
+        inode = os.fstat(native).st_ino
+        has_copy = any(Descriptor(call.tid, number).has(inode) for number in used.intersection(numbers))
+        if not has_copy and (number := free_number(used, limit)) is not None:
             program.connection_ports.add(port)
             program.replace(call, native, number, True)
+
+
+def hide(native: int) -> None:
+    """Make the copies of a native socket harmless: tools no longer list them, and their port can be bound again."""
+    release_port(native)
+    with suppress(OSError):  # it does not listen
+        view(native).shutdown(socket.SHUT_RDWR)
