@@ -136,6 +136,26 @@ def test_a_signal_interrupts_the_call_but_not_the_connection_attempt(shared: Swi
     assert client.end() == "after all"
 
 
+@pytest.mark.parametrize("ending", [signal.SIGKILL, signal.SIGINT], ids=["alone", "as by Ctrl-C"])
+def test_the_exit_of_a_child_is_no_request_to_exit(actor: Start, ending: int) -> None:
+    """Like Node, the client handles both SIGTERM and SIGCHLD with SA_RESTART."""
+    name = f"after-child-{ending}"
+    client = actor(options=["--wait-for", name])
+    client("import signal, subprocess; child = subprocess.Popen(['cat'], stdin=subprocess.PIPE)")
+    for number in (signal.SIGTERM, signal.SIGCHLD):
+        client(f"signal.signal({number}, lambda *_: None); signal.siginterrupt({number}, False)")
+    child = client("child.pid")
+    client.begin(f"s, code = begin_call(gethostbyname({name!r}), 80)")
+    assert held(client)
+    server = actor(name)  # this gives the switch time to receive the call
+    os.kill(child, ending)
+    if ending == signal.SIGKILL:
+        assert client.still_busy(1)
+        server("l = listen(80)")
+    client.end()
+    assert client("code, pending_error(s)") == ["EINPROGRESS", None]
+
+
 def test_a_call_that_a_signal_ended_may_be_made_again(shared: Switch, actor: Start) -> None:
     client = actor(options=["--wait-for", "again"])
     client("libc = ctypes.CDLL(None, use_errno=True); address = inet_aton(gethostbyname('again'))")

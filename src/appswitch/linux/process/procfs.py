@@ -19,6 +19,7 @@ STAT_SIGIGNORE = 33
 STAT_SIGCATCH = 34
 STAT_ARG_START = 48
 STAT_ARG_END = 49
+STAT_EXIT_CODE = 52
 #: What the kernel appends to a link in /proc whose file was removed.
 DELETED = " (deleted)"
 _PF_EXITING = 0x4
@@ -49,6 +50,12 @@ def is_exiting(pid: int) -> bool:
         return bool(stat_numbers(pid, STAT_FLAGS)[0] & _PF_EXITING)
     except (FileNotFoundError, ProcessLookupError):
         return True
+
+
+def is_zombie_or_gone(pid: int) -> bool:
+    """Return whether a process has finished exiting, which is when its parent gets SIGCHLD."""
+    state = read_text(f"/proc/{pid}/stat").rpartition(") ")[2][:1]
+    return state in ("Z", "X", "")
 
 
 class Dispositions(NamedTuple):

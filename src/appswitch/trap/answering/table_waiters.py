@@ -37,7 +37,8 @@ class TableWaiters:
         self._deadlines = BoundedDict[Key, float](_MAX_ENTRIES)
         self.held: Final = BoundedDict[int, bytes](_MAX_ENTRIES)
         #: The programs and threads whose held call has got no answer. If one calls again, a signal has interrupted it.
-        self.unanswered: Final = BoundedDict[tuple[int, int], None](_MAX_ENTRIES)
+        #: Each has the children that were running before that signal.
+        self.unanswered: Final = BoundedDict[tuple[int, int], list[int]](_MAX_ENTRIES)
         #: Until when a thread that may have been asked to exit waits in the background, by program and thread.
         self.exiting_until: Final = BoundedDict[tuple[int, int], float](_MAX_ENTRIES)
 

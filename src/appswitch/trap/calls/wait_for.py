@@ -109,7 +109,8 @@ def _may_be_exiting(attempt: Attempt) -> bool:
         return True
     if (thread := (attempt.program.number, call.tid)) not in waiters.unanswered:
         return False
-    del waiters.unanswered[thread]
+    if exit_requests.is_explained_by(waiters.unanswered.pop(thread)):
+        return False
     if call.nr == NR.connect and attempt.cookie in waiters.held:
         return exit_requests.is_possible(call.tid)
     # The program reads SO_ERROR instead of repeating the call. That will report success early, so be more certain.
@@ -147,16 +148,18 @@ def _park(attempt: Attempt, key: Key, deadline: float, retry: Handler) -> None:
         program.fail(call, code)
 
     def check_signals() -> None:
+        children = exit_requests.running_children(call.tid)  # an exit that has not interrupted it explains nothing
         if exit_requests.is_pending(call.tid):
             waiting.resume(partial(worker.handle, retry, program, call))
         elif waiting.is_pending():
+            worker.table_waiters.unanswered[program.number, call.tid] = children
             signal_timer.start(_SIGNAL_INTERVAL)
 
     def note_answer() -> None:
         if not waiting.cancelled:
             worker.table_waiters.unanswered.pop((program.number, call.tid), None)
 
-    worker.table_waiters.unanswered[program.number, call.tid] = None
+    worker.table_waiters.unanswered[program.number, call.tid] = exit_requests.running_children(call.tid)
     waiting.at_end(note_answer)
     waiting.until(deadline, give_up)
     worker.table_waiters.add(check)
