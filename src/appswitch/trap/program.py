@@ -18,6 +18,7 @@ from socket import SOL_SOCKET, socket
 from typing import Protocol
 
 from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.linux.arch import NR
 from appswitch.linux.bpf.epoll_reader.reader import EpollReader
 from appswitch.linux.isolation import namespace, program_cgroup
 from appswitch.linux.process import namespace_processes, pidfd, procfs, procmem
@@ -440,6 +441,8 @@ class TrappedProgram:
 
     def fail(self, call: Call, code: int) -> None:
         """Answer with an errno, or with success if it is 0."""
+        if code == errno.EINPROGRESS and call.nr == NR.getsockopt:
+            code = 0  # SO_ERROR has continued an interrupted connect, and has no value for one in progress
         answers.queued.append(partial(self._send, call, 0, code, None))
 
     def proceed(self, call: Call) -> None:

@@ -156,6 +156,21 @@ def test_the_exit_of_a_child_is_no_request_to_exit(actor: Start, ending: int) ->
     assert client("code, pending_error(s)") == ["EINPROGRESS", None]
 
 
+@pytest.mark.parametrize("transport", ["unix", "tcp"])
+def test_a_connect_with_a_timeout_succeeds_after_a_signal(actor: Start, transport: str) -> None:
+    """Python makes such a socket non-blocking, and reads SO_ERROR after EINTR."""
+    name = f"timed-{transport}"
+    client = actor(options=["--wait-for", name, "--transport", transport])
+    client("import signal; signal.signal(signal.SIGUSR1, lambda *_: os.write(2, b'handled'))")
+    client.begin(f"create_connection(({name!r}, 80), timeout=60).recv(5).decode()")
+    assert held(client)
+    server = actor(name)  # this gives the switch time to receive the call
+    os.kill(client.pid, signal.SIGUSR1)
+    wait_until(lambda: "handled" in client.program.errors(), lambda: "the signal")
+    server("greet(listen(80), 'hello')")
+    assert client.end() == "hello"
+
+
 def test_a_call_that_a_signal_ended_may_be_made_again(shared: Switch, actor: Start) -> None:
     client = actor(options=["--wait-for", "again"])
     client("libc = ctypes.CDLL(None, use_errno=True); address = inet_aton(gethostbyname('again'))")

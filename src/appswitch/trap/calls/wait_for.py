@@ -82,7 +82,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
     connect.prolong()
     in_background(connect, deadline, partial(route, connect, call.tid))
     connect.promised = call.nr == NR.getsockopt  # SO_ERROR has no value for a connect in progress
-    program.fail(call, 0 if connect.promised else errno.EINPROGRESS)
+    program.fail(call, errno.EINPROGRESS)
     return True
 
 

@@ -25,6 +25,7 @@ from enum import Enum, auto
 from functools import partial
 
 from appswitch.channel import messages
+from appswitch.linux.arch import NR
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import credentials
 from appswitch.linux.sockets import placeholder
@@ -118,6 +119,7 @@ class BackgroundConnect(DetachedConnect):
         deadline = deadline_of(attempt.sock, socket.SO_SNDTIMEO)
         self = cls.install(attempt, note)
         if attempt.open_flags() & os.O_NONBLOCK:
+            self.promised = attempt.call.nr == NR.getsockopt
             attempt.program.fail(attempt.call, errno.EINPROGRESS)
         else:
             self._park(attempt.program, attempt.call, deadline)
