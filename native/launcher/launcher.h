@@ -74,6 +74,16 @@ struct builder {
     char *folder;
 };
 
+/* The names and addresses of running programs, and whether a variable has each (model/serving/placement.py). */
+struct peer_names {
+    char *text;
+    size_t count;
+    struct peer_name {
+        struct bytes name;
+        bool is_found;
+    } all[512];
+};
+
 struct launch {
     char **arguments; /* those after `run` */
     struct connection control;
@@ -82,6 +92,7 @@ struct launch {
     struct root_files root_files;
     struct accounts accounts;
     struct builder builder;
+    struct peer_names peers;
     const char *device_kind;
     int ifindex, fds[HANDED_OVER_BY_SANDBOX];
     struct bytes sandbox; /* with --sandbox, the options for its Python part, each followed by a zero byte */
@@ -96,6 +107,9 @@ bool ask_for_veth(struct launch *launch, int namespace_fd, struct veth_recipe *r
 bool ask_for_recipe(struct launch *launch);
 void withdraw(struct launch *launch);
 void attach(struct launch *launch);
+
+/* peer_names.c */
+bool find_peer_names(struct peer_names *peers, struct bytes running);
 
 /* namespaces.c */
 bool build_namespaces(struct launch *launch);

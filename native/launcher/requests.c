@@ -141,15 +141,15 @@ static bool split_reply(struct bytes *parts[], size_t count)
 char **ask_for_command(struct launch *launch)
 {
     static char sandbox_options[2 * MAX_TEXT];
-    struct bytes part, sandbox;
+    struct bytes part, sandbox, running;
     size_t index, count = 0;
     while (launch->arguments[count])
         count++;
     start_request("launch-check");
     add_arguments(launch);
     if (!exchange(launch->control.sock, NULL, 0, CHECK_SECONDS) ||
-        !split_reply((struct bytes *[]){&part, &sandbox}, 2) || !read_u32(&part, &index) || index >= count ||
-        sandbox.size > sizeof sandbox_options)
+        !split_reply((struct bytes *[]){&part, &sandbox, &running}, 3) || !read_u32(&part, &index) || index >= count ||
+        sandbox.size > sizeof sandbox_options || !find_peer_names(&launch->peers, running))
         return NULL;
     if (sandbox.size && sandbox.data[sandbox.size - 1]) /* each option must end with a zero byte */
         return NULL;
@@ -196,11 +196,27 @@ void withdraw(struct launch *launch)
     receive(launch->control.sock, &(char){0}, 1, CHECK_SECONDS);
 }
 
+static void add_peers(const struct peer_names *peers)
+{
+    const char *separator = "";
+    add(",\"peers\":[");
+    for (const struct peer_name *peer = peers->all; peer < peers->all + peers->count; peer++) {
+        if (!peer->is_found)
+            continue;
+        add("%s\"", separator);
+        add_bytes(peer->name.data, peer->name.size);
+        add("\"");
+        separator = ",";
+    }
+    add("]");
+}
+
 /* Returns when a worker has taken the program over. The messages are those of control/client.py. */
 void attach(struct launch *launch)
 {
     const char *run_dir = launch->control.run_dir;
     start_request("attach");
+    add_peers(&launch->peers);
     add(",\"device\":{\"kind\":\"%s\",\"ifindex\":%d}", launch->device_kind, launch->ifindex);
     add(",\"fds\":{\"listener\":1,\"device\":1,\"acceptors\":3,\"diags\":3,\"dns\":3,\"route\":1");
     add("%s}", launch->sandbox.size ? ",\"restricted\":1,\"sandbox\":2" : "");

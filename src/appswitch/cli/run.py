@@ -21,7 +21,7 @@ from appswitch.control import capabilities, client, restricted, wire
 from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
-from appswitch.launch import confine, execution, privileged_programs
+from appswitch.launch import confine, execution, peer_names, privileged_programs
 from appswitch.launch.namespace_setup import NamespacePlan, source4
 from appswitch.linux.isolation import apparmor_label
 from appswitch.model.capabilities import EGRESS_REPORT
@@ -270,7 +270,8 @@ def _confine_and_attach(
     }
     counts = handover.counts | {kind: len(fds) for kind, fds in further.items()}
     all_fds = [*handover.fds, *(fd for fds in further.values() for fd in fds)]
-    switch.request(AttachDescriptors(device=handover.device, fds=counts), all_fds)
+    peers = peer_names.find(registration.get("running_names", ()), os.environb.values())
+    switch.request(AttachDescriptors(device=handover.device, fds=counts, peers=peers), all_fds)
 
 
 def _confine(ptrace_filter: bytes | None, sandbox: Sandbox | None, plan: NamespacePlan) -> confine.Handover:

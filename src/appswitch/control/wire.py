@@ -88,6 +88,7 @@ class AttachDescriptors(ControlRequest, op="attach"):
 
     device: dict[str, Any]
     fds: dict[str, int]
+    peers: Sequence[str] = ()  # those of the registration's `running_names` that are in the program's variables
 
 
 class MalformedMessage(ValueError):

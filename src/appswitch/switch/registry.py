@@ -28,13 +28,12 @@ from appswitch.model.sandbox import layout
 from appswitch.model.virtual_ip import assign, derived_vip, is_shared, resolver_address
 from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
 from appswitch.switch.program_request import ProgramRequest
+from appswitch.switch.user_limits import PER_USER
 from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 from appswitch.trap import options as trap_options
 from appswitch.trap.options import ProgramOptions
 
-#: The default limit of programs for each user but root and the switch's owner, and of listeners for each of those.
-PER_USER, LISTENERS_PER_PROGRAM = 1000, 4
 #: The key in `ProgramEntry.fds` of the socket to the program's signal tracer.
 SIGNAL_TRACER = "signal_tracer"
 
@@ -85,6 +84,8 @@ class ProgramEntry:
     #: The path of its profile, and the folder in which its sandbox has started, or "". Both serve only messages.
     profile: str = ""
     sandbox_folder: str = ""
+    #: The running programs that its variables named at its start. They only guide placement, and are not saved.
+    peers: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
     _namespace: int = field(default=0, compare=False, repr=False)
 
     @property

@@ -180,14 +180,14 @@ def test_malformed_replies_under_sanitizers(run_dir: Path) -> None:
     ]
     for reply in (
         *malformed,
-        wire.encode_parts(b"\0", b""),
-        wire.encode_parts(struct.pack("!I", 1), b""),
-        wire.encode_parts(b"\xff" * 4, b""),
+        wire.encode_parts(b"\0", b"", b""),
+        wire.encode_parts(struct.pack("!I", 1), b"", b""),
+        wire.encode_parts(b"\xff" * 4, b"", b""),
         wire.encode_parts(bytes(4)),
-        wire.encode_parts(bytes(4), b"--read=unterminated"),
-        wire.encode_parts(bytes(4), bytes((64 << 10) + 1)),
+        wire.encode_parts(bytes(4), b"--read=unterminated", b""),
+        wire.encode_parts(bytes(4), bytes((64 << 10) + 1), b""),
     ):
         assert ask_mock(program, run_dir, [reply]) == ["launch-check"]
     recipes = [wire.encode_parts(b"", b"", b"", b"", code) for code in (b"", bytes(7), bytes(8 * 4097))]
     for reply in (*malformed, *recipes, wire.encode_parts(b"", bytes(99), b"", b"", bytes(8))[:-1]):
-        assert len(ask_mock(program, run_dir, [wire.encode_parts(bytes(4), b""), reply])) == 2
+        assert len(ask_mock(program, run_dir, [wire.encode_parts(bytes(4), b"", b"web " * 600), reply])) == 2

@@ -6,6 +6,8 @@ from contextlib import closing
 
 import pytest
 
+from appswitch import __version__
+from appswitch.launch import launcher
 from appswitch.table.store import Table
 from support import modes
 from support.program import wait_until
@@ -26,11 +28,20 @@ from appswitch.trap import idle
 cpus.usable, idle.IDLE_AFTER = lambda: int(os.environ["CPUS"]), 0.1
 placement.BUSY_RATE = float(os.environ["BUSY_RATE"])
 """
+#: Appends each request that the supervisor gets to a file.
+RECORD_REQUESTS = """
+from appswitch.control import validation
+def parse(message, parse=validation.parse):
+    with open("../requests", "a") as file:
+        print(ascii(message), file=file)
+    return parse(message)
+validation.parse = parse
+"""
 
 
 @pytest.fixture(scope="module")
 def installation(public):
-    return install(public / "on-demand", "97", startup=CHANGES)
+    return install(public / "on-demand", __version__, startup=CHANGES + RECORD_REQUESTS)
 
 
 @pytest.fixture
@@ -120,6 +131,43 @@ def test_a_client_avoids_the_server_in_its_command_line(start, actor_on):
         client = switch.run(["sh", "-c", "echo up; exec sleep 600", url])
         client.wait_output("up")
         assert worker_of_process(switch, client.pid) == worker
+
+
+@pytest.mark.parametrize("without", ["", "launcher"])
+def test_a_client_avoids_the_server_in_its_variables(start, actor_on, without):
+    switch = start()
+    for name in ("web", "db"):
+        actor_on(switch, name)("l = listen(80)")
+    address = switch.services("web")[0]["vip"]
+    for value, argument, worker in (
+        ("http://ann:hunter2@Web.AppSwitch.:80/", "", 1),
+        (f"hunter2,{address}:80", "", 1),
+        ("/srv/web", "", 0),  # without a hint, it avoids the newer server
+        ("webs my-web web.example \udcff", "", 0),
+        ("web", "db", 0),
+    ):
+        variables = {"SERVER": value, "APPSWITCH_WITHOUT": without}
+        client = switch.run(["sh", "-c", "echo up; exec sleep 600", argument], env=variables)
+        client.wait_output("up")
+        assert worker_of_process(switch, client.pid) == worker, value
+    assert (switch.ask("status")["launched"] >= 5) == (not without and launcher.why_not() is None)
+    requests = (switch.base / "requests").read_text()
+    assert "'peers': ['web']" in requests
+    assert "hunter2" not in requests
+    assert "my-web" not in requests
+
+
+def test_a_part_avoids_the_part_that_it_needs(start):
+    switch = start()
+    needs = {"db": [], "cache": [], "api": ["db"], "jobs": ["db"], "mail": ["db"]}
+    parts = (f"[{name}]\nrun = 'sleep 600'\nready = 'start'\nneeds = {each}\n" for name, each in needs.items())
+    (file := switch.work / "app.toml").write_text("name = 'shop'\n" + "".join(parts))
+    try:
+        switch.cli("app", "up", "-d", "--file", str(file))
+        worker = {row["part"]: worker_of_process(switch, row["pid"]) for row in switch.ask("ps")}
+    finally:
+        switch.cli("app", "down", "--file", str(file))
+    assert worker["api"] == worker["jobs"] == worker["mail"] != worker["db"]
 
 
 def test_a_server_avoids_a_client_that_waits_for_it(start, actor_on):

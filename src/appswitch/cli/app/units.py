@@ -166,7 +166,7 @@ def exec_part(values: Values, args: list[str]) -> int:
         open_options = [f"--open={procfile.expected_port(part.command, part.env['PORT'])}"] if part.opens_any else []
         options = [*part.arguments(), *open_options]
         command = args[1:] or part.command
-    launch = plan.launch(options, part.folder, app_copy.environment(), part.variables(number))
+    launch = plan.launch(options, part.folder, app_copy.environment(), plan.variables(part, number))
     app_copy.create_folders(plan, keys)
     os.chdir(launch.folder)
     become(run_command(run_dir, launch.options, command), launch.env)

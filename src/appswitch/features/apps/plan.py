@@ -15,6 +15,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file.document import EXTERNAL, LISTEN, ONCE
 from appswitch.features.apps.sandbox.settings import SandboxSettings, prefixed
 from appswitch.model.apps import app_tags
+from appswitch.model.serving import placement
 from appswitch.text import system_text
 from appswitch.text.similar import similar_names
 
@@ -24,6 +25,8 @@ MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
 #: The environment variables that every part gets.
 APP_VARIABLE, PART_VARIABLE, INSTANCE_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PART", "APPSWITCH_INSTANCE"
 URL_VARIABLE = "APPSWITCH_URL"
+#: Names the parts that a part needs, so that it gets another worker than theirs (`launch.peer_names`).
+NEEDS_VARIABLE = "APPSWITCH_NEEDS"
 #: foreman's variable for a process's name and number, such as `web.1`.
 PROCESS_VARIABLE = "PS"
 
@@ -169,6 +172,11 @@ class Plan(NamedTuple):
     def graph(self) -> dict[str, list[str]]:
         """The keys that each part depends on, by key."""
         return {key: part.needs for key, part in self.parts.items()}
+
+    def variables(self, part: Part, instance: int) -> dict[str, str]:
+        """Return `Part.variables`, and the names of the parts that it needs, if any."""
+        needs = [placement.part_name(self.parts[key].label) for key in part.needs if key in self.parts]
+        return part.variables(instance) | ({NEEDS_VARIABLE: " ".join(needs)} if needs else {})
 
     def select(self, selectors: Sequence[str], *, with_needs: bool = False) -> list[str]:
         """Return the keys of the parts to start, or all without `selectors`. Raises SwitchError for an unknown one."""

@@ -4,13 +4,14 @@ A worker and its programs take turns on one processor, so programs that call eac
 The choice is made before the program runs and is final, so it is a guess from what the other programs do now.
 
 A new program gets a worker without programs if there can be one. Otherwise it avoids, in this order: busy workers, the
-workers of programs that it names or that name it, the worker with the likeliest server, and workers with many programs.
+workers of parts that it needs, of programs in its command line, and of programs in its variables, then the worker with
+the likeliest server, and workers with many programs. A program that needs or names the new one counts likewise.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from appswitch.model.identity import DOMAIN
@@ -19,6 +20,8 @@ from appswitch.model.identity import DOMAIN
 MAX_DEFAULT_WORKERS = 8
 #: A worker counts as busy from this many trapped calls per second: a few percent of its capacity.
 BUSY_RATE = 1000.0
+#: A new program looks for at most this many names and addresses in its variables, with this many characters in all.
+MAX_OFFERED, _MAX_OFFERED_LENGTH = 512, 16 << 10
 #: For this many seconds after its start, a reachable program is assumed to be about to listen.
 _STARTUP_TIME = 2.0
 #: The age in seconds at which a server is half as likely to be the new program's peer.
@@ -26,12 +29,18 @@ _HALF_WEIGHT_AGE = 10.0
 
 
 class Resident(NamedTuple):
-    """A program that a worker already serves. `peer` is true if it or the new program mentions the other by name."""
+    """A program that a worker already serves.
+
+    It or the new program may name the other: on its command line (`peer`), in its application's `needs` (`needed`), or
+    in a variable. Variables count least, because many programs inherit those that only one of them uses.
+    """
 
     age: float
     listens: bool = False
     reachable: bool = False
     peer: bool = False
+    needed: bool = False
+    in_variables: bool = False
 
     @property
     def server_weight(self) -> float:
@@ -53,6 +62,24 @@ def mentioned_names(argv: Sequence[str]) -> set[str]:
     return {word.rstrip(".").removesuffix(f".{DOMAIN}") for word in words}
 
 
+def part_name(label: str) -> str:
+    """Return a part's label as one word: `db.shop` for `shop/db`. An application's name stays as it is."""
+    return ".".join(reversed(label.split("/")))
+
+
+def offered(names: Iterable[str]) -> list[str]:
+    """Return as many of the first distinct names as fit into a reply to a new program."""
+    chosen: dict[str, None] = {}
+    length = 0
+    for name in names:
+        if name and name not in chosen:
+            length += len(name)
+            if len(chosen) == MAX_OFFERED or length > _MAX_OFFERED_LENGTH:
+                break
+            chosen[name] = None
+    return list(chosen)
+
+
 def choose(candidates: Mapping[int, Candidate]) -> int:
     """Return the best worker's index. Avoid, in this order: load, named peers, the likeliest server, many programs."""
     weights = {index: sum(each.server_weight for each in worker.residents) for index, worker in candidates.items()}
@@ -62,7 +89,9 @@ def choose(candidates: Mapping[int, Candidate]) -> int:
         residents, rate = candidates[index]
         return (
             bool(residents) and rate >= BUSY_RATE,
+            sum(resident.needed for resident in residents),
             sum(resident.peer for resident in residents),
+            sum(resident.in_variables for resident in residents),
             weights[index] == heaviest > 0,
             len(residents),
             weights[index],

@@ -16,8 +16,8 @@ from appswitch.model.options import proxy
 from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.router.membership import DEFAULT_TIMINGS, GOSSIP_PORT
-from appswitch.switch.registry import PER_USER
 from appswitch.switch.settings import parsers
+from appswitch.switch.user_limits import PER_USER
 from appswitch.text.command_line import Option
 from appswitch.trap.options import ALLOW, AUTO, EGRESS, TRANSPORTS
 

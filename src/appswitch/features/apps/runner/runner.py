@@ -461,7 +461,7 @@ class Runner:
 
     def _launch_of(self, instance: PartInstance, shell: Mapping[str, str]) -> Invocation:
         part = instance.part
-        variables = {"PAGER": "cat", "GIT_PAGER": "cat", **part.variables(instance.number)}
+        variables = {"PAGER": "cat", "GIT_PAGER": "cat", **self.plan.variables(part, instance.number)}
         plan = self.plan._replace(sandbox=instance.sandbox)
         return plan.launch([*part.arguments(), MANAGED_OPTION], part.folder, shell, variables)
 

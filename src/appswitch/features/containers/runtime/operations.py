@@ -45,7 +45,7 @@ from appswitch.features.containers.runtime import (
 from appswitch.features.containers.runtime.options import ContainerOptions, decide, flags_to_labels
 from appswitch.features.containers.runtime.spec import Document
 from appswitch.features.containers.supervisor import firewall, socket_mirror
-from appswitch.launch import host_files
+from appswitch.launch import host_files, peer_names
 from appswitch.launch.namespace_setup import NamespacePlan, SetupError
 from appswitch.linux.isolation import control_groups
 from appswitch.linux.network import proc_net
@@ -397,7 +397,9 @@ class _RuntimeCall:
             else:
                 setup = network.set_up(pid, listener, engine, plan, sysctls | own_sysctls)
             counts = setup.counts | {"engine": 1}
-            switch.request(AttachDescriptors(device=setup.device, fds=counts), [*setup.fds, engine])
+            values = (value.encode(errors="replace") for value in spec.environment(config["process"]).values())
+            peers = peer_names.find(registration.get("running_names", ()), values)
+            switch.request(AttachDescriptors(device=setup.device, fds=counts, peers=peers), [*setup.fds, engine])
         return registration | {"pid": pid}
 
 

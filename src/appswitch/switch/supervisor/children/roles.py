@@ -18,9 +18,9 @@ from appswitch.model.identity import DOMAIN
 from appswitch.relay.extension import RelayExtension
 from appswitch.relay.relay import Relay
 from appswitch.router.extension import ClusterSecurity
-from appswitch.switch.registry import LISTENERS_PER_PROGRAM
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.children.child import Child
+from appswitch.switch.user_limits import LISTENERS_PER_PROGRAM
 from appswitch.table.connections.inventory import SocketInventory
 from appswitch.table.names import TableDirectory
 from appswitch.table.store import Table

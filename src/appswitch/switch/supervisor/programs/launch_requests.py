@@ -51,7 +51,8 @@ class LaunchRequests:
         # For a sandbox, the launcher passes these on to Python (features/sandbox/launch/builder.py).
         sandbox_arguments = [*sandbox_request.arguments(values), "--"] if values.flag("--sandbox") else []
         encoded = "".join(f"{argument}\0" for argument in sandbox_arguments).encode(errors="surrogateescape")
-        self._reply(client, struct.pack("!I", command_index), encoded)
+        running = " ".join(self._programs.pool.running_names())
+        self._reply(client, struct.pack("!I", command_index), encoded, running.encode())
 
     def describe_veth(self, client: ControlClient, request: DescribeVeth) -> None:
         self._reply(client, *device.veth_recipe(namespace_setup.DEVICE, request.namespace_fd))

@@ -168,6 +168,7 @@ class Programs:
             "traps_debuggers": entry.options.allows_signal_tracer,
             "uses_proxy": entry.options.proxies.used is not None,
             "traps_landlock": True,
+            "running_names": self.pool.running_names(),
         }
         if not self._control.reply(client, reply):
             self._control.drop(client)
@@ -290,6 +291,8 @@ class Programs:
         entry.fds |= (fds | self.tracers.start(entry)) if traced else fds
         client.fds = []
         entry.since = time.time()
+        if request.peers:
+            entry.peers = frozenset(request.peers).intersection(self.pool.running_names())
         if siblings := self._registry.siblings(entry):  # they share their acceptors and ports, so also a worker
             entry.worker = siblings[0].worker
             entry.fenced = siblings[0].fenced

@@ -8,6 +8,7 @@ import time
 from collections import deque
 
 from appswitch.model.address import unpack
+from appswitch.model.apps import app_tags
 from appswitch.model.service import program_of
 from appswitch.model.serving import placement
 from appswitch.model.serving.placement import Candidate, Resident
@@ -86,6 +87,13 @@ class WorkerPool:
         if entry.worker < len(self._loads):
             self._loads[entry.worker].samples.clear()  # this program may have made those calls
 
+    def running_names(self) -> list[str]:
+        """Return the names and addresses that a new program should look for in its variables, newest first."""
+        if len(self._loads) == 1:
+            return []
+        named = [entry for entry in self._registry.attached() if entry.identity.named]
+        return placement.offered(name for entry in reversed(named) for name in (*_names_of(entry), _part_name(entry)))
+
     def assign(self, entry: ProgramEntry) -> int:
         """Choose the worker for a new program, and start it if necessary."""
         candidates = self._candidates(entry)
@@ -122,12 +130,19 @@ class WorkerPool:
             return {0: Candidate()}
         now, listening = time.time(), self._listening()
         called = _names_called(new) | placement.mentioned_names(new.argv)
+        own_names, own_part = _names_of(new), _part_name(new)
         residents: dict[int, list[Resident]] = {index: [] for index in range(len(self._loads))}
         for entry in self._registry.attached():
             if entry.worker in residents:
-                is_called = entry.identity.name in called or unpack(entry.identity.vip) in called
-                peer = is_called or new.identity.name in _names_called(entry)
-                resident = Resident(now - entry.since, entry.number in listening, entry.identity.named, peer)
+                names = _names_of(entry)
+                resident = Resident(
+                    now - entry.since,
+                    listens=entry.number in listening,
+                    reachable=entry.identity.named,
+                    peer=not called.isdisjoint(names) or new.identity.name in _names_called(entry),
+                    needed=_part_name(entry) in new.peers or own_part in entry.peers,
+                    in_variables=not (new.peers.isdisjoint(names) and entry.peers.isdisjoint(own_names)),
+                )
                 residents[entry.worker].append(resident)
         return {index: Candidate(each, self._loads[index].sample() if each else 0) for index, each in residents.items()}
 
@@ -137,6 +152,17 @@ class WorkerPool:
             return {program_of(int(name, 16)) for name in os.listdir(self._listeners)}
         except OSError:
             return set()
+
+
+def _names_of(entry: ProgramEntry) -> list[str]:
+    """Return the names and the address by which clients reach a program."""
+    return [name for name in (entry.identity.name, entry.hostname, unpack(entry.identity.vip)) if name]
+
+
+def _part_name(entry: ProgramEntry) -> str:
+    """Return the word by which other parts say that they need this one, or "" if it is no application's part."""
+    part = app_tags.part_of(entry.identity.name, entry.identity.tags)
+    return placement.part_name(f"{entry.identity.name}/{part}") if part else ""
 
 
 def _names_called(entry: ProgramEntry) -> set[str]:
