@@ -1,8 +1,8 @@
-"""Generates docs/reference/cli.md from the command definitions. Run it with `make cli-reference`."""
+"""Generates docs/reference/cli.md and cli/catalog.jsonl from the command definitions: `make cli-reference`."""
 
 from pathlib import Path
 
-from appswitch.cli import help
+from appswitch.cli import catalog, help
 from appswitch.cli.main import COMMANDS
 
 PAGE = Path(__file__).parents[1] / "docs/reference/cli.md"
@@ -23,5 +23,10 @@ def text() -> str:
     return "\n\n".join(parts) + "\n"
 
 
+def catalog_text() -> str:
+    return "".join(f"{line}\n" for line in catalog.lines(help.topics(COMMANDS)))
+
+
 if __name__ == "__main__":
     PAGE.write_text(text())
+    Path(catalog.PATH).write_text(catalog_text())

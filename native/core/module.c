@@ -56,10 +56,6 @@ static void enter(void *argument)
     }
 #define AS_METHOD(name) {#name, name##_with_scope, METH_VARARGS, NULL},
 
-FUNCTIONS(WITH_SCOPE)
-static PyMethodDef methods[] = {FUNCTIONS(AS_METHOD){0}};
-static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_core", .m_size = -1, .m_methods = methods};
-
 #define CLASS_TEXT(name) "\n" #name
 #define CREATED_TEXT(name) "\n" #name " *"
 #define NAME_TEXT(name) " " #name
@@ -74,6 +70,16 @@ static void verify_layout(void *Py_UNUSED(argument))
     keep(PyObject_CallMethod(support, "verify", "sO", layout, support));
 }
 
+/* This is not done at import, because it loads the whole worker. */
+static Object verify(Object Py_UNUSED(module), Object Py_UNUSED(arguments))
+{
+    return in_scope(verify_layout, NULL) ? new_reference(Py_None) : NULL;
+}
+
+FUNCTIONS(WITH_SCOPE)
+static PyMethodDef methods[] = {FUNCTIONS(AS_METHOD){"verify", verify, METH_NOARGS, NULL}, {0}};
+static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_core", .m_size = -1, .m_methods = methods};
+
 PyMODINIT_FUNC PyInit__core(void)
 {
     static const struct {
@@ -83,8 +89,6 @@ PyMODINIT_FUNC PyInit__core(void)
     for (size_t at = 0; at < sizeof names / sizeof *names; at++)
         if (!(*names[at].object = PyUnicode_InternFromString(names[at].text)))
             return NULL;
-    if (!in_scope(verify_layout, NULL))
-        return NULL;
     Object module = PyModule_Create(&definition);
     if (module && PyModule_AddIntConstant(module, "SOURCES", SOURCES) < 0)
         Py_CLEAR(module);

@@ -8,17 +8,15 @@ from __future__ import annotations
 import re
 import signal
 from collections.abc import Sequence
-from importlib import import_module
 from pathlib import Path
 from typing import NamedTuple
 
-from appswitch.cli import which_switch
+from appswitch.cli import catalog, which_switch
 from appswitch.cli.ask import ask
 from appswitch.cli.main import COMMANDS, print_result
 from appswitch.cli.options import Command, Option, UsageError, Values, all_options, either
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListMembers, ListPrograms, ListServices
-from appswitch.features.containers.engines.settings import ENGINES
 from appswitch.model.apps import app_tags
 
 SHELLS = ("bash", "zsh", "fish")
@@ -69,7 +67,7 @@ def complete(args: list[str]) -> list[str]:
     matches = Candidates(COMMANDS if before in ([], ["help"]) else {})
     live: set[str] = set()
     if before and before[0] in COMMANDS:
-        matches, values = _find_candidates(import_module(f"{__package__}.{before[0]}").COMMAND, before[1:], last)
+        matches, values = _find_candidates(catalog.describe(before[0]), before[1:], last)
         if matches.kind in (FILES, PROGRAMS):
             return [matches.kind]
         if matches.kind:
@@ -131,8 +129,12 @@ def _for_argument(command: Command, before: list[str]) -> Candidates:
 
 def _for_placeholder(placeholder: str, owner: str) -> Candidates:
     """Return the candidates for a placeholder of the command or option `owner`. Lowercase parts are literals."""
+    if placeholder == "ENGINE":
+        from appswitch.features.containers.engines.settings import ENGINES  # imported late, because it loads tomllib
+
+        return Candidates(dict.fromkeys(ENGINES, ""))
     parts = re.findall(r"[\w=-]+", placeholder)
-    literals = list(ENGINES) if placeholder == "ENGINE" else [part for part in parts if part.islower()]
+    literals = [part for part in parts if part.islower()]
     kinds = [_PLACEHOLDER_KINDS[part] for part in parts if part in _PLACEHOLDER_KINDS]
     return Candidates(dict.fromkeys(literals, ""), kinds[0] if kinds and owner not in _NON_PROGRAM_NAMES else "")
 

@@ -65,13 +65,27 @@ _IN_SANDBOX = ("allow", "app", "denials", "completion", "version")
 _DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
 #: The APPSWITCH_ variables that do not belong to a setting.
 _OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, MARKER, _DEBUG_VARIABLE}
-_OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE", "URL")}
+_OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE", "NEEDS", "URL")}
 
 
 def _help(command: Command | None = None) -> int:
     from appswitch.cli import help  # imported late, to keep the start of `run` fast
 
     return print_result(help.overview(COMMANDS) if command is None else help.help_text(command))
+
+
+def _help_topic(name: str, argv: list[str], wants_help: bool) -> Command | None:
+    """Return the command or subcommand whose help is requested, if any, without importing the command's module."""
+    own_arguments = argv[: argv.index("--")] if "--" in argv else argv
+    if not (wants_help or options.HELP.name in own_arguments or options.HELP.short in own_arguments):
+        return None
+    from appswitch.cli import catalog  # imported late, to keep the start of `run` fast
+
+    try:
+        command = catalog.describe(name)
+        return command.help_topic(argv) if wants_help or options.read(command, argv) is None else None
+    except (UsageError, OSError):  # the command itself reports a mistake, and can show its help too
+        return None
 
 
 def main(on_loaded: Callable[[], None] = lambda: None) -> int:
@@ -97,6 +111,9 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
     if sys.platform != "linux" or not arch.SUPPORTED:
         supported = f"Linux on {' or '.join(arch.KNOWN)}"
         return print_stderr(f"AppSwitch needs {supported}, and this is {sys.platform} on {arch.MACHINE}", failure_code)
+    if (topic := _help_topic(argv[0], argv[1:], wants_help)) is not None:
+        on_loaded()
+        return _help(topic)
     # Using __import__ saves `run` the time to import importlib.
     command: Command = __import__(f"{__package__}.{argv[0]}", fromlist=["COMMAND"]).COMMAND
     on_loaded()
@@ -131,9 +148,12 @@ def _check_sandbox(command: Command) -> None:
 
 
 def _warn_of_unknown_variables(command: Command) -> None:
-    """Warn of unknown APPSWITCH_ variables. `run` leaves this to `up`, because its stderr belongs to the program."""
+    """Warn of unknown APPSWITCH_ variables.
+
+    `run` leaves this to `up`, because its stderr belongs to the program. Completion and `version` read no settings.
+    """
     names = {name for name in os.environ if name.startswith(VARIABLE_PREFIX)} - _OTHER_VARIABLES
-    if names and command.name != "run":
+    if names and command.name not in ("run", "completion", "version"):
         from appswitch.switch.settings.spec import SETTINGS  # imported late, because few users set any
 
         known = _OTHER_VARIABLES | {setting.variable for setting in SETTINGS.values()}

@@ -20,8 +20,8 @@ VARIABLE_PREFIX = "APPSWITCH_"
 class Command:
     """A command's help texts, options and main function. `usage` is the synopsis after the command's name.
 
-    `takes_args` allows positional arguments. With `mixed`, options may follow them. `starts_command` gets the arguments
-    so far, and returns whether the last one starts another program's command line, which ends the options.
+    `takes_args` allows positional arguments. With `mixed`, options may follow them. `program_positions` maps a
+    subcommand to the index of the argument that starts another program's command line, which ends the options.
     `option_groups` maps headings of the help to the names of their options, separated by spaces. Only subcommands
     have `brief` and `examples`; those of other commands are in `main.COMMANDS` and `help.EXAMPLES`.
     """
@@ -37,22 +37,36 @@ class Command:
         takes_args: bool = False,
         usage_exit_code: int = 2,
         mixed: bool = True,
-        starts_command: Callable[[list[str]], bool] = lambda args: False,
+        program_positions: Mapping[str, int] | None = None,
         option_groups: Mapping[str, str] | None = None,
         brief: str = "",
         examples: tuple[str, ...] = (),
     ) -> None:
         self.name, self.usage, self.summary, self.options, self.main = name, usage, summary, options, main
         self.details, self.takes_args, self.usage_exit_code = details, takes_args, usage_exit_code
-        self.mixed, self.starts_command = takes_args and mixed, starts_command
+        self.mixed, self.program_positions = takes_args and mixed, program_positions or {}
         self.option_groups, self.brief, self.examples = option_groups or {}, brief, examples
         self.subcommands: dict[str, Command] = {}
         #: The options that the parser knows, which include those of all subcommands.
         self.accepted_options = options
 
+    def set_subcommands(self, subcommands: Sequence["Command"]) -> None:
+        """Make these the subcommands, and accept their options."""
+        self.subcommands = {each.name.removeprefix(f"{self.name} "): each for each in subcommands}
+        by_name = {option.name: option for each in subcommands for option in each.options}
+        self.accepted_options = tuple(by_name.values())
+
+    def starts_command(self, args: list[str]) -> bool:
+        """Return whether the last of the positional arguments so far starts another program's command line."""
+        return self.program_positions.get(args[0]) == len(args) - 1
+
     def help_topic(self, argv: Sequence[str]) -> "Command":
         """Return the command or subcommand whose help explains these arguments."""
-        return self
+        try:
+            values = parse(all_options(self.accepted_options), argv)  # stops at the first positional argument
+        except UsageError:
+            return self
+        return self.subcommands.get(values.args[0], self) if values and values.args else self
 
 
 SWITCH = Option("--switch", "WHICH", "system, which is root's, or own (default: own, if it is up)", ("system", "own"))

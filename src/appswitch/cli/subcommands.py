@@ -10,8 +10,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from appswitch.cli.options import Command, Option, UsageError, Values, all_options, either, suggestion
-from appswitch.text.command_line import parse
+from appswitch.cli.options import Command, Option, UsageError, Values, either, suggestion
 
 
 class Subcommand(NamedTuple):
@@ -53,7 +52,7 @@ class ParentCommand(Command):
         tolerated: Sequence[Option] = (),
         hints: Mapping[str, str] | None = None,
         main: Callable[[Values], int] | None = None,
-        starts_command: Callable[[list[str]], bool] = lambda args: False,
+        program_positions: Mapping[str, int] | None = None,
     ) -> None:
         self._declared = {subcommand.name: subcommand for subcommand in subcommands}
         self._default = default
@@ -67,18 +66,9 @@ class ParentCommand(Command):
             main or self.dispatch,
             details,
             takes_args=True,
-            starts_command=starts_command,
+            program_positions=program_positions,
         )
-        self.subcommands = {each.name: self._as_command(each, shared_options) for each in subcommands}
-        by_name = {option.name: option for command in self.subcommands.values() for option in command.options}
-        self.accepted_options = tuple(by_name.values())
-
-    def help_topic(self, argv: Sequence[str]) -> Command:
-        try:
-            values = parse(all_options(self.accepted_options), argv)  # stops at the first positional argument
-        except UsageError:
-            return self
-        return self.subcommands.get(values.args[0], self) if values and values.args else self
+        self.set_subcommands([self._as_command(each, shared_options) for each in subcommands])
 
     def dispatch(self, values: Values) -> int:
         """Run the chosen subcommand, and return its exit code."""

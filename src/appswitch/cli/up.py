@@ -1,36 +1,19 @@
-"""`appswitch up`: starts the switch, the per-host daemon. `settings/already_up.py` handles a switch that is running."""
+"""`appswitch up`: starts the switch (`new_switch.py`), or checks one that is running (`settings/already_up.py`)."""
 
 from __future__ import annotations
 
-import logging
+import gc
 import os
-import time
-from dataclasses import replace
 
-from appswitch import assembly
-from appswitch.cli import which_switch
-from appswitch.cli.logout import logout_warning
-from appswitch.cli.main import disable_features, print_status
+from appswitch.cli.main import disable_features
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
-from appswitch.cli.settings import already_up, saved, startup
+from appswitch.cli.settings import already_up, saved
 from appswitch.cli.settings.sources import CONFIG, OPTION_GROUPS, Config, collect
-from appswitch.control import client, paths
-from appswitch.control.errors import SwitchError
+from appswitch.control import client
 from appswitch.control.paths import RunDir
-from appswitch.launch import confine
-from appswitch.linux import features
-from appswitch.linux.features import FEATURES
-from appswitch.linux.host import probe
 from appswitch.linux.process import own_arguments
-from appswitch.switch import address_range, unserved_programs
-from appswitch.switch import startup as daemon
-from appswitch.switch.cleanup import remove_run_dir
-from appswitch.switch.settings.effective import Settings
-from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SWITCH_SETTINGS, SwitchSpec
+from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SWITCH_SETTINGS
 
-#: Seconds to wait for another switch that is starting or stopping.
-_LOCK_TIMEOUT = 15.0
-_POLL_INTERVAL = 0.02
 _RESET = Option(
     "--reset",
     "NAME",
@@ -49,113 +32,26 @@ def main(values: Values) -> int:
     for option in (*SETTINGS.values(), _RESET):
         if values.flag("--keep-settings") and values.flag(option.name):
             raise UsageError(f"--keep-settings and {option.name} are mutually exclusive")
-    return _up(values, run_dir, config, uid)
-
-
-def _up(values: Values, run_dir: RunDir, config: Config, uid: int) -> int:
-    """Start the switch unless it is up. A host that only now learns of its removal starts again, to use its token."""
-    if (lock := _lock_or_none(run_dir, uid)) is None:
+    if client.is_up(run_dir, uid=uid):
         return already_up.apply(values, run_dir, config)
-    message = f"The switch is up in {run_dir}."
-    try:
-        daemon.check_address_space()
-        last_membership = startup.last_membership(config, run_dir, uid)
-        last_options = last_membership.options if last_membership else {}
-        merged = saved.merge(config, last_options, values.all("--reset"))
-        settings = startup.with_cluster(startup.standalone(merged.config, run_dir, uid), merged.config)
-        settings = replace(settings, missing=_missing_features(uid), options=merged.options)
-    except BaseException:
-        remove_run_dir(run_dir, lock)
-        raise
-    if settings.cluster is not None:
-        message += f" This host is {settings.cluster.name} in the cluster {settings.cluster.label}."
-        if settings.cluster.secure or settings.cluster.enrollment:
-            message += " Its traffic to other hosts is encrypted."
-    else:
-        already_up.warn_of_cluster_flags(values)
-    message = " ".join([message, *saved.summary(merged, last_options)])
-    if last_membership is not None and last_membership.drained:
-        message += " This host is still drained: to undo that, run `appswitch undrain --host .`."
-    if settings.cluster is not None and settings.cluster.serf is not None and not settings.cluster.serf.keys:
-        message += f" Serf's gossip is unencrypted: anyone who reaches port {settings.cluster.serf.port} can join."
-    if missing_guards := [name for name, _ in settings.missing if FEATURES[name].guard]:
-        names = ", ".join(missing_guards)
-        message += f" This kernel lacks features that confine hostile programs ({names}): see `appswitch status`."
-    unserved_count = len(unserved_programs.running(run_dir, with_killed=True))
-    has_range, in_cluster = SwitchSpec.network in merged.config.given, settings.cluster is not None
-    host_networks = address_range.host_networks()
-    if remark := address_range.startup_note(settings.network, host_networks, explicit=has_range, cluster=in_cluster):
-        message += f" {remark}"
-    if warning := logout_warning(run_dir.path):
-        message += f" {warning}."
-    if run_dir == paths.user_run_dir(os.environ, uid) and (denial := which_switch.access_denial(uid)):
-        message += f" Note that {denial}."
-    try:
-        return _serve(settings, lock, merged.config, values.flag("--foreground"), message, unserved_count)
-    except SwitchError:
-        was_member = settings.rejoining and settings.cluster is not None and settings.cluster.secure
-        if not (was_member and startup.returns_with_token(config, settings.membership_path)):
-            raise
-    return _up(values, run_dir, config, uid)
+    return _start(values, run_dir, config, uid)
 
 
-def _serve(settings: Settings, lock: int, config: Config, foreground: bool, message: str, unserved_count: int) -> int:
-    """Start the switch, and print `message` once it is up. Raises SwitchError."""
-    run_dir, level = settings.run_dir, getattr(logging, config.log_level.upper())
-    if not foreground:
-        daemon.serve_in_background(settings, assembly.FEATURES, lock, level)
-        if settings.rejoining:
-            already_up.warn_if_isolated(run_dir)
-        if settings.gateway.wanted:
-            already_up.warn_if_no_gateway(run_dir)
-        return print_status(message + unserved_programs.startup_note(run_dir, unserved_count))
-
-    def on_ready() -> None:
-        print_status(message + unserved_programs.startup_note(run_dir, unserved_count))
+def _start(values: Values, run_dir: RunDir, config: Config, uid: int) -> int:
+    """Import the switch while another process probes the kernel, and then start it."""
+    gc.disable()  # as in `__main__`: imports create many objects, but hardly any garbage
+    from appswitch.launch import confine
+    from appswitch.linux.host import probe
 
     try:
-        daemon.serve(settings, assembly.FEATURES, lock, level, on_ready)
-    except SwitchError:
-        remove_run_dir(run_dir, lock)
-        raise
-    return 0
+        await_probes = None if confine.is_nested() else probe.start()
+    except OSError:  # `new_switch` tries again, and reports the cause
+        await_probes = None
+    from appswitch.cli import new_switch
 
-
-def _missing_features(uid: int) -> tuple[tuple[str, str], ...]:
-    """Return the features that this kernel lacks. Raises SwitchError if the switch cannot work without one of them."""
-    if confine.is_nested():
-        raise SwitchError("a switch cannot run inside a program that is under AppSwitch: start it outside")
-    try:
-        missing = probe.missing()
-    except OSError as error:
-        raise SwitchError(
-            f"cannot start a process ({error.strerror}): stop some other processes, then try again"
-        ) from None
-    if (refusal := missing.get(features.ACCESS)) is not None:
-        raise SwitchError(refusal)
-    for name, consequence in missing.items():
-        if FEATURES[name].needed:
-            raise SwitchError(f"this kernel has no {name} ({FEATURES[name].since}): {consequence}")
-    if (refusal := missing.get(features.USER_NAMESPACES)) is not None:
-        if uid != 0:
-            raise SwitchError(refusal)
-        missing[features.USER_NAMESPACES] = f"{FEATURES[features.USER_NAMESPACES].without}: {refusal}"
-    return tuple(missing.items())
-
-
-def _lock_or_none(run_dir: RunDir, uid: int) -> int | None:
-    """Lock the run directory and return the descriptor, or None if a switch is already up there."""
-    deadline = time.monotonic() + _LOCK_TIMEOUT
-    while True:
-        if client.is_up(run_dir, uid=uid):
-            return None
-        if (lock := daemon.lock_run_dir(run_dir, uid)) is not None:
-            return lock
-        if time.monotonic() > deadline:
-            raise SwitchError(
-                f"a switch holds {run_dir.lock} but does not answer: kill the process whose PID is in that file"
-            )
-        time.sleep(_POLL_INTERVAL)
+    gc.freeze()
+    gc.enable()
+    return new_switch.start(values, run_dir, config, uid, await_probes() if await_probes else None)
 
 
 COMMAND = Command(

@@ -8,18 +8,21 @@ import os
 from appswitch import __version__
 from appswitch.cli.main import disable_features, print_result
 from appswitch.cli.options import OUTPUT, Command, Values
-from appswitch.launch import launcher
-from appswitch.trap import core
 
 
 def main(values: Values) -> int:
     disable_features()
+    if values.one("--output") != "json" and not os.isatty(1):
+        return print_result(f"appswitch {__version__}")  # scripts rely on one line
+    from appswitch.launch import launcher
+    from appswitch.trap import core
+
     reason = launcher.why_not()
     if values.one("--output") == "json":
         launcher_status = {"compiled": reason is None, "reason": reason}
         return print_result(json.dumps({"version": __version__, "core": core.document(), "launcher": launcher_status}))
-    details = f"\ncore: {core.describe(core.unavailable_reason())}\nlauncher: {core.describe(reason)}"
-    return print_result(f"appswitch {__version__}{details if os.isatty(1) else ''}")  # scripts rely on one line
+    details = f"\ncore: {core.describe(core.load())}\nlauncher: {core.describe(reason)}"
+    return print_result(f"appswitch {__version__}{details}")
 
 
 COMMAND = Command(

@@ -5,9 +5,8 @@ A connection to one becomes a CONNECT for its name. The address is a hash of the
 
 from __future__ import annotations
 
-import hashlib
-
 from appswitch.model.address import MAPPED
+from appswitch.text.digest import sha256
 
 #: 253.0.0.0/8 is reserved (RFC 1112, 4), so no site has such an address. Linux treats it as unicast.
 _PREFIX = MAPPED + bytes([253])
@@ -23,5 +22,5 @@ def is_stand_in(address: bytes) -> bool:
 
 def addresses_for(name: str) -> list[bytes]:
     """Return the addresses that may stand in for a normalized name, in the order of preference."""
-    digest = hashlib.sha256(name.encode()).digest()
+    digest = sha256(name)
     return [_PREFIX + digest[start : start + 3] for start in range(0, 3 * _CHOICES, 3)]

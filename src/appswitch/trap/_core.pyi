@@ -10,6 +10,9 @@ from appswitch.trap.worker import Worker
 
 SOURCES: int
 
+def verify() -> None:
+    """Raise ImportError unless the worker's classes match names.h. Call this before the other functions."""
+
 def attach(worker: Worker, support: ModuleType, /) -> None:
     """Bind the core to this worker for the lifetime of the process. `support` is trap.core_support."""
 

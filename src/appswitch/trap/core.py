@@ -15,6 +15,7 @@ MODULE = "appswitch.trap._core"
 SOURCES = Path(__file__).parents[3] / "native/core"
 #: Such a Python lacks the stable ABI that the core is written for.
 IS_FREE_THREADED = "t" in sys.abiflags
+_CANNOT_LOAD = "it cannot be loaded ({}): reinstall AppSwitch"
 
 
 def checksum() -> int:
@@ -24,7 +25,18 @@ def checksum() -> int:
 
 @functools.cache
 def unavailable_reason() -> str | None:
-    """Return None if the core is loaded, and otherwise the reason and the remedy."""
+    """Return None if the core is loaded and fits the worker's classes, and otherwise the reason and the remedy."""
+    if (reason := load()) is not None:
+        return reason
+    try:
+        importlib.import_module(MODULE).verify()
+    except (ImportError, AttributeError) as error:  # the core of an earlier release lacks the function
+        return _CANNOT_LOAD.format(error)
+    return None
+
+
+def load() -> str | None:
+    """Load the core, but not the worker. Return None if that works, and otherwise the reason and the remedy."""
     if features.left_out(features.CORE):
         return f"{features.ENVIRONMENT} names {features.CORE}"
     if IS_FREE_THREADED:
@@ -38,7 +50,7 @@ def unavailable_reason() -> str | None:
             "it was not built: install a C compiler and Python's headers (gcc, python3-dev), then reinstall AppSwitch"
         )
     except (ImportError, OSError) as error:
-        return f"it cannot be loaded ({error}): reinstall AppSwitch"
+        return _CANNOT_LOAD.format(error)
     return None
 
 

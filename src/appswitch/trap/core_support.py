@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import cache, lru_cache, partial
 from socket import AF_INET6, SO_RCVBUF, SOL_SOCKET
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 
 import lmdb
 
@@ -264,7 +264,7 @@ def follow_remote(
 
 
 def verify(layout: str, support: ModuleType) -> None:
-    """Check the layout, and raise ImportError on a mismatch. The extension calls this while it loads.
+    """Check the layout, and raise ImportError on a mismatch. The extension's `verify` calls this.
 
     `layout` is native/core/names.h with a line for each class: "Class [*] attribute field=index ...". A star means that
     every field must be listed. `support` is the module `core_support`.
@@ -299,4 +299,13 @@ def _assigned(owner: object) -> Iterator[str]:
     for base in getattr(owner, "__mro__", ()):
         yield from vars(base).get("__dataclass_fields__", ())
         if isinstance(init := vars(base).get("__init__"), FunctionType):
-            yield from (step.argval for step in dis.get_instructions(init) if step.opname == "STORE_ATTR")
+            yield from _stored_attributes(init.__code__)
+
+
+def _stored_attributes(code: CodeType) -> Iterator[str]:
+    """Yield the attributes that the code assigns. `dis.get_instructions` would delay each start of a switch."""
+    upper_bits = 0
+    for operation, argument in zip(code.co_code[::2], code.co_code[1::2], strict=True):
+        if operation == dis.opmap["STORE_ATTR"]:
+            yield code.co_names[upper_bits | argument]
+        upper_bits = (upper_bits | argument) << 8 if operation == dis.EXTENDED_ARG else 0

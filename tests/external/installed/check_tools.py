@@ -111,6 +111,7 @@ def home(request: pytest.FixtureRequest, public: Path) -> Iterator[Home]:
     else:
         home.clone()
         home.install(f"git+file://{home.source}" if source == "git" else ".")
+    assert list(home.package().glob("relay/__pycache__/relay.*.pyc")), "the installer has compiled no bytecode"
     shutil.rmtree(home.source)
     yield home
     home(f"{'uv tool' if tool == 'uv' else tool} uninstall appswitch")

@@ -258,5 +258,5 @@ A file looks like this (docs/reference/app-file.md):
         "--follow": "--file names the file",
     },
     main=main,
-    starts_command=lambda args: (args[0], len(args)) in (("run", 2), ("exec", 3)),
+    program_positions={"run": 1, "exec": 2},
 )

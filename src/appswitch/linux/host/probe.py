@@ -33,12 +33,27 @@ def missing() -> dict[str, str]:
 
     The probes run in a child process, because some change it irreversibly. Raises OSError if it cannot be forked.
     """
-    report = _in_child(_probe_all)
-    return {features.ACCESS: features.PROBE_KILLED} if report is None else dict(report)
+    return start()()
+
+
+def start() -> Callable[[], dict[str, str]]:
+    """Start the probes of `missing`, and return a function that waits for their result. Raises OSError."""
+    child = _fork(_probe_all)
+
+    def wait() -> dict[str, str]:
+        report = _result_of(*child)
+        return {features.ACCESS: features.PROBE_KILLED} if report is None else dict(report)
+
+    return wait
 
 
 def _in_child(probe: Callable[[], object]) -> Any:
     """Return what `probe` returns in a child process, or None if that is killed. The result travels as JSON."""
+    return _result_of(*_fork(probe))
+
+
+def _fork(probe: Callable[[], object]) -> tuple[int, int]:
+    """Start `probe` in a child process. Return its pid, and the pipe on which it reports."""
     read_fd, write_fd = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -48,6 +63,10 @@ def _in_child(probe: Callable[[], object]) -> Any:
         finally:
             os._exit(0)
     os.close(write_fd)
+    return pid, read_fd
+
+
+def _result_of(pid: int, read_fd: int) -> Any:
     with open(read_fd, "rb") as pipe:
         report = pipe.read()
     with suppress(ChildProcessError):  # if the caller ignores SIGCHLD, it is already reaped

@@ -22,10 +22,9 @@ MAX_ENTRIES, MAX_SIZE = 20_000, 900 << 10
 MAX_PORTS = 64
 _MAX_ENTRY_LENGTH = 1024
 _SCHEME_PORTS = {"http": 80, "https": 443, "ws": 80, "wss": 443, "ssh": 22, "git": 9418, "postgresql": 5432}
-_URL = re.compile(
-    r"(?:([a-z][a-z0-9+.-]*)://)?(?:[^/@]*@)?(\[[^\]]*\]|[^/:?#@]+)(?::(\d+)(?![^/?#]))?([:/?#].*)?", re.I
-)
-_LINK_LOCAL_ENTRY = re.compile(r"(?:^| )(169\.254\.\d+\.\d+)(?=[ :]|$)")
+#: These patterns are compiled when they are used, because the start of a program needs neither.
+_URL = r"(?i)(?:([a-z][a-z0-9+.-]*)://)?(?:[^/@]*@)?(\[[^\]]*\]|[^/:?#@]+)(?::(\d+)(?![^/?#]))?([:/?#].*)?"
+_LINK_LOCAL_ENTRY = r"(?:^| )(169\.254\.\d+\.\d+)(?=[ :]|$)"
 _FORMS = "write a name, *.name, an address or a range, with optional ports, as in example.com:22,443"
 
 #: Sorted (first, last) pairs. Empty means all ports.
@@ -144,7 +143,7 @@ def link_local_entries(text: str) -> list[bytes]:
     """Return the single IPv4 link-local addresses in a result of `normalize`."""
     if "169.254." not in text:  # the usual case must be quick, because a list may be long
         return []
-    return [pack(address) for address in _LINK_LOCAL_ENTRY.findall(text)]
+    return [pack(address) for address in re.findall(_LINK_LOCAL_ENTRY, text)]
 
 
 def merge(entries: Iterable[AllowEntry]) -> list[AllowEntry]:
@@ -241,7 +240,7 @@ def _union(spans: Iterable[tuple[int, int]]) -> PortSpans:
 
 def from_url(text: str) -> AllowEntry | None:
     """Return the entry for a URL, or for git's USER@HOST:PATH. Return None for any other text."""
-    if text.startswith("@") or (match := _URL.fullmatch(text[:_MAX_ENTRY_LENGTH])) is None:
+    if text.startswith("@") or (match := re.fullmatch(_URL, text[:_MAX_ENTRY_LENGTH])) is None:
         return None
     scheme, host, port, rest = (match[1] or "").lower().rpartition("+")[2], match[2], match[3], match[4] or ""
     if not scheme and "@" not in text and (not rest.startswith("/") or port or is_network(host)):

@@ -6,6 +6,7 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 
 from appswitch.text.command_line import Option, either
+from appswitch.text.digest import sha256
 from appswitch.text.similar import similar_names
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
@@ -42,9 +43,7 @@ def project_names(profile: str, folder: str) -> tuple[str, str]:
 
     Existing homes are found by that name, so it must never change.
     """
-    import hashlib  # imported late, because it loads OpenSSL
-
-    digest = hashlib.sha256(f"{profile}\0{folder}".encode(errors="surrogateescape")).hexdigest()
+    digest = sha256(f"{profile}\0{folder}").hex()
     words = (re.sub("[^a-z0-9]+", "-", text.lower()) for text in (profile, folder.rpartition("/")[2]))
     start = "-".join(filter(None, (word[:_MAX_PART_LENGTH].strip("-") for word in words)))
     home_prefix = start[:_MAX_HOME_PREFIX_LENGTH].rstrip("-")

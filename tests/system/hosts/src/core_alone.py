@@ -9,7 +9,7 @@ from appswitch.switch.features import Features
 appswitch.assembly = SimpleNamespace(FEATURES=Features())
 sys.modules["appswitch.assembly"] = appswitch.assembly
 
-import appswitch.cli.up  # noqa: E402  (it must find the assembly above)
+import appswitch.cli.new_switch  # noqa: E402  (it must find the assembly above)
 from appswitch.cli.main import main  # noqa: E402
 
 # Commands may import features, so forget what this one has loaded. None makes each later import fail.

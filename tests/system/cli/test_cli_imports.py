@@ -1,0 +1,63 @@
+"""Commands start at once, because they import only what they use."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import cli_reference
+import pytest
+
+from appswitch.cli import catalog, help
+from appswitch.cli.main import COMMANDS
+from support import modes
+
+PROGRAM = Path(__file__).with_name("src") / "loaded_modules.py"
+#: All other packages belong to the switch.
+CLIENT_PACKAGES = {"__main__", "cli", "control", "installation", "launch", "linux", "model", "text"}
+
+
+def loaded_by(*lines, run_dir, stdout=subprocess.DEVNULL):
+    command, env = [sys.executable, "-B", PROGRAM, *lines], {"APPSWITCH_RUN_DIR": str(run_dir)}
+    done = subprocess.run(command, env=env, stdout=stdout, stderr=subprocess.PIPE, text=True)
+    assert done.returncode == 0, done.stderr
+    return set(done.stderr.split())
+
+
+def of_the_switch(modules):
+    own = {name.removeprefix("appswitch.") for name in modules if name.startswith("appswitch.")}
+    return {name for name in own if name.partition(".")[0] not in CLIENT_PACKAGES}
+
+
+@pytest.mark.parametrize("form", ["{} --help", "{} -h", "help {}", "completion --words -- {} -"])
+def test_help_and_options_load_no_part_of_the_switch(form, tmp_path):
+    loaded = loaded_by("--help", *(form.format(topic.name) for topic in help.topics(COMMANDS)), run_dir=tmp_path)
+    assert not of_the_switch(loaded)
+    assert not loaded & {"lmdb", "ctypes", "dataclasses", "appswitch.cli.ps"}
+
+
+def test_the_completion_of_arguments_loads_only_the_names_of_engines(tmp_path):
+    loaded = loaded_by(*(f"completion --words -- {topic.name} " for topic in help.topics(COMMANDS)), run_dir=tmp_path)
+    assert all("features.containers.engines.settings".startswith(name) for name in of_the_switch(loaded))
+
+
+def test_the_version_loads_no_worker(tmp_path):
+    assert not of_the_switch(loaded_by("--version", run_dir=tmp_path))
+    master, slave = os.openpty()
+    with open(master, "rb"), open(slave, "wb") as terminal:  # there, it also says whether the core loads
+        loaded = loaded_by("--version", run_dir=tmp_path, stdout=terminal)
+    assert of_the_switch(loaded) - {"trap._core"} == {"trap", "trap.core"}
+
+
+@pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
+def test_up_loads_no_second_switch(switch):
+    loaded = loaded_by("up", run_dir=switch.run_dir)
+    assert "appswitch.cli.settings.already_up" in loaded
+    assert not loaded & {"lmdb", "appswitch.assembly", "appswitch.relay", "appswitch.switch.supervisor"}
+
+
+def test_the_catalog_describes_each_command():
+    assert Path(catalog.PATH).read_text() == cli_reference.catalog_text(), "run `make cli-reference`"
+    for topic in help.topics(COMMANDS):
+        name, *rest = topic.name.split()
+        assert help.help_text(catalog.describe(name).help_topic(rest)) == help.help_text(topic)
