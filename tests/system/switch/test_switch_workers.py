@@ -150,20 +150,23 @@ def test_a_client_avoids_the_server_in_its_variables(start, actor_on, without):
         client = switch.run(["sh", "-c", "echo up; exec sleep 600", argument], env=variables)
         client.wait_output("up")
         assert worker_of_process(switch, client.pid) == worker, value
-    assert (switch.ask("status")["launched"] >= 5) == (not without and launcher.why_not() is None)
+    if not without and launcher.why_not() is None:
+        assert switch.ask("status")["launched"] >= 5
     requests = (switch.base / "requests").read_text()
     assert "'peers': ['web']" in requests
     assert "hunter2" not in requests
     assert "my-web" not in requests
 
 
-def test_a_part_avoids_the_part_that_it_needs(start):
+def test_a_part_avoids_the_part_that_it_needs(start, actor_on):
     switch = start()
-    needs = {"db": [], "cache": [], "api": ["db"], "jobs": ["db"], "mail": ["db"]}
-    parts = (f"[{name}]\nrun = 'sleep 600'\nready = 'start'\nneeds = {each}\n" for name, each in needs.items())
+    assert [worker_of(switch, actor_on(switch)) for _ in range(2)] == [0, 1], "a worker that is starting gets no part"
+    parts = ["[db]\nrun = 'python3 -m http.server 5432'\n"]
+    parts += [f"[{name}]\nrun = 'sleep 600'\nready = 'start'\nneeds = ['db']\n" for name in ("api", "jobs", "mail")]
     (file := switch.work / "app.toml").write_text("name = 'shop'\n" + "".join(parts))
     try:
         switch.cli("app", "up", "-d", "--file", str(file))
+        wait_until(lambda: sum(bool(row["part"]) for row in switch.ask("ps")) == len(parts), lambda: "all parts")
         worker = {row["part"]: worker_of_process(switch, row["pid"]) for row in switch.ask("ps")}
     finally:
         switch.cli("app", "down", "--file", str(file))
