@@ -63,7 +63,7 @@ In depth   make compat | suites | differential       Compare with native sockets
 Measure    make bench               Run host and, as root, workloads (gunicorn, PHP-FPM, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app testing
-             as root: workloads busy cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox
+             as root: workloads busy cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox commands
            make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
 Release    make packages            Build a deb, an rpm, a wheel and an sdist into dist/
            make test-packages | test-distro          Try them on bare Debian; on an emulated one with AppArmor (root)
@@ -312,7 +312,7 @@ docs: $(INSTALLED)-docs
 	@PYTHONPATH=tools $(VENV_PYTHON) -m website.check build/site
 	@echo "To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site"
 
-# Write docs/reference/cli.md from the commands' help.
+# Write docs/reference/cli.md, and the catalog that help and completion read, from the commands' definitions.
 cli-reference: venv
 	@$(VENV_PYTHON) tools/cli_reference.py
 
@@ -361,7 +361,7 @@ fuzz-traps: core
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
 BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  detection fleet workloads busy sandbox
+  detection fleet workloads busy sandbox commands
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 	@$(if $(filter-out $(BENCHMARKS),$(or $(WHAT),none)),$(error WHAT must be one of: $(BENCHMARKS)),:)
 
@@ -447,6 +447,11 @@ bench-sandbox: core
 	@tools/debian-packages.sh bubblewrap curl git iproute2 nginx-light nodejs npm openssl ripgrep socat squid >/dev/null
 	@npm install --silent --prefix build/sandbox-runtime @anthropic-ai/sandbox-runtime@0.0.78
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.sandbox $(BENCH_ARGS)
+
+# Measure how long commands take, beside releases 0.4.0 and 0.5.0 (as root); writes docs/results/command-benchmarks.md.
+bench-commands: core
+	@tools/debian-packages.sh git nginx-light wrk >/dev/null
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.commands $(BENCH_ARGS)
 
 # Measure how long `app up` takes for ten parts, beside a native start.
 bench-app: core

@@ -26,6 +26,7 @@ TARGETS = (
     "bench-gateway",
     "bench-approaches",
     "bench-sandbox",
+    "bench-commands",
     "bench-containers",
     "bench-kubernetes",
     "bench-detection",

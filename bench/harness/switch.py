@@ -40,6 +40,7 @@ class Switch:
     options: Sequence[str] = ()
     enter: Sequence[str] = ()
     user: int | None = None
+    executable: str = field(default_factory=command)
     _start_times: dict[int, int] = field(default_factory=dict)
 
     @property
@@ -50,9 +51,9 @@ class Switch:
     @property
     def _cli(self) -> list[str]:
         if self.user is None:
-            return [command()]
+            return [self.executable]
         ids = [f"--reuid={self.user}", f"--regid={self.user}", "--clear-groups"]
-        return ["setpriv", *ids, "--pdeathsig=keep", "env", "--chdir=/", f"HOME={self.run_dir.parent}", command()]
+        return ["setpriv", *ids, "--pdeathsig=keep", "env", "--chdir=/", f"HOME={self.run_dir.parent}", self.executable]
 
     def __enter__(self) -> Switch:
         log = self.run_dir.with_suffix(".log")
