@@ -54,13 +54,12 @@ Develop    make venv | core | bpf   Build .venv; add the tools and the core; add
 Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx"); run them on a bare Debian (root)
            make test-all            Run test, test-slow, test-no-core and test-extended (installs 2.5 GB)
            make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
-           make test-agents         Run real coding agents and installed tools in sandboxes (root)
 In depth   make compat | suites | differential       Compare with native sockets
-           make suites-projects                      Run the tests of libuv, Node and Twisted (root)
+           make suites-projects | test-agents        Run the tests of libuv, Node and Twisted; real coding agents (root)
            make soak | fuzz | fuzz-traps             Kill processes under load; fuzz decoders and handlers
            make reloads                              Count the requests that reloads of servers fail (root)
            make kernels | pythons | oldest           Try other kernels, interpreters and libraries
-Measure    make bench               Run host and, as root, workloads (gunicorn, PHP-FPM, Go, Node and more)
+Measure    make bench               Run host and, as root, workloads (WordPress, Django, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app testing
              as root: workloads busy cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox commands
