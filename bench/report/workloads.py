@@ -13,7 +13,11 @@ from .tables import TRAPS_LEGEND, figure, gaps, idle_cores, made, reflow, spread
 
 NAME, PLOT = "workload-benchmarks", "workloads.svg"
 CASE, SWITCH_TIME, KERNEL_SHARE = "workloads", "workloads switch time", "workloads switch time in the kernel"
-NATIVE, BRIDGE, FLOOR, APPSWITCH, USER, KERNEL = NETWORKS = "native", "bridge", "floor", "AppSwitch", "user", "kernel"
+NATIVE, BRIDGE, FLOOR, APPSWITCH, USER, KERNEL = "native", "bridge", "floor", "AppSwitch", "user", "kernel"
+CACHED, CACHED_KERNEL = "hosts-cache", "kernel-hosts-cache"
+NETWORKS = NATIVE, BRIDGE, FLOOR, APPSWITCH, USER, KERNEL, CACHED, CACHED_KERNEL
+#: The workloads that look up a name for most requests. Only they are measured with `--hosts-cache`.
+BY_NAME = "php", "requests", "redis-name", "lookup"
 #: The workloads and networks that `run` refuses to combine.
 REFUSED = {("outside-allowed", KERNEL)}
 
@@ -48,6 +52,11 @@ WORKLOADS = {
 }
 
 
+def is_measured(workload: str, network: str) -> bool:
+    """Return whether the page has a figure for this pair."""
+    return workload in BY_NAME if network in (CACHED, CACHED_KERNEL) else (workload, network) not in REFUSED
+
+
 def files(run: Run) -> dict[str, str]:
     """Return the page and its plot, by file name. They show the workloads and networks that the run included."""
     results = run.results
@@ -69,6 +78,8 @@ connect and accept, and lets the call continue. It shows what a switch would cos
 ![The rate of each workload, divided by the bridge's]({PLOT})
 
 {_rates(results, cells, networks)}
+
+{_cached(results, cells) if {CACHED, CACHED_KERNEL} & {*networks} else ""}
 
 {_costs(results, cells) if APPSWITCH in networks else ""}
 
@@ -109,6 +120,23 @@ def _rates(results: Results, cells: Sequence[str], networks: Sequence[str]) -> s
     titles = [each if each == BRIDGE or BRIDGE not in networks else f"{each} ÷ {BRIDGE}" for each in columns]
     rows = [[WORKLOADS[cell][0], *(value(cell, each) for each in columns)] for cell in cells]
     return table(["requests a second", *titles], rows)
+
+
+def _cached(results: Results, cells: Sequence[str]) -> str:
+    columns = APPSWITCH, CACHED, KERNEL, CACHED_KERNEL
+    rows = [
+        [WORKLOADS[cell][0], *(spread(results.ratios(CASE, cell, each, BRIDGE), 2) for each in columns)]
+        for cell in cells
+        if cell in BY_NAME
+    ]
+    return f"""
+## Names in /etc/hosts
+
+These clients look up a name for each request. The option
+[`--hosts-cache`](../reference/dns.md#names-in-etchosts) spares them the DNS query.
+
+{table([f"rate ÷ {BRIDGE}", APPSWITCH, "with the option", KERNEL, f"{KERNEL} with the option"], rows)}
+"""
 
 
 def _costs(results: Results, cells: Sequence[str]) -> str:

@@ -34,9 +34,8 @@ def measure(lab: Lab, workloads: Sequence[str]) -> None:
         networks = {name: NETWORKS[name](lab, cleanup) for name in lab.networks or NETWORKS}
         for workload in workloads:
             lab.say(workload)
-            _compare(
-                lab, workload, {name: networks[name] for name in networks if (workload, name) not in report.REFUSED}
-            )
+            chosen = {name: network for name, network in networks.items() if report.is_measured(workload, name)}
+            _compare(lab, workload, chosen)
 
 
 def _versions(workloads: Sequence[str]) -> dict[str, str]:

@@ -10,7 +10,7 @@ from ..harness import bridge, names
 from ..harness.lab import Lab, need
 from ..harness.namespace import Namespace
 from ..harness.switch import Switch
-from ..report.workloads import APPSWITCH, BRIDGE, FLOOR, KERNEL, NATIVE, USER
+from ..report.workloads import APPSWITCH, BRIDGE, CACHED, CACHED_KERNEL, FLOOR, KERNEL, NATIVE, USER
 
 #: The names of the programs on a host. On the bridge and under AppSwitch, each has its own address.
 WEB, APP, STORE, DNS, CLIENT = PROGRAMS = "web", "app", "store", "dns", "client"
@@ -111,6 +111,7 @@ class Switched(Network):
 
     _transport = "auto"
     _generator = "auto"
+    _further_options: Sequence[str] = ()
 
     def __init__(self, lab: Lab, cleanup: ExitStack, user: int | None = None, options: Sequence[str] = ()) -> None:
         super().__init__(lab, Namespace(lab.procs))
@@ -124,7 +125,7 @@ class Switched(Network):
 
     def _command(self, program: str, argv: Sequence[str], allowed: str) -> list[str]:
         options = ["--ip", self.address(program), *(["--egress-allow", allowed] if allowed else [])]
-        options += ["--generator", self._generator]
+        options += ["--generator", self._generator, *self._further_options]
         switch = self._switch_of(program)
         variables = [f"{name}={value}" for name, value in switch.env.items()]
         return ["env", *variables, *switch.run(*argv, name=program, transport=self._transport, options=options)]
@@ -145,9 +146,28 @@ class InKernel(Switched):
     _generator = "kernel"
 
 
+class Cached(Switched):
+    """All programs keep their frequent names in /etc/hosts."""
+
+    _further_options = ("--hosts-cache",)
+
+
+class CachedInKernel(Cached, InKernel):
+    """All programs do that, and use the kernel generator."""
+
+
 def _disable_time_wait(namespace: Namespace) -> None:
     """Keep closed connections from using up the ports, which would slow each round more than the one before."""
     namespace.sysctl("net.ipv4.tcp_max_tw_buckets=0")
 
 
-NETWORKS = {NATIVE: Native, BRIDGE: Bridged, FLOOR: Trapped, APPSWITCH: Switched, USER: Rootless, KERNEL: InKernel}
+NETWORKS = {
+    NATIVE: Native,
+    BRIDGE: Bridged,
+    FLOOR: Trapped,
+    APPSWITCH: Switched,
+    USER: Rootless,
+    KERNEL: InKernel,
+    CACHED: Cached,
+    CACHED_KERNEL: CachedInKernel,
+}

@@ -269,6 +269,7 @@ class AttachDevice(Message, op="attach_device"):
     proxies: Proxies = NO_PROXIES
     sandbox: bool = False
     report: Fd | None = None  # as in `AttachProgram`
+    hosts_writer: Fd | None = None  # the socket to the writer of its /etc/hosts (`--hosts-cache`)
 
 
 class DetachDevice(Message, op="detach_device"):

@@ -24,7 +24,7 @@ from appswitch.control.wire import AttachDescriptors, RegisterProgram
 from appswitch.launch import confine, execution, peer_names, privileged_programs
 from appswitch.launch.namespace_setup import NamespacePlan, source4
 from appswitch.linux.isolation import apparmor_label
-from appswitch.model.capabilities import EGRESS_REPORT
+from appswitch.model.capabilities import EGRESS_REPORT, HOSTS_CACHE
 from appswitch.model.options import run_arguments
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.sandbox import request as sandbox_request
@@ -44,6 +44,9 @@ _PASSWORD_FILE = "--egress-proxy-password-file"
 _MANAGED_TAG = "app.managed=true"
 _PROFILE = Option("--profile", "PROFILE", "add the options that this profile has saved: see `appswitch profile`")
 _REPORT = Option("--egress-report", "", "print each denied destination once on standard error, and how to allow it")
+_HOSTS_CACHE = Option("--hosts-cache", "", "keep the names that it looks up often in its /etc/hosts, which is faster")
+#: The capabilities for those options that are not in the request.
+_CAPABILITIES = {_REPORT.name: EGRESS_REPORT, _HOSTS_CACHE.name: HOSTS_CACHE}
 
 
 def main(values: Values) -> int:
@@ -82,12 +85,9 @@ def _run(values: Values, profile: AppliedProfile | None) -> int:
             request.user = user.uid
         if profile:
             request.profile = profile.path
-        if values.flag("--trace") and values.one("--generator") == _KERNEL:
-            raise UsageError("--trace cannot show calls that the kernel generator answers: use `appswitch flows`")
-        if values.flag(_REPORT.name) and values.one("--generator") == _KERNEL:
-            raise UsageError("--egress-report cannot show what the kernel generator denies: use `appswitch denials`")
+        _check_combinations(values)
         runner = _health_runner(spec)
-        needed = {_REPORT.name: EGRESS_REPORT} if values.flag(_REPORT.name) else {}
+        needed = {option: capability for option, capability in _CAPABILITIES.items() if values.flag(option)}
         switch, registration = _register(values.one("--run-dir"), request, user, needed)
         for warning in registration.get("warnings", ()):
             warn(warning)
@@ -124,6 +124,19 @@ def _run(values: Values, profile: AppliedProfile | None) -> int:
         return print_stderr(str(error), execution.EXIT_NOT_EXECUTABLE)
     except (confine.LaunchError, sandbox_request.SandboxError) as error:
         raise SwitchError(str(error)) from None
+
+
+def _check_combinations(values: Values) -> None:
+    """Raise UsageError for an option that is not in the request, and does not fit the others."""
+    if values.flag("--trace") and values.one("--generator") == _KERNEL:
+        raise UsageError("--trace cannot show calls that the kernel generator answers: use `appswitch flows`")
+    if values.flag(_REPORT.name) and values.one("--generator") == _KERNEL:
+        raise UsageError("--egress-report cannot show what the kernel generator denies: use `appswitch denials`")
+    if values.flag(_HOSTS_CACHE.name) and any(map(values.flag, ("--egress-allow", "--egress-audit", "--sandbox"))):
+        raise UsageError(
+            "--hosts-cache cannot be used with an allow list or a sandbox, because a file follows changes late: "
+            "leave it out"
+        )
 
 
 def _find_program(values: Values) -> str:
@@ -259,6 +272,7 @@ def _confine_and_attach(
     )
     trace_fds = _open_trace(values.one("--trace"), switch.uid)
     report_fds = [_start_reporter()] if values.flag(_REPORT.name) else []
+    connect_hosts_writer = _start_hosts_writer(plan) if values.flag(_HOSTS_CACHE.name) else None
     handover = confine_process(plan)
     apparmor_label.leave_own_profile()
     further = {  # in the order in which the switch expects them
@@ -267,6 +281,7 @@ def _confine_and_attach(
         "runner": runner_fds,
         restricted.FD_KIND: [restricted.new_socket()] if spec.sandbox else [],
         "sandbox": sandbox_fds,
+        "hosts": [connect_hosts_writer()] if connect_hosts_writer else [],
     }
     counts = handover.counts | {kind: len(fds) for kind, fds in further.items()}
     all_fds = [*handover.fds, *(fd for fds in further.values() for fd in fds)]
@@ -315,6 +330,13 @@ def _start_reporter() -> int:
     from appswitch.launch import denial_reporter
 
     return denial_reporter.start()
+
+
+def _start_hosts_writer(plan: NamespacePlan) -> Callable[[], int]:
+    """Start the writer. Return the function to call once this process is confined, which gives the switch's socket."""
+    from appswitch.launch import hosts_writer
+
+    return partial(hosts_writer.send_file, hosts_writer.start(), plan.private_dir)
 
 
 def _check_readable(path: str, switch: ControlConnection) -> None:
@@ -383,6 +405,7 @@ COMMAND = Command(
         *sandbox_request.OPTIONS,
         _PROFILE,
         _REPORT,
+        _HOSTS_CACHE,
         Option(_PASSWORD_FILE, "FILE", "read the password for the user in --egress-proxy from this file"),
         Option("--trace", "FILE", "show its trapped calls on standard error, or write them to a file", optional=True),
         Option("--user", "USER[:GROUP]", "as root: run it as this user, by name or number"),
@@ -400,6 +423,9 @@ the program, that name resolves to the program's own address.
 --wait-for: connect() returns when the service is up, even on a non-blocking socket. After the timeout it fails with
 ECONNREFUSED, or with EHOSTUNREACH if the name is unknown. These names resolve before they exist. With
 --wait-in-background, an event loop keeps running meanwhile, and the client's own timeout applies too.
+
+--hosts-cache is for clients that look up a program's name for each connection. Changes and DNS faults then apply up to
+2 seconds late, and later still if the resolver caches that file, as Go's does.
 
 --expose 8080:80 lets anyone who reaches this host's port 8080 connect to the program's port 80. Add an address to
 restrict that: 127.0.0.1:8080:80, [::1]:8080:80. The port is open while the program listens, and programs of one
@@ -447,7 +473,9 @@ Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be exe
     usage_exit_code=execution.EXIT_FAILURE,
     option_groups={
         "Identity": "--name --ip --hostname --tag --user",
-        "Reaching other programs": "--wait-for --wait-timeout --wait-in-background --link --host-port --transport",
+        "Reaching other programs": (
+            "--wait-for --wait-timeout --wait-in-background --link --hosts-cache --host-port --transport"
+        ),
         "Publishing ports": "--open --forward --expose --at",
         "Load balancing and health": (
             "--balance --weight --exclusive-ports --health --health-interval --health-timeout --health-failures "

@@ -22,6 +22,7 @@ SANDBOX = "sandbox"
 FORWARD = "forward"
 EGRESS_REPORT = "egress-report"
 WAIT_IN_BACKGROUND = "wait-in-background"
+HOSTS_CACHE = "hosts-cache"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
 _ADDED_IN_0_5 = (
@@ -34,7 +35,7 @@ _ADDED_IN_0_5 = (
     FORWARD,
     EGRESS_REPORT,
 )
-_ADDED_IN_0_6 = (WAIT_IN_BACKGROUND,)
+_ADDED_IN_0_6 = (WAIT_IN_BACKGROUND, HOSTS_CACHE)
 CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, *_ADDED_IN_0_5, *_ADDED_IN_0_6)
 
 

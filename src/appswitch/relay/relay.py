@@ -194,6 +194,8 @@ class Relay:
         program = RelayProgram(message)
         if old := self._programs.get(program.id):
             self._detach(old)
+        if message.hosts_writer is not None:
+            self._dns.open_hosts_cache(program, message.hosts_writer)
         try:
             self._attach(program)
         except OSError:

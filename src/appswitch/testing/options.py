@@ -35,6 +35,7 @@ class RunOptions(TypedDict, total=False):
     wait_timeout: float | str
     wait_in_background: bool
     link: Texts
+    hosts_cache: bool
     host_port: Ports
     transport: Literal["auto", "tcp", "unix"]
     open: Ports

@@ -183,6 +183,30 @@ def test_no_answer_outlives_a_crash_or_an_upgrade(host, resolvers):
     assert answers(resolvers, "db") == {FAILED}
 
 
+@pytest.mark.parametrize("generator", ["seccomp", "kernel"])
+def test_a_hosts_cache_serves_each_resolver_across_an_upgrade(host, resolvers_on, generator):
+    if generator == "kernel":
+        need_hooks()
+    glibc, musl, go, node = resolvers = resolvers_on(host, "--generator", generator, "--hosts-cache")
+    server = start_server(host, FIRST)
+    start_server(host, SIX, "six")
+
+    def are_cached():
+        for _ in range(20):
+            for name, address in (("db", FIRST), ("six", SIX)):
+                assert answers([glibc, musl], name) == {found(address, name)}
+                for answer in answers([go, node], name):  # they also show the file's alias
+                    assert set(answer.split()) - {name} == {address, f"{name}.appswitch"}
+        files = [Path(f"/proc/{each.program.pid}/root/etc/hosts").read_text() for each in resolvers]
+        return all(FIRST in text and SIX in text for text in files)
+
+    wait_until(are_cached, host.describe)
+    host.cli("up", "--upgrade")
+    wait_until(are_cached, host.describe)
+    stop_server(host, server)
+    wait_until(lambda: answers(resolvers, "db") == {FAILED}, host.describe)
+
+
 def test_the_name_of_another_hosts_program_goes_with_it(hosts, asker_on):
     here, there = lab = hosts(2)
     lab.up()

@@ -63,14 +63,14 @@ class DnsQueries:
         self._resolver_file = resolver_file
         self._grants = DnsGrants(timers, table, virtual_range, stats)
         self._log_limiter = LogLimiter()
-        self._views = NameViews(directory, table, decide)
+        self.views = NameViews(directory, table, decide)
         self.recording = DnsRecording(timers, table)
         self.recent = RecentAnswers(lambda: (table.version(), resolver_file.refresh()))
         stand_ins = StandIns(timers, table, resolver_file.search_domains)
         self._upstream = Forwarding(
             timers, table, resolvers, dns_filter, self._grants, self.recording, self.recent, stand_ins
         )
-        parts = DnsParts(table, stats, self._views, dns_filter, self._upstream)
+        parts = DnsParts(table, stats, self.views, dns_filter, self._upstream)
         self._steps: list[Step] = [
             self._drop_non_queries,
             self._inject_fault,
@@ -111,7 +111,7 @@ class DnsQueries:
         Return the reply if it was delivered and can be cached, because it depends only on the asker and the table.
         """
         try:
-            from_table = self._views.decide(message, asker, over_tcp)
+            from_table = self.views.decide(message, asker, over_tcp)
             action = self._choose_action(
                 ProgramQuery(message, program_id, asker, server, over_tcp, deliver, from_table)
             )

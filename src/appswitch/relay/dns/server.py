@@ -31,6 +31,7 @@ from appswitch.relay.shared_devices import SharedDevices
 from appswitch.table.store import Table
 
 if TYPE_CHECKING:
+    from appswitch.relay.dns.hosts_cache import HostsCache
     from appswitch.relay.dns.offload import DnsOffload
 
 #: Cached replies after which a program's lookups move into the kernel. For fewer, that would cost more than it saves.
@@ -56,12 +57,19 @@ class DnsServer:
         self._cache_hits = Counter[int]()  # by program
         self._can_offload = os.geteuid() == 0 and not features.left_out(features.UDP_OFFLOAD)
         self._offload: DnsOffload | None = None
+        self._hosts_caches: dict[int, HostsCache] = {}
         self.open_queries = OpenQueries(run_dir)
 
     def attach(self, program: RelayProgram) -> None:
         for sock in program.dns_sockets:
             self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_socket, program, sock))
         self.on_allow_list(program)
+
+    def open_hosts_cache(self, program: RelayProgram, writer: int) -> None:
+        """Take ownership of the socket for a program's `--hosts-cache`, until `detach`."""
+        from appswitch.relay.dns.hosts_cache import HostsCache  # imported late, because few programs have one
+
+        self._hosts_caches[program.id] = HostsCache(self._loop, self._table, self._queries.views, program, writer)
 
     def on_allow_list(self, program: RelayProgram) -> None:
         """Call this when a program's allow list has changed."""
@@ -70,6 +78,8 @@ class DnsServer:
     def detach(self, program: RelayProgram) -> None:
         self.forget_answers()
         self._cache_hits.pop(program.id, None)
+        if hosts_cache := self._hosts_caches.pop(program.id, None):
+            hosts_cache.close()
         if self._offload is not None:
             self._offload.detach(program)
         for sock in program.dns_sockets:
@@ -99,6 +109,9 @@ class DnsServer:
         self._stats.add("dns_reused")
         program.write(reply)
         self._queries.recording.record_table_answer(program, query[MESSAGE_OFFSET:], reply[MESSAGE_OFFSET:])
+        hosts_cache = self._hosts_caches.get(program.id)
+        if hosts_cache and not dns.rcode(reply[MESSAGE_OFFSET:]) and hosts_cache.count(query[MESSAGE_OFFSET:]):
+            return True  # in the kernel, its queries would not be counted
         if self._can_offload and program.container is None and program.kind in (device.TUN, device.TUN_VNET):
             self._consider_offload(program, query, reply)
         return True

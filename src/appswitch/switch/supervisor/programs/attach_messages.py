@@ -28,6 +28,7 @@ def to_relay(entry: ProgramEntry, *, answer: bool) -> AttachDevice:
         proxies=entry.options.proxies,
         sandbox=entry.options.sandbox,
         report=_optional(entry, "report"),
+        hosts_writer=_optional(entry, "hosts"),
         balance=entry.options.balance,
         weight=entry.options.weight,
         since=entry.since,

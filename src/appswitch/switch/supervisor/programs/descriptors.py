@@ -18,7 +18,8 @@ _INOTIFY_LINK = "anon_inode:inotify"
 #: listeners), `diags` (sock_diag), `dns` and `route` (rtnetlink) are sockets in its network namespace. `runner` leads
 #: to the process that runs its health checks. `cgroup` and `fallback` come with `--generator kernel`, and `engine` is a
 #: socket in a container engine's network namespace. `restricted` becomes a sandbox's socket to the switch, and
-#: `sandbox` has a memory file with its layout and an inotify instance. `report` leads to the printer of its denials.
+#: `sandbox` has a memory file with its layout and an inotify instance. `report` leads to the printer of its denials,
+#: and `hosts` to the writer of its /etc/hosts.
 _COUNTS: dict[str, tuple[int, ...]] = {
     "listener": (1,),
     "device": (1,),
@@ -34,6 +35,7 @@ _COUNTS: dict[str, tuple[int, ...]] = {
     "runner": (0, 1),
     "restricted": (0, 1),
     "sandbox": (0, 2),
+    "hosts": (0, 1),
 }
 _TUN = os.makedev(10, 200)  # /dev/net/tun (Documentation/admin-guide/devices.txt)
 _INET = (socket.AF_INET, socket.AF_INET6)
@@ -46,6 +48,7 @@ _SOCKETS = {
     "diags": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
     "engine": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
     "report": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
+    "hosts": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
     "runner": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
     "restricted": ((socket.AF_UNIX,), socket.SOCK_STREAM, 0),
     "dns": (_INET, socket.SOCK_DGRAM, socket.IPPROTO_UDP),
