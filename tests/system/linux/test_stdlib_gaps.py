@@ -32,7 +32,7 @@ ALWAYS_PRESENT = {
         sched_getaffinity sched_getscheduler set_blocking set_inheritable seteuid setgroups setpriority setresgid
         setresuid setsid splice stat stat_result statvfs strerror symlink sync sysconf truncate umask uname unlink
         urandom waitid waitpid waitstatus_to_exitcode write writev getpgrp tcgetpgrp ST_NOEXEC
-        SEEK_CUR __file__ fdopen lseek DirEntry F_OK getcwdb mknod scandir ttyname
+        SEEK_CUR __file__ fdopen lseek DirEntry F_OK getcwdb mknod scandir ttyname WEXITSTATUS WIFSIGNALED WTERMSIG
     """,
     "resource": "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit",
     "select": """
@@ -43,7 +43,7 @@ ALWAYS_PRESENT = {
         SIGALRM SIGCHLD SIGCONT SIGHUP SIGINT SIGKILL SIGPIPE SIGQUIT SIGSYS SIGTERM SIGTRAP SIGTSTP SIGURG SIGUSR1
         SIGUSR2 SIGWINCH SIGXFSZ SIG_BLOCK SIG_DFL SIG_IGN SIG_SETMASK SIG_UNBLOCK Signals alarm default_int_handler
         getsignal pthread_sigmask raise_signal set_wakeup_fd signal strsignal valid_signals SIGTTIN
-        NSIG SIGBUS SIGFPE SIGILL SIGPROF SIGSEGV SIGVTALRM
+        NSIG SIGABRT SIGBUS SIGFPE SIGILL SIGPROF SIGSEGV SIGVTALRM
     """,
     "socket": """
         AF_INET AF_INET6 AF_NETLINK AF_PACKET AF_UNIX AF_UNSPEC AI_NUMERICHOST AddressFamily CMSG_SPACE
@@ -57,7 +57,7 @@ ALWAYS_PRESENT = {
         SO_TYPE SocketKind TCP_CONGESTION TCP_CORK TCP_DEFER_ACCEPT TCP_FASTOPEN TCP_INFO TCP_KEEPCNT TCP_KEEPIDLE
         TCP_KEEPINTVL TCP_MAXSEG TCP_NODELAY TCP_QUICKACK TCP_USER_TIMEOUT create_connection create_server dup
         getaddrinfo gethostname has_dualstack_ipv6 htons if_indextoname if_nameindex if_nametoindex inet_aton inet_ntoa
-        inet_ntop CMSG_LEN SCM_CREDENTIALS inet_pton recv_fds send_fds sethostname socket socketpair
+        inet_ntop CMSG_LEN SCM_CREDENTIALS inet_pton recv_fds send_fds sethostname socket socketpair TCP_SYNCNT
     """,
     "termios": "FIONREAD ICANON TCSAFLUSH error tcgetattr tcsetattr tcsetwinsize",
     "time": """
