@@ -13,6 +13,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.network import proc_net
 from appswitch.linux.process import own_processes, procfs
+from appswitch.linux.sockets import wrapped
 
 #: The process name of the keeper in all releases. It holds the switch's lock and listeners, and stops it on SIGTERM.
 _KEEPER_NAMES = ("appswitch-keep",)
@@ -51,7 +52,7 @@ def _inspect(pid: int) -> UnreachableSwitch | None:
             break
     else:
         return None
-    sockets = set(procfs.sockets(pid).values())
+    sockets = wrapped.held_sockets(pid)
     holds_lock = link == lock
     if holds_lock:  # a switch that is starting has no control socket either, but has not bound one
         bound = (path for inode, path in proc_net.unix_paths().items() if inode in sockets)

@@ -2,6 +2,7 @@
 
 People free a port by killing whatever those tools name. A *wrapper* is a Unix socket in whose queue the socket waits
 (SCM_RIGHTS, unix(7)). It can be duplicated and passed on, and the socket stays open for as long as the wrapper does.
+Its abstract address has the socket's inode, so that `held_sockets` can still tell who holds a port.
 
 `copy_socket` and `unwrap` also take a plain socket, because releases up to 0.5.0 have stored plain ones.
 """
@@ -15,7 +16,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
 from appswitch.linux.libc import closing_fd
+from appswitch.linux.network import proc_net
+from appswitch.linux.process import procfs
 from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
+
+#: The start of a wrapper's address. The inode follows, and then a random part, so that no other user can take it.
+_ADDRESS_PREFIX = "appswitch-wrapper/"
 
 
 @contextmanager
@@ -38,6 +44,7 @@ def temporary_wrapper(fd: int) -> Iterator[int]:
     with ExitStack() as stack:
         with suppress(OSError):  # too many descriptors are open or in flight, but the port must work nevertheless
             wrapper, sender = map(stack.enter_context, socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+            wrapper.bind(f"\0{_ADDRESS_PREFIX}{os.fstat(fd).st_ino}/{os.urandom(8).hex()}")
             send_with_fds(sender, b"\0", [fd])
             fd = wrapper.fileno()
         yield fd
@@ -48,6 +55,14 @@ def wrap(fd: int) -> None:
     with temporary_wrapper(fd) as wrapper:
         if wrapper != fd:
             os.dup2(wrapper, fd, inheritable=False)
+
+
+def held_sockets(pid: int) -> set[int]:
+    """Return the inodes of the sockets that a process of the switch holds, also in wrappers. Raises OSError."""
+    inodes = set(procfs.sockets(pid).values())
+    addresses = [address for inode, address in proc_net.unix_paths().items() if inode in inodes]
+    numbers = (address.split("/")[1] for address in addresses if address.startswith(f"@{_ADDRESS_PREFIX}"))
+    return inodes | {int(number) for number in numbers if number.isdecimal()}
 
 
 def copy_socket(fd: int) -> int:

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import procfs
-from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets import sock_diag, wrapped
 from appswitch.model.address import is_loopback
 from appswitch.model.identity import Identity
 from appswitch.model.routing.host_loopback import MACHINE, NOBODY, SWITCH, MachinePort
@@ -66,7 +66,7 @@ class MachinePorts:
 def _is_held_by_switch(inode: int) -> bool:
     """Return whether the supervisor, which is our parent, or one of its children has this socket. Raises OSError."""
     supervisor = os.getppid()
-    if inode in procfs.sockets(supervisor).values():
+    if inode in wrapped.held_sockets(supervisor):  # while a worker restarts, only wrappers hold its ports
         return True
     for pid in procfs.processes():
         with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # it has exited, or is another user's
