@@ -109,7 +109,7 @@ class LastingHome:
         ]
 
     def _adapt_git_files(self, private_dir: str) -> None:
-        """Keep conditions such as `gitdir:~/work/` true, although the projects are not below the new $HOME."""
+        """Keep conditions such as `gitdir:~/company/` true, although the projects are not below the new $HOME."""
         for number, path in enumerate(self._git_files):
             text = paths.read_text(path)
             adapted = git_config.with_absolute_conditions(text, self._real_home)
