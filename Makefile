@@ -324,17 +324,17 @@ pictures: dev
 	@tools/debian-packages.sh chromium chromium-driver git iproute2 nodejs npm postgresql >/dev/null
 	@PICTURES=docs/images $(VENV_PYTHON) -m pytest -q -s tests/system/api/test_ui_browser.py tests/system/app/test_app_example.py
 
-# CPython's own network tests, natively and under the switch; writes a section of docs/results/suites.md.
+# CPython's own network tests, natively and under the switch; writes a section of docs/results/compatibility.md.
 suites: dev
 	@left_out="$$(tools/debian-packages.sh python3.11 libpython3.11-testsuite)" && test -z "$$left_out"
 	@PYTHONPATH=tools:tests $(VENV_PYTHON) -m suites $(SUITES_ARGS)
 
-# The network tests of libuv, Node and Twisted under each generator (as root); writes a section of docs/results/suites.md.
+# The network tests of libuv, Node and Twisted under each generator (as root); writes a section of docs/results/compatibility.md.
 suites-projects: bpf
 	@left_out="$$(tools/debian-packages.sh cmake iproute2 nodejs xz-utils)" && test -z "$$left_out"
 	@PYTHONPATH=tools:tests $(VENV_PYTHON) -m suites.projects $(SUITES_ARGS)
 
-# About forty programs, natively and over every transport; writes docs/results/compatibility.md (COMPAT_ARGS="nginx"; as root).
+# About forty programs, natively and over every transport; writes a section of docs/results/compatibility.md (COMPAT_ARGS="nginx"; as root).
 compat: dev
 	@tools/debian-packages.sh iproute2 python3 >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m external.compat $(COMPAT_ARGS)
@@ -368,13 +368,13 @@ bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 bench-all: bpf
 	@$(VENV_PYTHON) -m bench.all
 
-# Measure beside native loopback, a bridge, HAProxy, pasta and slirp4netns; writes docs/results/benchmarks.md.
+# Measure beside native loopback, a bridge, HAProxy, pasta and slirp4netns; writes a section of docs/results/benchmarks.md.
 bench-host: core
 	@tools/debian-packages.sh nginx-light wrk redis-server redis-tools postgresql iproute2 gcc libc6-dev \
 	  haproxy passt slirp4netns >/dev/null
 	@$(VENV_PYTHON) bench/run.py $(BENCH_ARGS)
 
-# Measure WordPress, Django, Go, Node and more beside native and a bridge (as root); writes docs/results/workload-benchmarks.md.
+# Measure WordPress, Django, Go, Node and more beside native and a bridge (as root); writes a section of docs/results/workload-benchmarks.md.
 # BENCH_ARGS="--only gunicorn,go --networks bridge,appswitch --rounds 3 --seconds 2" prints one comparison instead.
 bench-workloads: bpf
 	@tools/debian-packages.sh curl dnsmasq-base golang-go gunicorn iperf iproute2 nftables nginx-light nodejs php-fpm \
@@ -382,12 +382,12 @@ bench-workloads: bpf
 	  mariadb-server php-cli php-mysql wordpress wordpress-theme-twentytwentythree postgresql python3-django python3-psycopg2 >/dev/null
 	@$(VENV_PYTHON) -m bench.workloads $(BENCH_ARGS)
 
-# Measure busy servers, and UDP and DNS to the outside, beside a bridge and pasta (as root); writes docs/results/busy-benchmarks.md.
+# Measure busy servers, and UDP and DNS to the outside, beside a bridge and pasta (as root); writes a section of docs/results/workload-benchmarks.md.
 bench-busy: core
 	@tools/debian-packages.sh curl dnsmasq-base golang-go iproute2 nftables nginx-light passt python3 wrk >/dev/null
 	@$(VENV_PYTHON) -m bench.busy $(BENCH_ARGS)
 
-# Measure five hosts beside native TCP (as root); writes docs/results/cluster-benchmarks.md.
+# Measure five hosts beside native TCP (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-cluster: core
 	@tools/debian-packages.sh iperf iproute2 nginx-light wrk redis-server redis-tools >/dev/null
 	@$(VENV_PYTHON) -m bench.multihost.cluster $(BENCH_ARGS)
@@ -397,22 +397,22 @@ bench-secure: core
 	@tools/debian-packages.sh iperf3 iproute2 nftables nginx-light stunnel4 wireguard-go wireguard-tools wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.secure $(BENCH_ARGS)
 
-# Measure UDP beside native loopback and a bridge; writes docs/results/udp-benchmarks.md.
+# Measure UDP beside native loopback and a bridge; writes a section of docs/results/benchmarks.md.
 bench-udp: dev
 	@tools/debian-packages.sh sockperf iperf iproute2 gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) -m bench.features.udp $(BENCH_ARGS)
 
-# Measure Docker's bridge beside AppSwitch (as root); writes docs/results/container-benchmarks.md.
+# Measure Docker's bridge beside AppSwitch (as root); writes a section of docs/results/container-benchmarks.md.
 bench-containers: dev
 	@tools/debian-packages.sh docker.io busybox-static iproute2 iperf nginx-light wrk redis-server redis-tools gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) tools/build_runtime.py
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.containers $(BENCH_ARGS)
 
-# Measure a Service beside kube-proxy (as root); writes docs/results/kubernetes-benchmarks.md.
+# Measure a Service beside kube-proxy (as root); writes a section of docs/results/container-benchmarks.md.
 bench-kubernetes: kubernetes-lab
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.kubernetes $(BENCH_ARGS)
 
-# Measure a gateway beside HAProxy (as root); writes docs/results/gateway-benchmarks.md.
+# Measure a gateway beside HAProxy (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-gateway: core
 	@tools/debian-packages.sh haproxy iperf iproute2 iptables nginx-light wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.gateway $(BENCH_ARGS)
@@ -422,7 +422,7 @@ bench-approaches: bpf
 	@tools/debian-packages.sh conntrack dnsmasq-base haproxy iproute2 iputils-arping nftables nginx-light socat wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.approaches $(BENCH_ARGS)
 
-# Measure the kernel generator beside native TCP and a bridge (as root); writes docs/results/kernel-benchmarks.md.
+# Measure the kernel generator beside native TCP and a bridge (as root); writes a section of docs/results/benchmarks.md.
 bench-kernel: bpf
 	@tools/debian-packages.sh iproute2 nftables nginx-light redis-server redis-tools wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.kernel $(BENCH_ARGS)
@@ -431,23 +431,23 @@ bench-kernel: bpf
 bench-policy: core
 	@$(VENV_PYTHON) -m bench.features.policy $(BENCH_ARGS)
 
-# Measure how soon five hosts notice a failure (as root); writes docs/results/detection.md.
+# Measure how soon five hosts notice a failure (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-detection: core
 	@tools/debian-packages.sh iproute2 iptables nftables >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.detection $(BENCH_ARGS)
 
-# Measure what ordinary events cost 40 hosts, beside release 0.5.0 (as root); writes docs/results/fleet.md.
+# Measure what ordinary events cost 40 hosts, beside release 0.5.0 (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-fleet: core
 	@tools/debian-packages.sh iproute2 nftables wireguard-go >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.fleet $(BENCH_ARGS)
 
-# Measure a sandbox beside a native program and sandbox-runtime (as root); writes docs/results/sandbox-benchmarks.md.
+# Measure a sandbox beside a native program and sandbox-runtime (as root); writes a section of docs/results/benchmarks.md.
 bench-sandbox: core
 	@tools/debian-packages.sh bubblewrap curl git iproute2 nginx-light nodejs npm openssl ripgrep socat squid >/dev/null
 	@npm install --silent --prefix build/sandbox-runtime @anthropic-ai/sandbox-runtime@0.0.78
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.sandbox $(BENCH_ARGS)
 
-# Measure how long commands take, beside releases 0.4.0 and 0.5.0 (as root); writes docs/results/command-benchmarks.md.
+# Measure how long commands take, beside releases 0.4.0 and 0.5.0 (as root); writes a section of docs/results/benchmarks.md.
 bench-commands: core
 	@tools/debian-packages.sh git nginx-light wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.commands $(BENCH_ARGS)

@@ -46,7 +46,7 @@ def _compare(lab: Lab, case: str) -> None:
         lab.alternate(report.CASE, rows, variants, partial(lab.results.put, report.CASE))
 
 
-PAGE = page.Page(report.NAME, list(CASES), measure, report.files, networks=report.NETWORKS)
+PAGE = page.Page(report.NAME, list(CASES), measure, report.files, report.FILE, networks=report.NETWORKS)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

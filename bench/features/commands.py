@@ -122,7 +122,7 @@ def measure_sandboxes(lab: Lab, switches: Switches) -> None:
     lab.procs.run(["chown", "-R", f"{ORDINARY.uid}:{ORDINARY.gid}", str(lab.folder / "home")])
     options = {(report.PROFILE, TODAY): "--profile agent"}
     for version in (TODAY, LAST):
-        options[report.FILE, version] = f"--sandbox --egress-allow @{sites}"
+        options[report.LIST_FILE, version] = f"--sandbox --egress-allow @{sites}"
         options[report.LAUNCHER, version] = "--sandbox --egress-allow files.example:443"
     samplers: Samplers = {
         (cell, version): partial(time_command, lab, switches[version], f"run {words} -- true", pause=0.1)
@@ -192,8 +192,10 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    return {f"{report.NAME}.md": report.markdown(run)}
+    return {report.FILE: report.markdown(run)}
 
+
+PAGE = page.Page(report.NAME, list(CASES), measure, write, report.FILE)
 
 if __name__ == "__main__":
-    sys.exit(page.main(page.Page(report.NAME, list(CASES), measure, write)))
+    sys.exit(page.main(PAGE))

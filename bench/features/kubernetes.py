@@ -79,5 +79,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         raise Unavailable(f"the cluster failed: {error}") from None
 
 
+PAGE = page.Page(report.NAME, [report.REQUESTS], measure, report.files, report.FILE)
+
 if __name__ == "__main__":
-    sys.exit(page.main(page.Page(report.NAME, [report.REQUESTS], measure, report.files)))
+    sys.exit(page.main(PAGE))

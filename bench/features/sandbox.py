@@ -168,8 +168,10 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    return {f"{report.NAME}.md": report.markdown(run)}
+    return {report.FILE: report.markdown(run)}
 
+
+PAGE = page.Page(report.NAME, report.CASES, measure, write, report.FILE)
 
 if __name__ == "__main__":
-    sys.exit(page.main(page.Page(report.NAME, report.CASES, measure, write)))
+    sys.exit(page.main(PAGE))

@@ -1,4 +1,4 @@
-"""Measures UDP round trips and one-way rates, and writes docs/results/udp-benchmarks.md.
+"""Measures UDP round trips and one-way rates, and writes a section of docs/results/benchmarks.md.
 
 Usage: `python -m bench.features.udp [--quick] [--again] [--write DIR]`.
 """
@@ -200,7 +200,7 @@ def _ticks(pid: int) -> int:
 
 
 NAME = "udp-benchmarks"
-PAGE = page.Page(NAME, ["all"], measure, lambda run: {f"{NAME}.md": report.markdown(run)})
+PAGE = page.Page(NAME, ["all"], measure, lambda run: {report.FILE: report.markdown(run)}, report.FILE)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

@@ -19,6 +19,7 @@ from .lab import FULL, QUICK, Lab, Settings
 from .paths import PAGES_DIR, RESULTS_DIR, ROOT
 from .procs import Procs, Unavailable
 from .record import Run
+from .sections import with_section
 
 MAX_ROUNDS, MAX_SECONDS, MAX_HOSTS = 1000, 20, 100
 
@@ -32,9 +33,12 @@ class Page:
     measure: Callable[[Lab, Sequence[str]], None]
     """Measures the given cases."""
     write: Callable[[Run], dict[str, str]]
-    """Returns the contents of the page, NAME.md, and of its charts, by file name."""
+    """Returns the contents of the page and of its charts, by file name.
+
+    Text that begins with a second-level heading replaces only that section of its page.
+    """
     part_of: str = ""
-    """The page's file name, if this benchmark writes only one section of it."""
+    """The page's file name, if that is not NAME.md."""
     networks: Sequence[str] = ()
     """The networks among which `--networks` chooses, if the benchmark allows that."""
     has_hosts: bool = False
@@ -79,7 +83,8 @@ def main(page: Page, argv: Sequence[str] | None = None) -> int:
     if target:
         target.mkdir(parents=True, exist_ok=True)
         for name, content in files.items():
-            (target / name).write_text(content)
+            is_section = content.startswith("## ")
+            (target / name).write_text(with_section(_current_page(target, name), content) if is_section else content)
     else:
         print(files[page.file])
     gaps = list(run.results.gaps())
@@ -89,8 +94,13 @@ def main(page: Page, argv: Sequence[str] | None = None) -> int:
     return 1 if gaps else 0
 
 
+def _current_page(folder: Path, name: str) -> str:
+    """Return the page that an earlier benchmark has written into the folder, or else the one in docs/."""
+    return ((folder if (folder / name).exists() else PAGES_DIR) / name).read_text()
+
+
 def _parser(page: Page) -> argparse.ArgumentParser:
-    description = f"Measures, and writes {page.file}. A partial or shortened run prints the page instead."
+    description = f"Measures, and writes {page.file}. A partial or shortened run prints its figures instead."
     parser = argparse.ArgumentParser(description=description)
     parser.set_defaults(networks=[], hosts=None)
     parser.add_argument("--quick", action="store_true", help="a short, rough run")

@@ -27,8 +27,6 @@ from ..harness.throughput import parse_csv
 from ..host import stores, web
 from ..host.transactions import parse as parse_transactions
 from ..report import cluster as report
-from ..report import secure
-from ..report.tables import replace_section, section_of
 from . import delay
 
 sys.path.insert(0, str(page.ROOT / "tests"))
@@ -296,9 +294,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    """Render the page, preserving the section that bench/multihost/secure.py writes."""
-    section = section_of((page.PAGES_DIR / secure.FILE).read_text(), secure.HEADING)
-    return {secure.FILE: replace_section(report.markdown(run), secure.HEADING, section)}
+    return {"cluster-benchmarks.md": report.markdown(run)}
 
 
 PAGE = page.Page("cluster-benchmarks", list(CASES), measure, write)

@@ -1,7 +1,7 @@
 """`make bench-detection`: measures how soon five hosts notice that one of them has died, hangs, is slow or is cut off.
 
-It writes docs/results/detection.md. It uses the tests' hosts, which are network namespaces, so tests/ must be on
-PYTHONPATH.
+It writes a section of docs/results/cluster-benchmarks.md.
+It uses the tests' hosts, which are network namespaces, so tests/ must be on PYTHONPATH.
 """
 
 from __future__ import annotations
@@ -208,7 +208,7 @@ def _run_cases(lab: Lab, cases: Sequence[str], clusters: int) -> None:
         pool.shutdown(cancel_futures=True)
 
 
-PAGE = page.Page(report.NAME, list(CASES), measure, report.files)
+PAGE = page.Page(report.NAME, list(CASES), measure, report.files, report.FILE)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

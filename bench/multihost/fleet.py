@@ -1,7 +1,8 @@
 """`make bench-fleet`: measures what ordinary events cost a cluster of 40 switches, beside an earlier release.
 
-It writes docs/results/fleet.md. It uses the tests' hosts, which are network namespaces, so tests/ must be on
-PYTHONPATH. `synthetic.py` has the cases with more hosts than one machine can run.
+It writes a section of docs/results/cluster-benchmarks.md.
+It uses the tests' hosts, which are network namespaces, so tests/ must be on PYTHONPATH.
+`synthetic.py` has the cases with more hosts than one machine can run.
 """
 
 from __future__ import annotations
@@ -204,7 +205,7 @@ def _check_neighbour_limit(hosts: int) -> None:
         raise Unavailable(f"the ARP table is too small for {hosts} hosts: run `sysctl {setting}={2 * hosts**2}`")
 
 
-PAGE = page.Page(report.NAME, list(CASES), measure, report.files, networks=report.VERSIONS, has_hosts=True)
+PAGE = page.Page(report.NAME, list(CASES), measure, report.files, report.FILE, networks=report.VERSIONS, has_hosts=True)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

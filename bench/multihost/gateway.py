@@ -179,5 +179,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         raise Unavailable(f"the hosts failed: {str(error)[:3000]}") from None
 
 
+PAGE = page.Page(report.NAME, [report.SPEED, report.EGRESS, report.MEMORY], measure, report.files, report.FILE)
+
 if __name__ == "__main__":
-    sys.exit(page.main(page.Page(report.NAME, [report.SPEED, report.EGRESS, report.MEMORY], measure, report.files)))
+    sys.exit(page.main(PAGE))

@@ -1,6 +1,7 @@
 """`make bench-kernel`: compares the kernel (BPF) generator with native TCP, a bridge and the default generator.
 
-It writes docs/results/kernel-benchmarks.md. It uses the tests' hosts, so tests/ must be on PYTHONPATH.
+It writes a section of docs/results/benchmarks.md.
+It uses the tests' hosts, so tests/ must be on PYTHONPATH.
 """
 
 from __future__ import annotations
@@ -172,8 +173,10 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    return {f"{report.NAME}.md": report.markdown(run)}
+    return {report.FILE: report.markdown(run)}
 
+
+PAGE = page.Page(report.NAME, list(report.CASES), measure, write, report.FILE)
 
 if __name__ == "__main__":
-    sys.exit(page.main(page.Page(report.NAME, list(report.CASES), measure, write)))
+    sys.exit(page.main(PAGE))

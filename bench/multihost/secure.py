@@ -198,9 +198,10 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    text = report.with_section((page.PAGES_DIR / report.FILE).read_text(), run)
-    return {report.FILE: text}
+    return {report.FILE: report.markdown(run)}
 
+
+PAGE = page.Page("secure-benchmarks", [report.CASE], measure, write, report.FILE)
 
 if __name__ == "__main__":
-    sys.exit(page.main(page.Page("secure-benchmarks", [report.CASE], measure, write, report.FILE)))
+    sys.exit(page.main(PAGE))

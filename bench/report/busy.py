@@ -1,4 +1,4 @@
-"""Renders docs/results/busy-benchmarks.md: busy servers and traffic to the outside, with and without root."""
+"""Renders the section of docs/results/workload-benchmarks.md on busy servers and traffic to the outside."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from ..host import web
 from .tables import gaps, made, reflow, spread, table
 
 NAME, CASE = "busy-benchmarks", "busy"
+FILE = "workload-benchmarks.md"
 BRIDGE, ROOT, USER, PASTA = NETWORKS = "bridge", "root", "user", "pasta"
 IDLE_COUNT = 5000
 
@@ -27,19 +28,18 @@ ROWS = {case: (title, f"{title}, {IDLE_COUNT:,} idle") for case, title in _PAIRS
 
 
 def files(run: Run) -> dict[str, str]:
-    """Return the page, by file name. It shows the rows and networks that the run included."""
+    """Return the section, by file name. It shows the rows and networks that the run included."""
     results = run.results
     included = [(row, network) for case, row, network in results.figures if case == CASE]
     rows = [row for each in ROWS.values() for row in each if row in dict(included)]
     networks = [network for network in NETWORKS if any(network == one for _, one in included)]
     rates = [[row, *(spread(results.get(CASE, row, network), 0) for network in networks)] for row in rows]
     text = f"""
-# Busy servers and the outside, measured
+## Busy servers and the outside
 
-This page measures servers
+This section measures servers
 with thousands of idle connections, and UDP and DNS to the outside. *Root* is root's switch. *User* is
 an ordinary user's switch with that user's programs. *Pasta* is the network of rootless Podman.
-[Performance](performance.md) explains the results.
 
 {made(run, "make bench WHAT=busy", NAME)}
 
@@ -49,9 +49,9 @@ an ordinary user's switch with that user's programs. *Pasta* is the network of r
 
 {table(["requests, datagrams or lookups a second", *networks], rates)}
 
-## Method
+### Method for busy servers
 
-The hosts, the bridge and the outside are those of the [workloads](workload-benchmarks.md#method). Rates are divided
+The hosts, the bridge and the outside are those of the [workloads](#method). Rates are divided
 within each round. With pasta, the client and the servers each have a namespace, and the servers' ports are published on
 the host. Pasta keeps root's user ID there, because some machines let only root open a TUN device.
 
@@ -65,12 +65,12 @@ the host. Pasta keeps root's user ID there, because some machines let only root 
 - **The lookups** (`lookup`) call `getaddrinfo()`, one at a time, for a name of dnsmasq. The switch caches the answers,
   so only a *new name* for each lookup makes it forward every query. Only the switch applies the allow list.
 
-To repeat one comparison without writing this page:
+To repeat one comparison without writing this section:
 `make bench WHAT=busy BENCH_ARGS="--only udp --networks bridge,user --rounds 3"`.
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text) + "\n"}
+    return {FILE: reflow(text) + "\n"}
 
 
 def _beside_bridge(results: Results, rows: Sequence[str], networks: Sequence[str]) -> str:

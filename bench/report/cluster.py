@@ -1,4 +1,4 @@
-"""Renders docs/results/cluster-benchmarks.md: AppSwitch's overhead between hosts, and how fast changes propagate."""
+"""Renders the section of docs/results/cluster-benchmarks.md on connections between hosts and the spread of changes."""
 
 from __future__ import annotations
 
@@ -25,14 +25,13 @@ ROWS = {
 
 
 def markdown(run: Run) -> str:
-    """Return the whole page."""
+    """Return the section."""
     head = f"""
-# Clusters, measured
+## Five hosts
 
-This page compares a connection between two hosts with native TCP. It also measures
+This section compares a connection between two hosts with native TCP. It also measures
 the time that changes take to reach all hosts.
-The five hosts are network namespaces on one bridge. They share the machine's processors, and the bridge adds no delay.
-[Failure detection](detection.md) has its own page.
+The five hosts are on one bridge, which adds no delay.
 
 {made(run, "make bench-cluster", "cluster-benchmarks")}
 """
@@ -56,7 +55,7 @@ def _compared(results: Results, case: str, cell: str) -> list[str]:
 def _busy(results: Results) -> str:
     rows = [[cell, *_compared(results, "busy", cell)] for cell in (NEW, KEPT)]
     return f"""
-## Busy hosts
+### Busy hosts
 
 {table(["requests/s, at the same time", *_COMPARED], rows)}
 
@@ -71,7 +70,7 @@ def _connections(results: Results) -> str:
         for (case, what), label in ROWS.items():
             rows.append([f"{label}; {placement}", *_compared(results, case, f"{what}, {placement}")])
     return f"""
-## Connections between hosts
+### Connections between hosts
 
 {table(["", *_COMPARED], rows)}
 
@@ -89,7 +88,7 @@ def _propagation(results: Results) -> str:
         shown = [figure(quantile(samples, share) if samples else None) for share in (0.5, 0.99, 1.0)]
         rows.append([cell, *shown, str(len(samples))])
     return f"""
-## Propagation of changes
+### Propagation of changes
 
 {table(["ms until all five hosts have it", "median", "99th percentile", "maximum", "samples"], rows)}
 
@@ -100,7 +99,7 @@ The switch does not trap `close()`, so it finds a closed listener only at its ne
 def _idle(results: Results) -> str:
     cpu, sent = (results.get("idle", cell, OWN) for cell in ("CPU", "sent"))
     return f"""
-## An idle cluster
+### An idle cluster
 
 Each host uses {spread(cpu, 1)} ms of processor time a second, and sends {spread(sent, 0)} bytes a second.
 """

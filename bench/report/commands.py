@@ -1,4 +1,4 @@
-"""Renders docs/results/command-benchmarks.md, which compares the time of commands with that of earlier releases."""
+"""Renders the section of docs/results/benchmarks.md that compares the time of commands with earlier releases."""
 
 from __future__ import annotations
 
@@ -7,11 +7,16 @@ from ..harness.stats import Results, ratio
 from .tables import figure, made, reflow, spread, table
 
 NAME = "command-benchmarks"
+FILE = "benchmarks.md"
 TODAY, LAST, OLDER = VERSIONS = "this version", "0.5.0", "0.4.0"
 COMMANDS, FIRST_RUN, SANDBOX, PLACEMENT, MEMORY = "commands", "first-run", "sandbox", "placement", "memory"
 PS, TAB, HELP, VERSION = "`ps`", "the slowest Tab", "the slowest help", "`--version`"
 UP, RUN = "`up`, when the switch is up", "the first `run`, which starts the switch"
-PROFILE, FILE, LAUNCHER = "a sandbox with a profile", "a sandbox with an `@FILE`", "a sandbox by the compiled launcher"
+PROFILE, LIST_FILE, LAUNCHER = (
+    "a sandbox with a profile",
+    "a sandbox with an `@FILE`",
+    "a sandbox by the compiled launcher",
+)
 IN_VARIABLE, IN_ARGUMENT = "server named in a variable", "server named on the command line"
 IDLE = "the switch's memory (PSS) with one idle program"
 
@@ -20,8 +25,8 @@ _ROWS = (
     (COMMANDS, PS, "ms", PS, LAST),
     *((COMMANDS, cell, "ms", PS, TODAY) for cell in (TAB, HELP, VERSION, UP)),
     (FIRST_RUN, RUN, "ms", RUN, OLDER),
-    (SANDBOX, PROFILE, "ms", FILE, LAST),
-    (SANDBOX, FILE, "ms", FILE, LAST),
+    (SANDBOX, PROFILE, "ms", LIST_FILE, LAST),
+    (SANDBOX, LIST_FILE, "ms", LIST_FILE, LAST),
     (SANDBOX, LAUNCHER, "ms", LAUNCHER, LAST),
     (PLACEMENT, IN_ARGUMENT, "requests/s", IN_ARGUMENT, TODAY),
     (PLACEMENT, IN_VARIABLE, "requests/s", IN_ARGUMENT, TODAY),
@@ -37,12 +42,12 @@ def _row(results: Results, case: str, cell: str, unit: str, base_cell: str, base
 
 
 def markdown(run: Run) -> str:
-    """Return the text of the page."""
+    """Return the section."""
     rows = [_row(run.results, *row) for row in _ROWS if run.results.has(row[0])]
     text = f"""
-# Commands, measured
+## Commands
 
-This page shows how long you wait for a command, beside earlier releases. Each version has its compiled core, its
+This section shows how long you wait for a command, beside earlier releases. Each version has its compiled core, its
 launcher and its bytecode.
 
 {made(run, "make bench WHAT=commands", NAME, "The variants take turns.")}

@@ -1,4 +1,4 @@
-"""Renders docs/results/container-benchmarks.md and its plot: Docker's bridge compared with the AppSwitch runtime."""
+"""Renders the section of docs/results/container-benchmarks.md on Docker, and its plot."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ..harness import traps
 from ..harness.record import Run
 from ..harness.stats import Results, ratio
 from . import charts
-from .tables import TRAPS_LEGEND, figure, gaps, made, reflow, span, spread, table, trap_counts
+from .tables import figure, gaps, made, reflow, span, spread, table, trap_counts
 
 NAME = "container-benchmarks"
 BRIDGE, APPSWITCH = "bridge", "AppSwitch"
@@ -24,13 +24,13 @@ _COLOURS = {BRIDGE: charts.GREY, APPSWITCH: charts.ORANGE}
 def files(run: Run) -> dict[str, str]:
     results = run.results
     text = f"""
-# Containers, measured
+## Docker
 
-This page compares two containers on a Docker bridge network
+This section compares two containers on a Docker bridge network
 with two on the same network with `--runtime appswitch`. Each client calls
-its server by name, and TIME_WAIT is off. Processor time is that of the whole machine. {TRAPS_LEGEND}
+its server by name, and TIME_WAIT is off. Processor time is that of the whole machine.
 {made(run, "make bench-containers", NAME)}
-## Throughput
+### Throughput
 
 The plot shows the rate of iperf 2 for each size of its writes.
 It repeats Figure 3 of [the paper](../concepts.md#terms-of-the-paper), which finds
@@ -40,13 +40,13 @@ It repeats Figure 3 of [the paper](../concepts.md#terms-of-the-paper), which fin
 
 {_tables(results, THROUGHPUT, SIZES, "Gbit/s", "processor, ns for a KiB", "write")}
 
-## Servers
+### Servers
 {_tables(results, REQUESTS, SERVERS, "1000 requests a second", "processor, µs for a request", "request")}
 
-## Lookups
+### Lookups
 {_tables(results, NAMES, BY_NAME, "1000 requests a second", "processor, µs for a request", "request")}
 
-## Start
+### Start
 {_tables(results, START, [TRUE], "ms", "processor, ms", "start")}
 
 {gaps(results)}

@@ -24,7 +24,7 @@ def section(results: Results) -> str:
         for cell in CELLS
     ]
     return f"""
-## A link with delay
+### A link with delay
 
 {table(["connections/s", *VARIANTS, "÷ native", IDLE_CORES, "workers, µs each"], rows)}
 

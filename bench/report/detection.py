@@ -1,4 +1,4 @@
-"""Renders docs/results/detection.md: how soon a cluster notices a failed host, and its rate of false alarms."""
+"""Renders the section of docs/results/cluster-benchmarks.md on failure detection and false alarms."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from ..harness.record import Run
 from .tables import gaps, made, reflow, spread, table
 
 NAME = CASE = "detection"
+FILE = "cluster-benchmarks.md"
 SUSPECT, FAILED, LEFT, RECOVERED, ISOLATED = "suspect", "failed", "left", "recovered", "isolated"
 CLUSTERS = 4
 """The number of clusters that run at the same time. They mostly wait for timers."""
@@ -47,7 +48,7 @@ def window(settings: Settings) -> float:
 
 
 def files(run: Run) -> dict[str, str]:
-    """Return the page, by file name."""
+    """Return the section, by file name."""
     results = run.results
     times = [[label, spread(results.get(CASE, *key), 1)] for key, label in TIMES.items()]
     alarms = [
@@ -56,22 +57,22 @@ def files(run: Run) -> dict[str, str]:
     ]
     method = f"Each case runs on {runs(run.settings)} new clusters. The slow cases run {CLUSTERS} clusters at a time."
     text = f"""
-# Failure detection, measured
+## Failure detection
 
-This page measures how soon
-a cluster of five hosts notices a fault. The hosts are network namespaces of one machine, and use the default
+This section measures how soon
+a cluster of five hosts notices a fault. The hosts use the default
 `--timings lan` unless the row says otherwise. [Clusters](../reference/clusters.md#failures) describes the effect
 on programs, and [Scale](scale.md) has larger clusters.
 
 {made(run, "make bench-detection", NAME, method)}
 
-## Failures
+### Failures
 
 The time runs from the fault until all other hosts mark the host as failed, unless the row says otherwise.
 
 {table(["fault", "seconds"], times)}
 
-## False alarms
+### False alarms
 
 These are the numbers of times that any host marks another as suspect or as failed, within {window(run.settings):g} s.
 A suspect host keeps its services.
@@ -80,4 +81,4 @@ A suspect host keeps its services.
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text) + "\n"}
+    return {FILE: reflow(text) + "\n"}

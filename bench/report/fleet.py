@@ -1,4 +1,4 @@
-"""Renders docs/results/fleet.md: what ordinary events cost a cluster of many hosts."""
+"""Renders a section of docs/results/cluster-benchmarks.md: what ordinary events cost a cluster of many hosts."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from ..harness.stats import ratio
 from .tables import figure, gaps, made, reflow, spread, table
 
 NAME = "fleet"
+FILE = "cluster-benchmarks.md"
 RELEASE, CURRENT = VERSIONS = "0.5.0", "current"
 #: The names of the rows. Those of `REFUSALS` are also commands of programs/fleet.py.
 CONNECTS, DATAGRAMS, SOCKETS = REFUSALS = "connects", "datagrams", "sockets"
@@ -39,7 +40,7 @@ def router_members(settings: Settings) -> int:
 
 
 def files(run: Run) -> dict[str, str]:
-    """Return the page, by file name."""
+    """Return the section, by file name."""
     results = run.results
     settings = run.settings
     few, many = instance_counts(settings).values()
@@ -67,17 +68,17 @@ def files(run: Run) -> dict[str, str]:
     ]
     method = f"Lookups are measured for {settings.rounds} rounds, and everything else once."
     text = f"""
-# A cluster of {settings.hosts} hosts, measured
+## A large cluster
 
-This page measures what ordinary events cost a cluster of {settings.hosts} real switches, beside release {RELEASE}. The
-hosts are network namespaces on one bridge. Each version has its own clusters, which run one at a time.
+This section measures what ordinary events cost a cluster of {settings.hosts} real switches, beside release {RELEASE}.
+The hosts are network namespaces on one bridge. Each version has its own clusters, which run one at a time.
 [Scale](scale.md) simulates larger ones.
 
 {made(run, "make bench WHAT=fleet", NAME, method)}
 
 For a shorter run, add `BENCH_ARGS="--hosts 8 --networks {CURRENT}"`.
 
-## Packets between hosts
+### Packets between hosts
 
 One name runs on every host of an unencrypted cluster. A client of that name tries a
 [closed port](../reference/cluster-names.md#closed-ports) of localhost, evenly over {ATTEMPT_SECONDS} s, or for longer
@@ -88,7 +89,7 @@ is measured beforehand for {settings.idle_s:g} s, and subtracted. It varies, so 
 
 {table(["packets for", *VERSIONS], packets)}
 
-## Listing a name's instances
+### Listing a name's instances
 
 A client calls `getaddrinfo()` for `instances.NAME` {LOOKUPS} times in each round, and checks the number of addresses.
 The figures are the processor time of its host's relay for one call. A long answer does not fit into a datagram, so the
@@ -97,7 +98,7 @@ cost of that connection.
 
 {table(["instances", *VERSIONS], lookups)}
 
-## An idle secure cluster
+### An idle secure cluster
 
 Once all tunnels are up, the bridge counts the hosts' bytes for {secure_window(settings):g} s, with all headers.
 About half of them are the [probe](../reference/cluster-network.md#when-a-tunnel-is-down) that each host sends through
@@ -106,7 +107,7 @@ that passes only tiny packets.
 
 {table(["kB/s", *VERSIONS], [row("sent by the average member", SECURE, 1)])}
 
-## Synthetic hosts
+### Synthetic hosts
 
 Here only one switch is real, and one process plays the other members. The first row is the router's processor time
 for receiving and writing the rows of hosts that all serve one name.
@@ -115,4 +116,4 @@ for receiving and writing the rows of hosts that all serve one name.
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text) + "\n"}
+    return {FILE: reflow(text) + "\n"}

@@ -1,4 +1,4 @@
-"""Renders docs/results/gateway-benchmarks.md, which compares an AppSwitch gateway with HAProxy."""
+"""Renders a section of docs/results/cluster-benchmarks.md, which compares an AppSwitch gateway with HAProxy."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from ..harness.stats import ratio
 from .tables import figure, gaps, made, reflow, spread, table
 
 NAME = "gateway-benchmarks"
+FILE = "cluster-benchmarks.md"
 SPEED, MEMORY, EGRESS = "speed", "memory", "egress"
 DIRECT, HAPROXY, EXPOSED = "nothing between", "HAProxy, plain servers", "HAProxy, `--expose`"
 GATEWAY, NO_CORE = "gateway", "gateway, without the core"
@@ -38,28 +39,28 @@ def files(run: Run) -> dict[str, str]:
         for name in (NATIVE, BY_GATEWAY)
     ]
     text = f"""
-# Gateways, measured
+## Gateways
 
 A client outside reaches iperf 2 and nginx on an inner host. The traffic passes through a gateway, or through HAProxy in
 TCP mode with one thread and `splice-auto`. HAProxy forwards to
-plain servers, or to servers under AppSwitch with `--expose`. All hosts
-are namespaces of one machine, and share its processors. *Without the core*: the server's host runs without the compiled
+plain servers, or to servers under AppSwitch with `--expose`.
+*Without the core*: the server's host runs without the compiled
 core. The gateway itself never uses it.
 {made(run, "make bench-gateway", NAME)}
-## Speed
+### Speed
 
 {table(["", *CELLS], speed)}
 
 {table(["", *CELLS], times)}
 
-## Egress over a slow link
+### Egress over a slow link
 
 An asyncio program opens {CONNECTS} connections at once. The link between its host and the gateway has a round trip of
 {ROUND_TRIP * 1000:.0f} ms, and the destination is next to the gateway.
 
 {table(["", ALL_CONNECTED, STALL], egress)}
 
-## Memory
+### Memory
 
 The resident memory of the process in MiB, by the number of idle connections. Kernel memory is not counted. A connection
 takes two descriptors, so the machine's hard limit on open files sets the last column.
@@ -68,4 +69,4 @@ takes two descriptors, so the machine's hard limit on open files sets the last c
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text) + "\n"}
+    return {FILE: reflow(text) + "\n"}

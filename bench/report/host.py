@@ -1,4 +1,4 @@
-"""Renders docs/results/benchmarks.md: AppSwitch's overhead on one host."""
+"""Renders a section of docs/results/benchmarks.md: AppSwitch's overhead on one host."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ VARIANTS = (NATIVE, BRIDGE, OWN)
 
 
 def markdown(run: Run) -> str:
-    """Return the whole page."""
+    """Return the section."""
     sections: dict[str, Callable[[Run], str]] = {
         transactions.CASE: _connections,
         web.CASE: _requests,
@@ -29,10 +29,10 @@ def markdown(run: Run) -> str:
         allow_list.CASE: _allow_list,
     }
     head = f"""
-# One host, measured
+## TCP and the switch
 
-This page compares the cost of AppSwitch on one host with native loopback and with network namespaces on a Linux bridge.
-[Workloads](workload-benchmarks.md) has throughput, plain nginx and lookups.
+This section compares the cost of AppSwitch on one host with native loopback and with network namespaces on a Linux
+bridge.
 
 {made(run, "make bench-host", "benchmarks")}
 
@@ -75,7 +75,7 @@ def _connections(run: Run) -> str:
     ]
     head = ["µs: connect, 1 byte each way, close", NATIVE, OWN, "÷ native", IDLE_CORES, "90th percentile", NO_CORE]
     return f"""
-## New connections
+### New connections
 
 {table(head, rows)}
 
@@ -99,7 +99,7 @@ def _requests(run: Run) -> str:
         for cell in cells
     ]
     return f"""
-## Proxies and databases
+### Proxies and databases
 
 {table(["requests a second", *VARIANTS, "÷ native", "÷ bridge", IDLE_CORES, NO_CORE], rows)}
 
@@ -118,7 +118,7 @@ def _start(run: Run) -> str:
     }
     rows = [[label, spread(run.results.get(startup.CASE, startup.CELL, name), 1)] for label, name in variants.items()]
     return f"""
-## Starting a program
+### Starting a program
 
 {table([f"{run.settings.starts} starts of each", "ms"], rows)}
 """
@@ -136,7 +136,7 @@ def _footprint(run: Run) -> str:
     ]
     head = ["all processes of the switch", "memory, MiB (PSS)", f"context switches in {run.settings.idle_s:g} s idle"]
     return f"""
-## An idle switch
+### An idle switch
 
 {table(head, rows)}
 """
@@ -164,7 +164,7 @@ def _large(run: Run) -> str:
         row(large.LISTING, "`appswitch services -o json`, s"),
     ]
     return f"""
-## Many services
+### Many services
 
 {table(["", *large.COUNTS], rows)}
 
@@ -186,7 +186,7 @@ def _allow_list(run: Run) -> str:
     ]
     head = ["after", "time of `connect()` ÷ `--egress allow`", *(f"{role}, MiB" for role in allow_list.ROLES)]
     return f"""
-## A long allow list
+### A long allow list
 
 {table(head, rows)}
 

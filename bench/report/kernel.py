@@ -1,4 +1,4 @@
-"""Renders docs/results/kernel-benchmarks.md, which compares the kernel generator with native TCP and a bridge."""
+"""Renders the section of docs/results/benchmarks.md on the kernel generator."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from ..harness.stats import Results
 from .tables import gaps, made, reflow, spread, table
 
 NAME = "kernel-benchmarks"
+FILE = "benchmarks.md"
 NATIVE, BRIDGE, DEFAULT, KERNEL, FALLBACK = "native", "bridge", "default", "kernel", "fallback"
 ONE_HOST, TWO_HOSTS = "one-host", "two-hosts"
 NGINX, REDIS, KEPT = "nginx", "Redis", "nginx, kept connections"
@@ -23,12 +24,12 @@ def _row(results: Results, case: str, cell: str) -> list[str]:
 
 
 def markdown(run: Run) -> str:
-    """Return the text of the page."""
+    """Return the section."""
     rows = [_row(run.results, case, cell) for case, cells in CASES.items() for cell in cells]
     text = f"""
-# The kernel generator, measured
+## The kernel generator
 
-This page measures the cost of a new connection
+This section measures the cost of a new connection
 under the [kernel generator](../reference/generators.md#the-kernel-generator), which needs no
 trap. [Approaches](approaches.md) has nginx between two hosts.
 

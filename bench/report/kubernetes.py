@@ -1,13 +1,14 @@
-"""Renders docs/results/kubernetes-benchmarks.md, which compares AppSwitch with kube-proxy."""
+"""Renders a section of docs/results/container-benchmarks.md, which compares AppSwitch with kube-proxy."""
 
 from __future__ import annotations
 
 from ..harness import traps
 from ..harness.record import Run
 from ..harness.stats import ratio
-from .tables import TRAPS_LEGEND, figure, gaps, made, reflow, spread, table, trap_counts
+from .tables import figure, gaps, made, reflow, spread, table, trap_counts
 
 NAME, REQUESTS = "kubernetes-benchmarks", "requests"
+FILE = "container-benchmarks.md"
 KUBE_PROXY, APPSWITCH = VARIANTS = "kube-proxy", "AppSwitch"
 KEPT, NEW, REMOTE = CELLS = (
     "one node, kept connections",
@@ -28,7 +29,8 @@ def files(run: Run) -> dict[str, str]:
     ]
     counts = [[cell, *trap_counts(results, REQUESTS, cell)] for cell in CELLS]
     text = f"""
-# Kubernetes, measured
+## Kubernetes
+
 The load generator wrk keeps 16 requests in flight
 to nginx, through a ClusterIP Service. Pods under runc go through kube-proxy's iptables rules
 and a bridge. Pods with the RuntimeClass `appswitch` run in the same cluster. The nodes are namespaces of one machine.
@@ -37,8 +39,8 @@ and a bridge. Pods with the RuntimeClass `appswitch` run in the same cluster. Th
 
 {table(["AppSwitch, for each request", *traps.COLUMNS], counts)}
 
-{TRAPS_LEGEND} The counts are the sums of all nodes.
+The counts are the sums of all nodes.
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text) + "\n"}
+    return {FILE: reflow(text) + "\n"}

@@ -14,7 +14,7 @@ def section(run: Run) -> str:
         f"{name} {run.machine[name]}" for name in ("HAProxy", "passt", "slirp4netns") if name in run.machine
     )
     return f"""
-## Sidecars and rootless networks
+### Sidecars and rootless networks
 
 {table(["AppSwitch's request rate", *(f"÷ {peer}" for peer in PEERS)], rows)}
 

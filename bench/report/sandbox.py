@@ -1,4 +1,4 @@
-"""Renders docs/results/sandbox-benchmarks.md, which compares a sandbox with a native program and sandbox-runtime."""
+"""Renders the section of docs/results/benchmarks.md on sandboxes."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from ..harness.stats import Results
 from .tables import made, reflow, spread, table
 
 NAME = "sandbox-benchmarks"
+FILE = "benchmarks.md"
 NATIVE, OWN, PEER = VARIANTS = "native", "`--sandbox`", "sandbox-runtime"
 START, DOWNLOAD = CASES = "start", "download"
 WITH_LAUNCHER, IN_PYTHON = "start", "start, without the compiled launcher"
@@ -23,13 +24,13 @@ def _row(results: Results, case: str, cell: str) -> list[str]:
 
 
 def markdown(run: Run) -> str:
-    """Return the text of the page."""
+    """Return the section."""
     rows = [_row(run.results, case, cell) for case in CASES if run.results.has(case) for cell in _CELLS[case]]
     method = f"The variants take turns for {run.settings.rounds * ROUNDS_FACTOR} rounds."
     text = f"""
-# Sandboxes, measured
+## Sandboxes
 
-This page compares an ordinary user's program when it runs natively, in a [sandbox](../guides/sandbox.md) under that
+This section compares an ordinary user's program when it runs natively, in a [sandbox](../guides/sandbox.md) under that
 user's switch, and under sandbox-runtime {run.machine[PEER]}. The web server and the proxy run in another network
 namespace.
 

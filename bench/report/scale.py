@@ -189,7 +189,9 @@ The simulation also counts healthy hosts that are wrongly marked as failed. In a
 
 In the *idle* cluster, nothing changes. The second row shows what idle hosts would send if they periodically exchanged
 their full state, as Serf does, instead of comparing hashes of it. The *busy* cluster has 10 changes a second among
-10,000 services, or among one service per host if that is more.
+10,000 services, or among one service per host if that is more. These figures count only gossip. A member of a secure
+cluster also probes its tunnels, and [sends about ten times as much](cluster-benchmarks.md#an-idle-secure-cluster)
+when it is idle.
 
 {table(["cost to one host", *head], costs)}
 
@@ -229,7 +231,8 @@ The simulator is limited by time and memory. Each scenario runs in one process, 
 {peak * growth:.1f} GiB and {minutes * growth:.0f} minutes or more.
 
 AppSwitch itself cannot form a cluster of {_BEYOND:,} hosts, because every host keeps a full copy of the member list and
-of the service table. No cluster of thousands of real machines has been tested. These are the limits:
+of the service table. The [largest real cluster](cluster-benchmarks.md#a-large-cluster) had 40 switches, all on one
+machine. These are the limits:
 
 - **Members.** A host accepts at most {gossip.members:,} members, including those that failed in the last 24 hours.
 - **The state for a join.** A host that joins gets all members and rows in a single message, which may have at most

@@ -6,9 +6,9 @@ from ..harness.lab import Lab, Settings
 from ..harness.record import Run
 from ..harness.stats import Results
 from ..host.web import CONNECTIONS
-from .tables import IDLE_CORES, idle_cores, machine, other_load, reflow, replace_section, spread, table
+from .tables import IDLE_CORES, idle_cores, machine, other_load, reflow, spread, table
 
-FILE, HEADING = "cluster-benchmarks.md", "## Encryption"
+FILE = "cluster-benchmarks.md"
 CASE = "secure"
 TUNNEL, APPSWITCH, STUNNEL, CLEAR = VARIANTS = "WireGuard", Lab.APPSWITCH, "stunnel", "clear"
 THROUGHPUT, NEW = CELLS = "Gbit/s", "new connections/s"
@@ -32,14 +32,16 @@ def _row(results: Results, variant: str) -> list[str]:
     return row
 
 
-def with_section(page: str, run: Run) -> str:
-    """Return the page with this section replaced by this run's."""
+def markdown(run: Run) -> str:
+    """Return the section."""
     about = run.machine
     head = ["", *(words for cell in CELLS for words in (cell, f"÷ {TUNNEL}", IDLE_CORES))]
     notes = [f"The tunnel was served by **{about[WIREGUARD]}**, with an MTU of {about[MTU]}."]
     if about[WIREGUARD] != KERNEL:
         notes.append("It copies each packet through a process, so these rates do not apply to the kernel's WireGuard.")
     section = f"""
+## Encryption
+
 {table(head, [_row(run.results, variant) for variant in VARIANTS])}
 
 {" ".join(notes)}
@@ -54,4 +56,4 @@ turned off. The rows take turns, and each rate is divided by {TUNNEL}'s of its r
 `make bench-secure` writes this section. Measured on {run.date}, in {run.settings.rounds} rounds:
 {machine(about)}. {other_load(about)}
 """
-    return replace_section(page, HEADING, reflow(section))
+    return reflow(section) + "\n"

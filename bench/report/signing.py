@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from ..harness.record import Run
-from .tables import figure, machine, other_load, reflow, replace_section, spread, table
+from ..harness.sections import replace_section
+from .tables import figure, machine, other_load, reflow, spread, table
 
 FILE, HEADING, NEXT_HEADING = "scale.md", "## Signatures", "## What limits the size of a cluster"
 CASE = "signing"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -91,7 +90,7 @@ def made(run: Run, command: str, name: str, method: str = "") -> str:
     user = "root" if run.machine.get("User") == "root" else "an ordinary user"
     method = method or f"The variants take turns for {run.settings.rounds} rounds."
     return f"""
-`{command}` writes this page{duration(run.seconds)}, and saves all samples in `build/bench/{name}.json`.
+`{command}` writes these figures{duration(run.seconds)}, and saves all samples in `build/bench/{name}.json`.
 
 Measured on {run.date}, as {user}: {machine(run.machine)}. {other_load(run.machine)} {method} Figures are medians,
 with the lowest and the highest sample in brackets.
@@ -121,12 +120,12 @@ def _load_before(about: Mapping[str, str]) -> str:
 
 
 def gaps(results: Results) -> str:
-    """Return a section that lists what could not be measured and why, or "" if nothing is missing."""
+    """Return a subsection that lists what could not be measured and why, or "" if nothing is missing."""
     found: dict[str, list[str]] = {}
     for case, cell, variant, reason in results.gaps():
         found.setdefault(f"{case}, {variant}: {reason}", []).append(cell)
     lines = [f"- {what} ({'; '.join(cells)})" for what, cells in found.items()]
-    return "## Not measured\n\n" + "\n".join(lines) if lines else ""
+    return "### Not measured\n\n" + "\n".join(lines) if lines else ""
 
 
 def reflow(text: str) -> str:
@@ -139,17 +138,3 @@ def reflow(text: str) -> str:
         for part in parts
         if part
     )
-
-
-def section_of(page: str, heading: str) -> str:
-    """Return the text between a second-level heading and the next, or "" if the page lacks the heading."""
-    return page.partition(f"\n{heading}\n")[2].partition("\n## ")[0].strip()
-
-
-def replace_section(page: str, heading: str, text: str, before: str = "") -> str:
-    """Replace a section, placing it before the heading `before` or at the end. Empty `text` changes nothing."""
-    if not text:
-        return page
-    parts = [part.strip() for part in re.split(r"\n(?=## )", page) if not part.startswith(f"{heading}\n")]
-    index = next((index for index, part in enumerate(parts) if part.partition("\n")[0] == before), len(parts))
-    return "\n\n".join([*parts[:index], heading, text, *parts[index:]]) + "\n"

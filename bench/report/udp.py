@@ -1,4 +1,4 @@
-"""Renders docs/results/udp-benchmarks.md: AppSwitch's overhead per datagram."""
+"""Renders a section of docs/results/benchmarks.md: AppSwitch's overhead per datagram."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ RELAY = "relay"
 PERF, PERF_CAME, PERF_SENT, IPERF = "sockperf", "sockperf came", "sockperf sent", " iperf"
 PERF_SIZES, IPERF_SIZE = (100, 1400), 1400
 SIZES = (100, 1400, 8000)
+FILE = "benchmarks.md"
 
 
 def cell(size: int, placement: str) -> str:
@@ -24,7 +25,7 @@ def cell(size: int, placement: str) -> str:
 
 
 def markdown(run: Run) -> str:
-    """Return the whole page."""
+    """Return the section."""
     results = run.results
     cells = [cell(size, placement) for placement in (PINNED, UNPINNED) for size in SIZES]
     perf = [cell(size, PINNED) for size in PERF_SIZES]
@@ -38,9 +39,9 @@ def markdown(run: Run) -> str:
     times = [results.median(CPU_TIME, placement, RELAYED) for placement in (PINNED, UNPINNED)]
     head = ["", *COLUMNS, "AppSwitch ÷ native"]
     text = f"""
-# UDP, measured
+## UDP
 
-This page compares the cost of a datagram on one host with native loopback, and with two network namespaces on a
+This section compares the cost of a datagram on one host with native loopback, and with two network namespaces on a
 Linux bridge.
 [Workloads](workload-benchmarks.md) has the cost of a new socket.
 
@@ -52,11 +53,11 @@ relay*: a process of the switch carries each datagram, as it does for ordinary u
 including the switch's, share one processor. *Unpinned*: the scheduler places them. The rows of sockperf and iperf are
 single runs, which cross-check the benchmark's own client.
 
-## Round trips
+### Round trips
 
 {table(["µs: a datagram and its answer", *head[1:]], exchanges)}
 
-## One-way rates
+### One-way rates
 
 {table(["thousands of datagrams received a second", *head[1:]], one_way_rows)}
 

@@ -1,4 +1,4 @@
-"""Renders docs/results/workload-benchmarks.md and its plot: application stacks beside native and a bridge."""
+"""Renders the section of docs/results/workload-benchmarks.md on ordinary workloads, and its plot."""
 
 from __future__ import annotations
 
@@ -58,15 +58,15 @@ def is_measured(workload: str, network: str) -> bool:
 
 
 def files(run: Run) -> dict[str, str]:
-    """Return the page and its plot, by file name. They show the workloads and networks that the run included."""
+    """Return the section and its plot, by file name. They show the workloads and networks that the run included."""
     results = run.results
     included = [(cell, network) for case, cell, network in results.figures if case == CASE]
     cells = [cell for cell in WORKLOADS if cell in dict(included)]
     networks = [network for network in NETWORKS if any(network == one for _, one in included)]
     text = f"""
-# Applications, measured
+## Ordinary workloads
 
-This page measures ordinary servers and clients with their default settings:
+This section measures ordinary servers and clients with their default settings:
 on native loopback, on a Linux bridge, and under AppSwitch. The column *AppSwitch* is root's switch with its defaults.
 *User* is an ordinary user's switch with TCP on one host, which is what that user gets on a stock kernel. *Kernel* has
 the [kernel generator](../reference/generators.md#the-kernel-generator) for all programs, and refuses allow lists.
@@ -83,7 +83,7 @@ connect and accept, and lets the call continue. It shows what a switch would cos
 
 {_costs(results, cells) if APPSWITCH in networks else ""}
 
-## Method
+### Method
 
 Each network has its own host, which is a network namespace, and a veth pair from there to another one, the *outside*.
 On the bridge each program has its own namespace. The bridge has no firewall, which is its best case, and NAT to the
@@ -98,7 +98,7 @@ and the load generators have theirs on the command line.
 
 {_descriptions(run, cells)}
 
-To repeat one comparison without writing this page:
+To repeat one comparison without writing this section:
 `make bench WHAT=workloads BENCH_ARGS="--only gunicorn --networks bridge,appswitch --rounds 3"`.
 
 {gaps(results)}
@@ -130,7 +130,7 @@ def _cached(results: Results, cells: Sequence[str]) -> str:
         if cell in BY_NAME
     ]
     return f"""
-## Names in /etc/hosts
+### Names in /etc/hosts
 
 These clients look up a name for each request. The option
 [`--hosts-cache`](../reference/dns.md#names-in-etchosts) spares them the DNS query.
@@ -156,7 +156,7 @@ def _costs(results: Results, cells: Sequence[str]) -> str:
     ]
     titles = [*traps.COLUMNS, "switch, µs", "% in the kernel", "idle cores", f"{USER}, µs", f"{KERNEL}, µs"]
     return f"""
-## What the switch does for a request
+### What the switch does for a request
 
 {table(["for each request", *titles], rows)}
 

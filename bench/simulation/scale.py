@@ -22,9 +22,9 @@ from typing import Any
 
 from ..harness import machine
 from ..harness.paths import PAGES_DIR, RESULTS_DIR
+from ..harness.sections import replace_section, section_of
 from ..report import scale as report
 from ..report import scale_plot, signing
-from ..report.tables import replace_section, section_of
 from .scale_scenes import play
 
 SIZES = (10, 100, 1000, 5000, 16_000)

@@ -1,4 +1,4 @@
-"""Compares CPython's network tests natively and under AppSwitch, and writes a section of docs/results/suites.md.
+"""Compares CPython's network tests natively and under AppSwitch, and writes a section of docs/results/compatibility.md.
 
 Exit status: 1 when a test that passes natively fails under AppSwitch and is not listed in exceptions.py.
 """

@@ -1,27 +1,20 @@
-"""Reports results: as a section of docs/results/suites.md, and as a summary on standard output."""
+"""Reports results: as a section of docs/results/compatibility.md, and as a summary on standard output."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
 
+from bench.harness.sections import replace_section
+
 from .verdicts import Judged
 
-PATH = Path(__file__).resolve().parents[2] / "docs/results/suites.md"
-_HEAD = """# Other projects' network tests
-
-A test that passes natively must also pass under AppSwitch. If it fails for no listed reason, it is run up to three more
-times on both sides. If it then fails natively too, or does not fail again, it counts as noise and is listed under
-*Run again*. Otherwise the command exits with 1.
-"""
+PATH = Path(__file__).resolve().parents[2] / "docs/results/compatibility.md"
 
 
 def write(path: Path, heading: str, text: str) -> None:
-    """Write docs/results/suites.md to `path`, with one section replaced or appended."""
-    _, separator, sections = PATH.read_text().partition("\n## ")
-    before, _, rest = (_HEAD + separator + sections).partition(f"\n{heading}\n")
-    _, separator, after = rest.partition("\n## ")
-    path.write_text(f"{before}\n{heading}\n\n{text}{separator}{after}")
+    """Write docs/results/compatibility.md to `path`, with one section replaced or appended."""
+    path.write_text(replace_section(PATH.read_text(), heading, text))
     print(f"Written: {path}")
 
 

@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/suites.md about CPython's tests. It does no I/O."""
+"""Renders the section of docs/results/compatibility.md about CPython's tests. It does no I/O."""
 
 from __future__ import annotations
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from bench.harness.machine import commit
 from bench.harness.origin import origin
+from bench.harness.sections import with_section
 
 from . import report
 from .lanes import LANES
@@ -59,9 +60,10 @@ def main() -> int:
     everything = [package for program in programs for case in program.cases for package in case.all_packages]
     found = versions(everything, BUILD)
     is_partial = options.words or options.lane or options.quick
-    page = (BUILD if is_partial else ROOT / "docs/results") / "compatibility.md"
+    published = ROOT / "docs/results/compatibility.md"
+    page = BUILD / published.name if is_partial else published
     page.parent.mkdir(parents=True, exist_ok=True)
-    page.write_text(report.page(programs, saved, found, origin()))
+    page.write_text(with_section(published.read_text(), report.markdown(programs, saved, found, origin())))
     print(f"Written: {page}")
     explained = {(program.name, case.name) for program in programs for case in program.cases if case.remark}
     wrong = [

@@ -1,4 +1,4 @@
-"""docs/results/compatibility.md. Pure."""
+"""Renders the section of docs/results/compatibility.md about programs. It does no I/O."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ Results = Mapping[tuple[str, str, str], Result]
 Versions = Mapping[str, str]
 
 
-def page(programs: Sequence[Program], results: Results, versions: Versions, origin: str) -> str:
-    """Return the whole page. `origin` states the date, the commit and the machine."""
+def markdown(programs: Sequence[Program], results: Results, versions: Versions, origin: str) -> str:
+    """Return the section. `origin` states the date, the commit and the machine."""
     notes: list[str] = []
     cases = [case for program in programs for case in program.cases]
     rows = [row(case, results, versions, notes) for case in cases]
@@ -104,7 +104,7 @@ def _counted(results: Results) -> str:
 
 
 def _section(title: str, lines: Sequence[str]) -> str:
-    return "\n".join([f"## {title}", "", *lines]) if lines else ""
+    return "\n".join([f"### {title}", "", *lines]) if lines else ""
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from external.compat.program import Program, all_programs
-from external.compat.report import page
+from external.compat.report import markdown
 from external.compat.results import Result, judged
 from external.compat.scene import REPEAT, End
 
@@ -55,7 +55,7 @@ def test_the_page_reports_failed_and_untried_cases() -> None:
         Result("web", "datagrams", "native", ""),
         Result("web", "datagrams", "one host", ""),
     ]
-    text = page([program], {row.key: row for row in found}, {"deb:web": "1.2"}, "Run on commit abc.")
+    text = markdown([program], {row.key: row for row in found}, {"deb:web": "1.2"}, "Run on commit abc.")
     assert "Run on commit abc." in text
     assert "| web | 1.2 | static | passes | unix | not tried | **fails** [1] | exit 0 / signal 9; 0.1 s |" in text
     assert "\n1. web, static, two hosts: SIGTERM ended it with -9, natively with 0\n" in text

@@ -1,9 +1,9 @@
 """The fixed text of docs/results/compatibility.md."""
 
 HEAD = """
-# Programs that were tried
+## Programs
 
-`make compat` installs these programs from Debian, PyPI and npm, runs them, and writes this page. {origin}
+`make compat` installs these programs from Debian, PyPI and npm, runs them, and writes this section. {origin}
 
 Each case runs in four ways:
 
@@ -23,7 +23,7 @@ The switch runs as root, and so do the programs, unless they refuse to. A case p
 """
 
 CANNOT = """
-## What cannot work
+### What cannot work
 
 Each of these fails at once, with the error that programs get on a host without the feature. Broadcast and
 `ping` do work in [containers](../reference/container-networks.md#udp-multicast-and-ping). Multicast works

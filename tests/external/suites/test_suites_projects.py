@@ -67,6 +67,4 @@ def test_a_section_is_replaced_in_its_place(tmp_path, monkeypatch):
     monkeypatch.setattr(page, "PATH", tmp_path / "page.md")
     page.PATH.write_text("# Title\n\n## A\n\nold\n\n### Part\n\n## B\n\nkept\n")
     page.write(page.PATH, "## A", "new\n")
-    head, _, sections = page.PATH.read_text().partition("\n\n## A")
-    assert head.startswith("# Other projects' network tests\n"), "the introduction is generated too"
-    assert sections == "\n\nnew\n\n## B\n\nkept\n"
+    assert page.PATH.read_text() == "# Title\n\n## A\n\nnew\n\n## B\n\nkept\n"

@@ -174,7 +174,7 @@ def test_the_udp_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(udp.sockperf, "measure", lambda *_: None)
     udp.measure(lab, ["all"])
     assert list(lab.results.gaps()) == []
-    text = udp.PAGE.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["udp-benchmarks.md"]
+    text = udp.PAGE.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["benchmarks.md"]
     missing = [line for line in text.splitlines() if "not measured" in line]
     assert len(missing) == 5, missing
     assert all("by sockperf" in line or "by iperf" in line for line in missing)

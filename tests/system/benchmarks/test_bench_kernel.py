@@ -15,5 +15,5 @@ def test_the_page_divides_runs_of_the_same_round() -> None:
     run.results.put(report.ONE_HOST, report.REDIS, report.NATIVE, [100, 200, 400])
     run.results.put(report.ONE_HOST, report.REDIS, report.KERNEL, [90, 100, 320])
     text = report.markdown(run)
-    assert text.startswith("# The kernel generator, measured\n")
+    assert text.startswith("## The kernel generator\n")
     assert "0.80 (0.50 to 0.90)" in text

@@ -198,7 +198,7 @@ def test_the_fleet_page_has_a_column_for_each_version() -> None:
         ("fleet", "few instances", "current", [1, 2, 3]),
         ("fleet", "many instances", "current", [5]),
     )
-    text = fleet.PAGE.write(run)["fleet.md"]
+    text = fleet.PAGE.write(run)["cluster-benchmarks.md"]
     assert row(text, "each of 100 unnamed") == ["480", "9"]
     assert row(text, "40 ÷ 10") == ["not measured", "2.5"]
 
@@ -207,7 +207,7 @@ def test_the_detection_page_has_a_row_for_each_case() -> None:
     report = detection.report
     assert {case for case, _ in report.TIMES} | set(report.ALARMS) == set(detection.CASES)
     run = run_of(("detection", "kill", "failed", [4, 5, 6]), ("detection", "loss", "suspect", [2]))
-    text = detection.PAGE.write(run)["detection.md"]
+    text = detection.PAGE.write(run)["cluster-benchmarks.md"]
     assert row(text, "a host is killed") == ["5.0 (4.0 to 6.0)"]
     assert row(text, "all hosts lose") == ["2", "not measured"]
     assert "`make bench-detection`" in text
@@ -220,7 +220,7 @@ def test_udp_s_page() -> None:
         ("sockperf", "100 bytes, one core", OWN, [10]),
         ("one way", "8000 bytes, unpinned", OWN, [30_000, 40_000]),
     )
-    exchanges, _, ways = udp.PAGE.write(run)["udp-benchmarks.md"].partition("## One-way")
+    exchanges, _, ways = udp.PAGE.write(run)["benchmarks.md"].partition("## One-way")
     assert row(exchanges, "100 bytes, one core") == ["20.0", "not measured", "25.0", "not measured", "1.25"]
     assert row(exchanges, "100 bytes, one core, by sockperf")[2] == "20.0", "two halves"
     assert row(ways, "8000 bytes, unpinned")[2] == "35.0 (30.0 to 40.0)", "thousands"

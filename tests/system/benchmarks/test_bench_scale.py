@@ -11,8 +11,8 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from bench.harness import machine
+from bench.harness.sections import section_of
 from bench.report import signing
-from bench.report.tables import section_of
 from bench.simulation import scale
 
 #: What makes a scene short.

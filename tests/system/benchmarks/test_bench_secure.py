@@ -7,11 +7,9 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
-from bench.harness import page
 from bench.harness.lab import FULL, Lab, Settings
 from bench.harness.procs import Procs
 from bench.harness.record import Run
-from bench.multihost import cluster
 from bench.report import secure
 from bench.simulation import signing
 
@@ -28,27 +26,16 @@ def encrypted(own: list[float], wireguard: str = "wireguard-go v1") -> Run:
 
 def test_ratios_are_those_of_the_same_round() -> None:
     own = [1, 1.9, 2]
-    text = secure.with_section(BEFORE, encrypted(own))
+    text = secure.markdown(encrypted(own))
     assert "0.95 (0.50 to 1.00)" in text
     assert "goal" not in text
-    assert text.startswith(BEFORE)
-    assert secure.with_section(secure.with_section(BEFORE, encrypted([])), encrypted(own)) == text
 
 
 @pytest.mark.parametrize("wireguard", ["wireguard-go v1", secure.KERNEL])
 def test_the_section_names_its_wireguard(wireguard: str) -> None:
-    text = " ".join(secure.with_section(BEFORE, encrypted([1], wireguard)).split())
+    text = " ".join(secure.markdown(encrypted([1], wireguard)).split())
     assert f"served by **{wireguard}**" in text
     assert ("through a process" in text) == (wireguard != secure.KERNEL)
-
-
-def test_the_rest_of_the_page_is_written_without_losing_the_section(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    text = secure.with_section(BEFORE, encrypted([1]))
-    (tmp_path / secure.FILE).write_text(text)
-    monkeypatch.setattr(page, "PAGES_DIR", tmp_path)
-    assert cluster.write(encrypted([]))[secure.FILE].endswith(text.removeprefix(BEFORE))
 
 
 def test_signatures_are_counted_in_a_small_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The network tests of libuv, Node and Twisted, natively and under AppSwitch; writes part of docs/results/suites.md.
+"""Compares the tests of libuv, Node and Twisted natively and under AppSwitch, for docs/results/compatibility.md.
 
 Exit status: 1 when a test that passes natively fails under AppSwitch and is not listed in causes.py.
 """

@@ -1,0 +1,58 @@
+"""A command that shares a page of docs/results with others rewrites its own section, and nothing else."""
+
+import importlib
+import sys
+from pathlib import Path
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).parents[3]))
+
+from bench.harness import page
+from bench.harness.lab import FULL
+from bench.harness.record import Run
+from bench.harness.sections import section_of, with_section
+from bench.report import sandbox, secure
+
+from external.compat import report as compat
+
+HEADINGS = {
+    "__main__": "## TCP and the switch",
+    "features.udp": "## UDP",
+    "multihost.kernel": "## The kernel generator",
+    "features.sandbox": "## Sandboxes",
+    "features.commands": "## Commands",
+    "workloads.__main__": "## Ordinary workloads",
+    "busy.__main__": "## Busy servers and the outside",
+    "multihost.cluster": "## Five hosts",
+    "multihost.secure": "## Encryption",
+    "multihost.gateway": "## Gateways",
+    "multihost.detection": "## Failure detection",
+    "multihost.fleet": "## A large cluster",
+    "features.containers": "## Docker",
+    "features.kubernetes": "## Kubernetes",
+}
+DATE = "2000-01-02"
+
+
+def assert_only_one_section_is_new(before: str, after: str, heading: str) -> None:
+    old, new = section_of(before, heading), section_of(after, heading)
+    assert DATE in new
+    assert after.replace(new, old) == before
+
+
+@pytest.mark.parametrize("module", HEADINGS)
+def test_a_benchmark_rewrites_only_its_section(module: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    benchmark = importlib.import_module(f"bench.{module}").PAGE
+    run = Run(DATE, dict.fromkeys(["AppSwitch", secure.WIREGUARD, secure.MTU, secure.STUNNEL, sandbox.PEER], "1"), FULL)
+    run.results.put("a case", "that was", "not measured", [], "so the section lists it")
+    (tmp_path / f"{benchmark.name}.json").write_text(run.dump())
+    monkeypatch.setattr(page, "RESULTS_DIR", tmp_path)
+    page.main(benchmark, ["--again", "--write", str(tmp_path)])
+    before, after = ((folder / benchmark.file).read_text() for folder in (page.PAGES_DIR, tmp_path))
+    assert_only_one_section_is_new(before, after, HEADINGS[module])
+
+
+def test_the_report_on_programs_keeps_the_test_suites() -> None:
+    before = (page.PAGES_DIR / "compatibility.md").read_text()
+    assert_only_one_section_is_new(before, with_section(before, compat.markdown([], {}, {}, DATE)), "## Programs")
