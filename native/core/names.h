@@ -47,7 +47,7 @@
     CLASS(ProgramBalancer) X(_rotations) X(count) X(order) X(turns) \
     CLASS(Rotation) AT(Rotation, service, 1) AT(Rotation, orders, 2) AT(Rotation, has_ipv6_host, 3) \
     CLASS(Reach) X(client) X(destination) X(instances) X(is_redirected) X(source) \
-    CLASS(Translate) X(by_proxy) X(service) \
+    CLASS(Translate) X(by_kube_proxy) X(service) \
     CLASS(ClusterIp) X(endpoints) \
     CLASS(Table) X(_env) X(grants) \
     CLASS(Environment) X(begin) \

@@ -93,7 +93,7 @@ static bool open_sockets(int fds[HANDED_OVER])
     return (fds[ROUTE] = route_socket()) >= 0;
 }
 
-/* Create a sandbox's socket to the switch (control/restricted.py). */
+/* Create a sandbox's socket to the switch (control/sandbox_socket.py). */
 static bool open_restricted_socket(struct launch *launch)
 {
     return !launch->sandbox.size || (launch->fds[RESTRICTED] = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0)) >= 0;

@@ -4,7 +4,7 @@ from appswitch.features.apps.supervisor.extension import Applications
 from appswitch.features.apps.worker.forwarded_listeners import ForwardedListeners
 from appswitch.features.apps.worker.listener_reports import ListenerReports
 from appswitch.features.apps.worker.localhost_routing import OpenedPorts
-from appswitch.features.apps.worker.program_links import ProgramLinks
+from appswitch.features.apps.worker.program_urls import ProgramUrls
 from appswitch.features.containers.relay.extension import ContainerRelay
 from appswitch.features.containers.supervisor.extension import Containers
 from appswitch.features.containers.worker.extension import ContainerNetworks
@@ -36,11 +36,11 @@ def _supervisor(context: SupervisorContext, programs: ProgramControl) -> list[Su
 
 FEATURES = Features(
     supervisor=_supervisor,
-    relay=ContainerRelay,
-    worker=(ContainerNetworks, ListenerReports, ForwardedListeners, KernelCalls, OpenedPorts, ProgramLinks),
+    container_hooks=ContainerRelay,
+    worker=(ContainerNetworks, ListenerReports, ForwardedListeners, KernelCalls, OpenedPorts, ProgramUrls),
     load_cluster_security=secure.load_cluster_security,
-    host_identity=secure.CertifiedIdentity,
+    certificate_hooks=secure.HostCertificate,
     policy_security=secure.SignedPolicies,
-    sockets=KernelSockets(),
-    host_listeners=KernelListeners(),
+    kernel_sockets=KernelSockets(),
+    kernel_listeners=KernelListeners(),
 )

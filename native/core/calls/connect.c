@@ -119,7 +119,7 @@ bool handle_connect(struct call *call)
     attempt.reach = decide(call->program, attempt.note.server);
     attempt.touched = lookup(GET(call->program, touched), attempt.cookie);
     if (is_a(attempt.reach, SUPPORT(Translate))) {
-        if (IS(attempt.reach, by_proxy))
+        if (IS(attempt.reach, by_kube_proxy))
             return connect_outside(&attempt);
         attempt.reach = decide_endpoint(&attempt, attempt.reach);
     }

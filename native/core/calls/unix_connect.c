@@ -17,8 +17,8 @@ bool connect_unix_socket(const struct call *call, const union address *address, 
     size_t start = offsetof(struct sockaddr_un, sun_path);
     const char *path = (const char *)address + start;
     Object options = GET(call->program, options);
-    bool is_confined = IS(options, egress_allow) && !IS(options, egress_audit);
-    if (is_true(CACHED(is_hidden_socket, bytes_of(path, strnlen(path, size - start)), boolean(is_confined))))
+    bool enforces_allow_list = IS(options, egress_allow) && !IS(options, egress_audit);
+    if (is_true(CACHED(is_hidden_socket, bytes_of(path, strnlen(path, size - start)), boolean(enforces_allow_list))))
         call_answer(call, ENOENT);
     else
         call_continue(call);

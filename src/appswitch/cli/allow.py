@@ -9,7 +9,7 @@ from appswitch.cli.ask import ask
 from appswitch.cli.main import print_result, print_status, print_stderr, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import Row, printable
-from appswitch.control import restricted
+from appswitch.control import sandbox_socket
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ChangeAllowLists, GetAllowLists
 from appswitch.launch import allow_list_file
@@ -33,7 +33,7 @@ def main(values: Values) -> int:
             raise UsageError("--remove takes a PROGRAM and the destinations to remove")
         rows = ask(values, GetAllowLists(target=target))
         return print_result(indented(rows) if as_json else _as_file(rows))
-    if restricted.is_inside(os.environ):  # the switch would refuse it too
+    if sandbox_socket.is_inside(os.environ):  # the switch would refuse it too
         raise SwitchError("a sandboxed program cannot change an allow list: run this command outside the sandbox")
     try:
         entries = allow_list_file.expand(destinations)

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from appswitch.cli import which_switch
 from appswitch.cli.options import Values
-from appswitch.control import client, last_failure, paths, restricted
+from appswitch.control import client, last_failure, paths, sandbox_socket
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest, GetCapabilities
 
@@ -22,7 +22,7 @@ _SILENCE_TIMEOUT = 8.0
 
 def connect_switch(values: Values, *, own: bool = False) -> client.ControlConnection:
     """Connect to the selected switch. Raises SwitchError if none is up. With `own`, never fall back to root's."""
-    if restricted.is_inside(os.environ):
+    if sandbox_socket.is_inside(os.environ):
         return client.connect_restricted()
     uid, option = os.geteuid(), values.one("--run-dir")
     run_dir = client.run_dir_for(option, os.environ, uid)
@@ -62,7 +62,7 @@ def check_answering(values: Values) -> None:
 
 
 def ask_own(values: Values, request: ControlRequest) -> Any:
-    """Send a request once to this user's own switch, never to root's as a fallback, and return its result."""
+    """Send a request once to this user's own switch, never to root's instead, and return its result."""
     with connect_switch(values, own=True) as connection:
         return connection.request(request)["result"]
 

@@ -11,7 +11,7 @@ from appswitch.cli.listing import Columns
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import Command, Option, UsageError, Values
 from appswitch.cli.output import Row, local_time, short_time
-from appswitch.control import restricted
+from appswitch.control import sandbox_socket
 from appswitch.control.requests import ListDenials
 
 _MAX_ADVICE = 5
@@ -52,7 +52,7 @@ def main(values: Values) -> int:
 def _advise(rows: Sequence[Row]) -> None:
     """Print the commands that allow the latest denials of running programs."""
     commands = list(dict.fromkeys(row["advice"] for row in reversed(rows) if row.get("advice")))
-    where = " outside the sandbox" if commands and restricted.is_inside(os.environ) else ""
+    where = " outside the sandbox" if commands and sandbox_socket.is_inside(os.environ) else ""
     for command in reversed(commands[:_MAX_ADVICE]):
         print_stderr(f"to allow it without a restart, run{where}: {command}")
 

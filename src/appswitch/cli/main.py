@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from appswitch.cli import options, which_switch
 from appswitch.cli.options import VARIABLE_PREFIX, Command, UsageError
-from appswitch.control import paths, restricted
+from appswitch.control import paths, sandbox_socket
 from appswitch.control.errors import SwitchError
 from appswitch.linux import arch, features
 from appswitch.model.sandbox.environment import MARKER
@@ -140,7 +140,7 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
 
 def _check_sandbox(command: Command) -> None:
     """Raise SwitchError if this is inside a sandbox, where the command cannot work."""
-    if command.name not in _IN_SANDBOX and restricted.is_inside(os.environ):
+    if command.name not in _IN_SANDBOX and sandbox_socket.is_inside(os.environ):
         raise SwitchError(
             f"`appswitch {command.name}` does not work inside a sandbox: run it outside. Here, `appswitch denials` "
             "shows what this program was denied"

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from appswitch.cli.main import disable_features, print_stderr, warn
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
-from appswitch.control import capabilities, client, restricted, wire
+from appswitch.control import capabilities, client, sandbox_socket, wire
 from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
@@ -279,7 +279,7 @@ def _confine_and_attach(
         "trace": trace_fds,
         "report": report_fds,
         "runner": runner_fds,
-        restricted.FD_KIND: [restricted.new_socket()] if spec.sandbox else [],
+        sandbox_socket.FD_KIND: [sandbox_socket.new_socket()] if spec.sandbox else [],
         "sandbox": sandbox_fds,
         "hosts": [connect_hosts_writer()] if connect_hosts_writer else [],
     }

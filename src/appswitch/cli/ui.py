@@ -31,14 +31,14 @@ def main(values: Values) -> int:
         site: MapSite = MapSite(
             client,
             ["--run-dir", run_dir.path] if run_dir else [],
-            lambda: print_status(f"A browser has opened it. For another: {site.link(port)}"),
+            lambda: print_status(f"A browser has opened it. For another: {site.url(port)}"),
         )
-        link = site.link(port)
-        print_status(f"The map is at {link}\nThe link works once. Press Ctrl-C to stop.")
+        url = site.url(port)
+        print_status(f"The map is at {url}\nThe link works once. Press Ctrl-C to stop.")
         if "SSH_CONNECTION" in os.environ:
             print_status(f"To reach it from your own machine: ssh -L {port}:{LOOPBACK}:{port} {socket.gethostname()}")
         if not values.flag("--no-browser") and any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))):
-            threading.Thread(target=webbrowser.open, args=(link,), daemon=True).start()
+            threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()
         HttpServer({listener: site.answer}).serve()
     return 0
 

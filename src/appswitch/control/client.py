@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Self
 
-from appswitch.control import capabilities, paths, restricted, wire
+from appswitch.control import capabilities, paths, sandbox_socket, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.wire import ControlRequest, GetCapabilities
@@ -147,7 +147,7 @@ class RestrictedConnection(ControlConnection):
 def connect_restricted() -> RestrictedConnection:
     """Connect to the switch from inside a sandbox. Raises SwitchError if that fails."""
     try:
-        return RestrictedConnection(_connected(restricted.ADDRESS), RunDir(paths.SYSTEM_RUN_DIR))
+        return RestrictedConnection(_connected(sandbox_socket.ADDRESS), RunDir(paths.SYSTEM_RUN_DIR))
     except OSError:
         raise SwitchError(_NO_ANSWER_INSIDE) from None
 
@@ -243,7 +243,7 @@ def require(run_dir: RunDir, needed: Mapping[str, str]) -> None:
 def find(option: str | None, environ: Mapping[str, str], uid: int) -> ControlConnection | None:
     """Connect to the switch that `option` (--run-dir) or the environment names, else the user's own, else root's.
 
-    Return None if it is not up, or if root's switch is the fallback and denies access.
+    Return None if it is not up, or if root's switch is tried instead and denies access.
     """
     if (chosen := paths.explicit_run_dir(option, environ)) is not None:
         return connect(chosen, uid=uid)

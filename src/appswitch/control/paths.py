@@ -85,8 +85,8 @@ def user_run_dir(environ: Mapping[str, str], uid: int) -> RunDir:
             return RunDir(f"{runtime_dir}/appswitch")
     except OSError:
         pass
-    fallback, session, _ = default_run_dirs(uid)
-    return session if not os.path.exists(fallback.control) and _has_own_socket(session, uid) else fallback
+    in_tmp, session, _ = default_run_dirs(uid)
+    return session if not os.path.exists(in_tmp.control) and _has_own_socket(session, uid) else in_tmp
 
 
 def default_run_dirs(uid: int) -> list[RunDir]:

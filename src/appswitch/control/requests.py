@@ -277,7 +277,7 @@ class InheritRank(ControlRequest, op="inherit_rank"):
 
 
 class ReserveNames(ControlRequest, op="reserve_names"):
-    """Lists the names of the caller's stopped applications, so that no link treats them as subdomains of another."""
+    """Lists the names of the caller's stopped applications, so that no URL treats them as subdomains of another."""
 
     names: Sequence[str]
 

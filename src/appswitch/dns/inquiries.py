@@ -97,7 +97,7 @@ class _Inquiry:
     next_attempt_at: float = 0.0
     clients: list[_Client] = field(default_factory=list)
     pending: dict[int, _Attempt] = field(default_factory=dict)
-    fallback: upstream.UpstreamAnswer | None = None  # an error response, in case no other server does better
+    error_answer: upstream.UpstreamAnswer | None = None  # an error response, in case no other server does better
     timer: int = 0
 
     def before(self, server: Server) -> list[Server]:
@@ -189,7 +189,7 @@ class Inquiries:
             return effects + self._send(inquiry, sent.server, over_tcp=True, now=now)
         if answer.rcode in _RETRY_RCODES:
             # Like the C library, try another server, which may be able to answer.
-            inquiry.fallback = inquiry.fallback or answer
+            inquiry.error_answer = inquiry.error_answer or answer
             return self.failed(attempt, now)
         return self._on_answer(sent, answer, now)
 
@@ -326,7 +326,7 @@ class Inquiries:
             self.cache.put(upstream.key_of(inquiry.query, inquiry.raw), answer, now)
         for each in passed_over:
             self._keep_listening(inquiry, each, now)
-        answer = answer or inquiry.fallback
+        answer = answer or inquiry.error_answer
         effects = self._end(inquiry)
         for client in inquiry.clients:
             self._waiting -= 1

@@ -109,7 +109,7 @@ def search_domains(host: ResolvConf, hostname: str) -> list[str]:
 def compose(host: ResolvConf, nameserver: str, domain: str, hostname: str) -> str:
     """Return the resolv.conf for programs: our name server, our domain before the host's, and the host's options.
 
-    The domain of `hostname` is listed explicitly if it applies, because our `search` line disables that fallback.
+    The domain of `hostname` is listed explicitly if it applies, because our `search` line disables that default.
     """
     domains = " ".join(dict.fromkeys([domain, *search_domains(host, hostname)]))
     return "\n".join([f"nameserver {nameserver}", f"search {domains}", *host.options]) + "\n"

@@ -26,7 +26,7 @@ from appswitch.peer.balancer import OpenConnections
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.tcp import socket_of
 from appswitch.table.store import Table
-from appswitch.table.telemetry.counters import Counters
+from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
 from appswitch.table.telemetry.outcomes import Outcomes
 
 log = logging.getLogger("appswitch.gateway")
@@ -45,7 +45,7 @@ class GatewayLoop(EventLoop):
         try:
             function(*args)
         except Exception:
-            self._counters.add("faults")
+            self._counters.add(INTERNAL_ERRORS)
             log.exception("error in the gateway; continuing")
 
 

@@ -227,7 +227,7 @@ class Prober:
 
     def _fail_probe(self, probe: _Probe, now: float) -> None:
         self._count("gossip_probe_failed", 1)
-        # Missing nacks suggest that the fault is with this member, not with the target.
+        # Missing nacks suggest that the problem is with this member, not with the target.
         self._health.change(max(0, probe.expected_nacks - len(probe.nacks)) if probe.expected_nacks else 1)
         self._end_probe(probe, now)
         self._roster.suspect(Suspect(probe.incarnation, probe.target.name, self._roster.local.name), now)

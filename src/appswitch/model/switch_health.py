@@ -1,7 +1,8 @@
 """Decides from measurements whether a switch is healthy. `status`, `doctor`, the metrics and the probes all use this.
 
 Each problem has a *kind*, from which two verdicts follow. A switch is *live* unless it has a problem that restarting a
-process cures. It is *ready* unless a fault of this host keeps it from serving. Other hosts and programs affect neither.
+process cures. It is *ready* unless a problem of this host keeps it from serving. Other hosts and programs affect
+neither.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ _MAX_NAMES_LISTED = 3
 
 
 class HealthProblem(NamedTuple):
-    """`text` says what is wrong, and after its last colon what to do. `pid` is that of the process at fault, or 0."""
+    """`text` says what is wrong, and after its last colon what to do. `pid` is that of the process concerned, or 0."""
 
     kind: str
     text: str

@@ -60,7 +60,7 @@ class GatewayDialer(Dialer):
             raise Declined(reply.code, os.strerror(reply.code))
         self.reply = reply
         is_prompt = now - (self._acknowledged_at or now) < _SYN_RETRY
-        # The destination has answered this gateway's first SYN, so the silent gateways are at fault.
+        # The destination has answered this gateway's first SYN, so the silent gateways have failed.
         conclusive = reply.code in (0, errno.ECONNREFUSED) and is_prompt and self.row not in self._suspects
         for row in self._suspects if conclusive else ():
             self._hosts.failed(row, errno.EHOSTUNREACH, now)

@@ -10,5 +10,5 @@ process continue.
 
 `program.py` is the relay's record of a program. An exec or a pod's next container is a further program in the same
 network namespace, and the relay serves that namespace as its oldest program (`shared_devices.py`). What else
-containers need attaches through `extension.py`.
+containers need attaches through `container_hooks.py`.
 """

@@ -151,7 +151,7 @@ class RelayProgram:
         self.restriction = granting.restriction(egress_allow, is_audit)
 
     @property
-    def is_confined(self) -> bool:
+    def enforces_allow_list(self) -> bool:
         """Whether it has an allow list that is enforced."""
         return self.restriction is not None and not self.restriction.audit
 

@@ -27,12 +27,12 @@ from appswitch.linux.network import device, vnet
 from appswitch.linux.network.vnet import FINISHED
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import show, unpack
+from appswitch.relay.container_hooks import ContainerHooks
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.queries import DnsQueries
 from appswitch.relay.dns.resolver_file import ResolverFile
 from appswitch.relay.dns.resolvers import Resolvers
 from appswitch.relay.dns.server import DnsServer, is_own_server
-from appswitch.relay.extension import RelayExtension
 from appswitch.relay.packets import packets
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.kept_sockets import KeptSockets
@@ -66,7 +66,7 @@ class Relay:
         host_file: str = resolv_conf.HOST_PATH,
         filters_all: bool = False,
         outside_addresses: tuple[str, ...] = (),
-        extension: type[RelayExtension] = RelayExtension,
+        containers: type[ContainerHooks] = ContainerHooks,
     ) -> None:
         """Raises OSError if a socket cannot be created, and ValueError if an upstream is not an address.
 
@@ -93,13 +93,13 @@ class Relay:
             outside_addresses,
             run_dir,
             self._programs.owner_for,
-            extension,
+            containers,
         )
         self._datagrams = self._udp.datagrams
-        self._extension = self._udp.extension
+        self._containers = self._udp.containers
 
         gateways = self._udp.gateways if upstreams is None else None
-        self._resolvers = Resolvers(loop, stats, host_forwarder, gateways, self._extension.chosen_dns_server)
+        self._resolvers = Resolvers(loop, stats, host_forwarder, gateways, self._containers.chosen_dns_server)
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
         dns_filter = DnsFilter(table, self._udp.outcomes, resolver_file.search_domains, is_strict=filters_all)
         self._queries = DnsQueries(
@@ -111,7 +111,7 @@ class Relay:
             answer,
             dns_filter,
             resolver_file,
-            self._extension.dns_steps,
+            self._containers.dns_steps,
             virtual_range,
         )
         self._dns = DnsServer(loop, table, stats, self._programs, self._queries, run_dir)
@@ -218,7 +218,7 @@ class Relay:
         self._queries.forget(ended, is_last=not self._programs.is_in_use(ended.namespace))
 
     def _attach(self, program: RelayProgram) -> None:
-        if not self._extension.can_serve(program):
+        if not self._containers.can_serve(program):
             log.error("%s gets no UDP and no DNS, because it needs a feature that this switch lacks", program.name)
             os.close(program.fd)
             program.close_sockets()
@@ -314,7 +314,7 @@ class Relay:
     def _on_packet(self, program: RelayProgram, packet: packets.Packet) -> bool:
         """Handle a packet on the slow path. Return whether it was costly, because it had to be routed."""
         if packets.is_multicast_or_broadcast(packet.destination) or packet.destination in program.broadcast_addresses:
-            return self._extension.on_group_packet(program, packet)
+            return self._containers.on_group_packet(program, packet)
         if not program.may_send_from(packet.source):
             self._stats.add("spoofed")
             return False
@@ -325,7 +325,7 @@ class Relay:
         elif program.identity is not None:
             if packet.protocol == packets.UDP:
                 return self._datagrams.forward(program, packet)
-            if self._extension.forward_packet(program, packet):
+            if self._containers.forward_packet(program, packet):
                 return True
             if packet.protocol in (packets.ICMP, packets.ICMPV6):
                 self._datagrams.on_icmp_error(program, packet)

@@ -28,7 +28,7 @@ from appswitch.model.states import HEALTHY
 from appswitch.router.members import Members
 from appswitch.table.cluster.record_index import INSTANCE
 from appswitch.table.connections.ends import REMOTE, End, read_ends_among
-from appswitch.table.connections.inventory import SocketInventory
+from appswitch.table.connections.inventory import KernelSocketInventory
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.router")
@@ -43,7 +43,13 @@ class Failover:
     """`grace` is the setting `--failover-grace`, in seconds."""
 
     def __init__(
-        self, run_dir: RunDir, table: Table, members: Members, replica: Replica, sockets: SocketInventory, grace: float
+        self,
+        run_dir: RunDir,
+        table: Table,
+        members: Members,
+        replica: Replica,
+        sockets: KernelSocketInventory,
+        grace: float,
     ) -> None:
         self._run_dir = run_dir
         self._table = table

@@ -51,9 +51,9 @@ from appswitch.router.serf import PORT_TAG, SerfMember
 from appswitch.router.supervisor_channel import SupervisorChannel
 from appswitch.table.cluster import poke
 from appswitch.table.cluster.records import UPGRADING
-from appswitch.table.connections.inventory import SocketInventory
+from appswitch.table.connections.inventory import KernelSocketInventory
 from appswitch.table.store import Table
-from appswitch.table.telemetry.counters import Counters
+from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
 from appswitch.text.number import whole
 
 log = logging.getLogger("appswitch.router")
@@ -81,7 +81,7 @@ class Router:
         counters: Counters,
         options: messages.StartRouter,
         security_class: type[ClusterSecurity],
-        sockets: SocketInventory,
+        sockets: KernelSocketInventory,
     ) -> None:
         self._sockets = sockets
         self._counters = counters
@@ -308,7 +308,7 @@ class Router:
         try:
             await work
         except Exception:
-            self._counters.add("faults")
+            self._counters.add(INTERNAL_ERRORS)
             log.exception("error in the router; continuing")
 
     # Messages to and from the supervisor
@@ -467,7 +467,7 @@ def run(
     run_dir: str,
     counters: Counters,
     security_class: type[ClusterSecurity],
-    sockets: SocketInventory,
+    sockets: KernelSocketInventory,
 ) -> NoReturn:
     """Run the router in this process, and exit when it stops."""
     control.setblocking(True)

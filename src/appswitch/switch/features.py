@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from appswitch.relay.extension import RelayExtension
+from appswitch.relay.container_hooks import ContainerHooks
 from appswitch.router.extension import ClusterSecurity
-from appswitch.switch.host_identity import HostIdentity
+from appswitch.switch.certificate_hooks import CertificateHooks
 from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.switch.supervisor.extension import NewExtensions
-from appswitch.switch.supervisor.listeners.listener_sockets import HostListeners
-from appswitch.table.connections.inventory import SocketInventory
+from appswitch.switch.supervisor.listeners.listener_sockets import KernelListenerHooks
+from appswitch.table.connections.inventory import KernelSocketInventory
 from appswitch.trap.extension import NewExtension
 
 
@@ -26,12 +26,12 @@ class Features:
     #: Imports and returns the class that decides who is a member. Only the router calls this.
     load_cluster_security: Callable[[], type[ClusterSecurity]] = lambda: ClusterSecurity
     #: Keeps the host's keys and certificate as it joins and leaves.
-    host_identity: type[HostIdentity] = HostIdentity
+    certificate_hooks: type[CertificateHooks] = CertificateHooks
     #: Signs and verifies the versions of the policy.
     policy_security: type[PolicySecurity] = PolicySecurity
-    #: What the relay does for programs and addresses that its core does not serve.
-    relay: type[RelayExtension] = RelayExtension
-    #: Lists the sockets that the workers have not recorded.
-    sockets: SocketInventory = field(default_factory=SocketInventory)
-    #: Hands over listeners that are TCP sockets of the host.
-    host_listeners: HostListeners = field(default_factory=HostListeners)
+    #: What the relay does for containers, and for the addresses that their engines assign.
+    container_hooks: type[ContainerHooks] = ContainerHooks
+    #: Lists the kernel generator's sockets, which the workers have not recorded.
+    kernel_sockets: KernelSocketInventory = field(default_factory=KernelSocketInventory)
+    #: Hands over the kernel generator's listeners, which are TCP sockets of the host.
+    kernel_listeners: KernelListenerHooks = field(default_factory=KernelListenerHooks)

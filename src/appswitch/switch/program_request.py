@@ -93,7 +93,7 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
 
 def option_warnings(options: ProgramOptions) -> list[str]:
     """Return warnings about a program's options, once the switch's defaults are filled in."""
-    is_closed_sandbox = options.sandbox and options.is_confined and options.egress_allow == allow_list.NONE
+    is_closed_sandbox = options.sandbox and options.enforces_allow_list and options.egress_allow == allow_list.NONE
     if options.egress_allow and options.egress == DENY and not is_closed_sandbox:
         option = "--egress-audit" if options.egress_audit else "--egress-allow"
         return [f"{option} allows nothing, because this program also has --egress deny: give it --egress allow"]

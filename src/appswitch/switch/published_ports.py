@@ -24,8 +24,8 @@ from collections.abc import Container, Iterable, Mapping
 from appswitch.linux.sockets import ports, wrapped
 from appswitch.model.apps import forwarding
 from appswitch.model.apps.focus import FocusState
-from appswitch.model.apps.link_names import assigned_host
 from appswitch.model.apps.opening import Opening, Url
+from appswitch.model.apps.url_names import assigned_host
 from appswitch.model.identity import Refusal
 from appswitch.model.options import publication
 from appswitch.model.options.exposure import LISTEN_WARNING_DELAY, Exposure, PublishedSocket, unserved_port_warning

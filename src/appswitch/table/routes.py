@@ -113,8 +113,8 @@ class Routes:
             to = self._with_servers(caller, to._replace(rows=listeners), target.vip)
         elif (own := to.caller_namespace) is not None and own.pod:
             to = to._replace(cluster_ip=table.cluster_ips.get(address, port))
-            is_left_to_proxy = to.cluster_ip is None and caller.restriction is not None
-            if is_left_to_proxy and (last := table.cluster_ips.last_reported(address, port)) and last.endpoints:
+            is_left_to_kube_proxy = to.cluster_ip is None and caller.restriction is not None
+            if is_left_to_kube_proxy and (last := table.cluster_ips.last_reported(address, port)) and last.endpoints:
                 depends_on += [endpoint for endpoint, _ in last.endpoints]
                 to = to._replace(is_service_of_pods=has_only_pods(table, own, last))
         to = to._replace(names=(name,) if name else (), is_redirected=redirect is not None)
@@ -154,7 +154,7 @@ class Routes:
         return [row for row in rows if not any(namespaces.owns(each, row) for each in closed)]
 
     def _with_servers(self, caller: Caller, to: Lookup, vip: bytes) -> Lookup:
-        """Add the inputs of a detour and of a pod's fallback. `vip` is the virtual IP of the destination's rows."""
+        """Add the inputs of a detour and of a pod's second path. `vip` is the virtual IP of the destination's rows."""
         engine_namespaces = self._table.engine_namespaces
         is_pod = caller.container is not None and caller.container.in_pod
         may_fall_back = is_pod and to.protocol == TCP and any(row.remote for row in to.rows)

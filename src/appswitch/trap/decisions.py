@@ -169,7 +169,7 @@ def _left_to_python(decision: Decision | Translate) -> Decision | Translate:
         return Audited(*route, is_redirected=decision.is_redirected)
     if type(decision) is Translate:
         to = decision
-        return FaultedTranslate(to.service, to.untranslated, to.by_proxy, to.is_vip, to.listed)
+        return FaultedTranslate(to.service, to.untranslated, to.by_kube_proxy, to.is_vip, to.listed)
     return decision
 
 

@@ -16,7 +16,7 @@ from typing import Final
 from appswitch.linux.events import timerfd
 from appswitch.linux.events.timers import Callback, Timers
 from appswitch.linux.process import epoll
-from appswitch.table.telemetry.counters import Counters
+from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
 from appswitch.trap.answering import answers
 
 log = logging.getLogger("appswitch.worker")
@@ -149,5 +149,5 @@ class Events(Timers):
             self.report(error)
 
     def report(self, error: Exception) -> None:
-        self._counters.add("faults")
+        self._counters.add(INTERNAL_ERRORS)
         log.error("error in the trap worker; continuing", exc_info=error)

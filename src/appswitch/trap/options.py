@@ -79,7 +79,7 @@ class ProgramOptions:
     wait_in_background: bool = False
 
     @property
-    def is_confined(self) -> bool:
+    def enforces_allow_list(self) -> bool:
         """Whether it has an allow list that is enforced."""
         return bool(self.egress_allow) and not self.egress_audit
 

@@ -38,7 +38,7 @@ from appswitch.table.connections.ends import End, Ends
 from appswitch.table.containers.blocked_hosts import BlockedHosts
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
-from appswitch.table.telemetry.counters import Counters
+from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
 from appswitch.table.telemetry.outcomes import Outcomes
 from appswitch.trap.addresses.bound_ports import BoundClients
 from appswitch.trap.addresses.machine_ports import MachinePorts
@@ -237,10 +237,10 @@ class Worker:
                 self.table_failed(error)
             elif error.errno not in _CALLER_ERRORS and not self.handle_fd_shortage(error):
                 log.warning("call %s of %s failed: %s", call.nr, program.identity.label, error)
-                self.counters.add("faults")
+                self.counters.add(INTERNAL_ERRORS)
             program.fail(call, error.errno if error.errno in _VISIBLE_ERRORS else errno.ENOBUFS)
         else:
-            self.counters.add("faults")
+            self.counters.add(INTERNAL_ERRORS)
             log.error("error in the trap handler for call %s", call.nr, exc_info=error)
             program.fail(call, errno.ENOBUFS)
 
@@ -255,7 +255,7 @@ class Worker:
         return True
 
     def table_failed(self, error: Exception) -> None:
-        self.counters.add("faults")
+        self.counters.add(INTERNAL_ERRORS)
         if self._is_new_failure("table"):
             log.error("the service table cannot be written (%s): listen() fails until something is deleted", error)
 

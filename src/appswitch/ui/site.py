@@ -98,14 +98,14 @@ def _load_files() -> dict[str, Response]:
 
 
 class MapSite:
-    """The map's web site. `options` are the flags that select this switch. `on_opened` runs when the link is used."""
+    """The map's web site. `options` are the flags that select this switch. `on_opened` runs when the URL is used."""
 
     def __init__(self, client: Client, options: list[str], on_opened: Callable[[], object]) -> None:
         self._client, self._on_opened = client, on_opened
         self._access = PageAccess()
         self._files = _load_files() | {"options.json": Response(json.dumps(options).encode())}
 
-    def link(self, port: int) -> str:
+    def url(self, port: int) -> str:
         """Return the one-time URL that admits one browser."""
         return f"http://127.0.0.1:{port}/?secret={self._access.secret}"
 

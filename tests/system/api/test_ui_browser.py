@@ -159,7 +159,7 @@ def served(api: Any) -> Iterator[str]:
         thread = threading.Thread(target=HttpServer({listener: site.answer}).serve)
         thread.start()
         try:
-            yield site.link(listener.getsockname()[1])
+            yield site.url(listener.getsockname()[1])
         finally:
             listener.shutdown(socket.SHUT_RDWR)
             thread.join()

@@ -2,7 +2,7 @@
 
 import json
 
-from appswitch.control import restricted, validation
+from appswitch.control import sandbox_socket, validation
 from appswitch.switch.supervisor.control import MAX_CLIENTS_PER_SANDBOX
 from support import modes
 from support.needs import need
@@ -11,7 +11,7 @@ from system.grants.world import DENIED, EVIL, UNKNOWN
 SOCKET = f"""
 def dial():
     sock = socket.socket(socket.AF_UNIX)
-    sock.connect({restricted.ADDRESS!r})
+    sock.connect({sandbox_socket.ADDRESS!r})
     return sock
 
 def reply(sock):

@@ -68,7 +68,11 @@ def test_a_successor_that_becomes_a_daemon_during_the_search_is_found(monkeypatc
     monkeypatch.setattr(listener_sockets, "inodes", lambda *_: {OLD.cookie: 7})
     monkeypatch.setattr(listener_sockets, "holders", lambda inodes, _: {inode: next(found) for inode in inodes})
     supervisor = takeover.Takeovers(
-        MagicMock(), MagicMock(), orphanage, listener_sockets.HostListeners(), SimpleNamespace(is_run_dir_lost=False)
+        MagicMock(),
+        MagicMock(),
+        orphanage,
+        listener_sockets.KernelListenerHooks(),
+        SimpleNamespace(is_run_dir_lost=False),
     )
     supervisor._table = lambda: nullcontext(SimpleNamespace(services=lambda *_: [OLD]))
     supervisor._settle = lambda row, holders, *_: bool(holders)

@@ -14,7 +14,7 @@ from appswitch.features.apps.runner.polling import PortWatch
 from appswitch.features.apps.runner.typed_input import debugger_prompt
 from appswitch.features.apps.state import CopyRecord
 from appswitch.features.apps.status import InstanceStatus
-from appswitch.model.routing import links
+from appswitch.model.routing import localhost_urls
 
 
 @pytest.mark.parametrize(
@@ -45,8 +45,8 @@ def test_a_switch_is_polled_until_it_has_reported_a_listener():
 
 def test_what_a_command_line_names():
     arguments = ["curl", "http://API.fix-shop.localhost:80/a", "x.localhostile", "localhost:8000"]
-    assert links.links_in(arguments) == ["api.fix-shop.localhost"]
-    assert [links.names_plain_localhost(arguments, port) for port in (8000, 800, 80)] == [True, False, False]
+    assert localhost_urls.url_hosts_in(arguments) == ["api.fix-shop.localhost"]
+    assert [localhost_urls.names_plain_localhost(arguments, port) for port in (8000, 800, 80)] == [True, False, False]
 
 
 @pytest.mark.parametrize(
@@ -61,15 +61,15 @@ def test_what_a_command_line_names():
     ],
 )
 def test_which_processes_resolve_links_themselves(path, expected):
-    assert links.resolves_links_itself(f"0-1 r-xp 0 0:0 1 {path}\n1-2 rw-p 0 0:0 0 [heap]\n") == expected
+    assert localhost_urls.resolves_localhost_itself(f"0-1 r-xp 0 0:0 1 {path}\n1-2 rw-p 0 0:0 0 [heap]\n") == expected
 
 
 def test_a_part_of_the_kernel_generator_is_warned_of_another_link():
     fields = dict.fromkeys(Part._fields) | {"host": "front", "command": ["serve"], "options": ["--generator=kernel"]}
     own = Part(**fields | {"env": {"APPSWITCH_URL": "http://front.localhost:80"}})
     other = own._replace(env={"API": "http://back.localhost:80"})
-    assert "back.localhost" in warnings.unusable_link(other)
-    assert warnings.unusable_link(own) is warnings.unusable_link(other._replace(options=[])) is None
+    assert "back.localhost" in warnings.unusable_url(other)
+    assert warnings.unusable_url(own) is warnings.unusable_url(other._replace(options=[])) is None
 
 
 def make_part(key, kind, *needs):

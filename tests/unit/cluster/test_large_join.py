@@ -36,7 +36,9 @@ def test_the_member_list_is_written_once_for_all_members(tmp_path):
 
     async def join_twice(channel):
         counters = Counters(f"{run_dir.stats}/router")
-        router = Router(channel, run_dir.path, counters, start, Features().load_cluster_security(), Features().sockets)
+        router = Router(
+            channel, run_dir.path, counters, start, Features().load_cluster_security(), Features().kernel_sockets
+        )
         for _ in range(2):
             for name in NAMES:
                 router._on_member_change(Member(name, "127.0.0.1", 1, MemberState.ALIVE, 1), MemberEvent.JOINED)

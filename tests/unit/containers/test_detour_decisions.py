@@ -108,7 +108,7 @@ def test_rules_are_bypassed_neither_by_a_gateway_nor_when_they_cannot_be_copied(
 
 def test_who_sends_to_the_cluster_ip_itself() -> None:
     def is_left(client, endpoint="10.0.0.2", *, is_judged=False):
-        return cluster_ip.is_left_to_proxy(client, ClusterIp("web", ((pack(endpoint), 80),)), is_judged=is_judged)
+        return cluster_ip.is_left_to_kube_proxy(client, ClusterIp("web", ((pack(endpoint), 80),)), is_judged=is_judged)
 
     direct = box(1, PODS, pod=True, plain=True)
     assert not is_left(direct)
@@ -123,7 +123,9 @@ def test_policy_still_judges_the_endpoints_of_a_cluster_ip_that_is_left_to_kube_
     decisions = {1: ByEngine(*allowed, "pod"), 2: Deny("rule", "pod"), 3: Deny("rule", "outside", outside=True)}
 
     def decide(*ports):
-        translate = Translate(ClusterIp("web", tuple((b"", port) for port in ports)), Direct(*allowed), by_proxy=True)
+        translate = Translate(
+            ClusterIp("web", tuple((b"", port) for port in ports)), Direct(*allowed), by_kube_proxy=True
+        )
         [choice] = cluster_ip.choices(translate, (b"ip", 80), 0, lambda _, port: decisions[port])
         return choice.port, type(choice.decision)
 

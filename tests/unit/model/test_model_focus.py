@@ -6,15 +6,15 @@ import re
 import pytest
 
 from appswitch.model.apps.focus import MAX_REMEMBERED, FocusState, RankedCopy
-from appswitch.model.apps.link_names import assign_labels, assigned_host, link_label, link_url, name_for
 from appswitch.model.apps.opening import Opening
+from appswitch.model.apps.url_names import assign_labels, assigned_host, localhost_url, name_for, url_label
 from appswitch.model.options.exposure import PublishedSocket
 
 
 def test_a_label_is_valid_and_distinct():
-    assert link_url("fix_login.shop", 80) == "http://fix-login-shop.localhost"
+    assert localhost_url("fix_login.shop", 80) == "http://fix-login-shop.localhost"
     names = ["_", "__", "_a_", "x" * 63, *(f"{'x' * length}.shop-of-{end}" for length in (53, 63) for end in "ab")]
-    labels = {link_label(name) for name in names}
+    labels = {url_label(name) for name in names}
     assert len(labels) == len(names)
     assert all(re.fullmatch(r"(?!-)[a-z0-9-]{1,63}(?<!-)", label) for label in labels)
 
@@ -37,7 +37,7 @@ def test_a_label_stays_with_its_owner_unless_it_is_another_name():
 )
 def test_the_name_that_a_host_selects(host, name):
     running = ["shop", "fix.shop"]
-    reserved = {link_label(each) for each in (*running, "old_a.shop")}
+    reserved = {url_label(each) for each in (*running, "old_a.shop")}
     assert name_for(f"{host}.localhost", running, assign_labels(running, {}), reserved) == name
     assert name_for(host, running, assign_labels(running, {}), reserved) is None
 

@@ -104,15 +104,15 @@ def test_a_cluster_ip_is_translated_for_pods_alone():
     service = ClusterIp("default/web", ((pack("10.0.0.2"), 8080),))
     to = Lookup(pack("10.96.0.10"), 80, TCP, caller_namespace=pod(1), cluster_ip=service)
     decision = route(IN_POD, to, Access())
-    assert (decision.service, decision.by_proxy, decision.is_vip) == (service, False, False)
+    assert (decision.service, decision.by_kube_proxy, decision.is_vip) == (service, False, False)
     assert not isinstance(route(IN_POD, to._replace(caller_namespace=pod(1)._replace(pod=False)), Access()), Translate)
 
 
 def test_a_pod_that_is_an_endpoint_leaves_its_cluster_ip_to_the_proxy_unless_there_is_a_policy():
     service = ClusterIp("default/web", ((pack("10.0.0.1"), 8080),))
     to = Lookup(pack("10.96.0.10"), 80, TCP, caller_namespace=pod(1, plain=True), cluster_ip=service)
-    assert route(IN_POD, to, Access()).by_proxy
-    assert not route(IN_POD, to, DENY_ALL).by_proxy
+    assert route(IN_POD, to, Access()).by_kube_proxy
+    assert not route(IN_POD, to, DENY_ALL).by_kube_proxy
 
 
 def test_a_redirected_address_reaches_its_instances_or_asks_its_host_first():

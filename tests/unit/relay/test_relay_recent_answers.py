@@ -83,7 +83,7 @@ class Scene:
             expected_names={},
             aliases={},
             restriction=granting.restriction(allowed, False),
-            is_confined=bool(allowed),
+            enforces_allow_list=bool(allowed),
         )
 
     def ask(self, asker, server=DOCKER_DNS, ident=1):
@@ -251,5 +251,5 @@ def test_an_allow_list_sees_each_missing_name(scene, confined):
 
 
 def test_an_audit_sees_each_query(scene, confined):
-    confined.restriction, confined.is_confined = granting.restriction("other.test", True), False
+    confined.restriction, confined.enforces_allow_list = granting.restriction("other.test", True), False
     assert not scene.is_reused(confined)

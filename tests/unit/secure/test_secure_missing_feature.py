@@ -15,7 +15,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.features.secure.router.extension import CertificateSecurity
 from appswitch.features.secure.router.network import TunnelNetwork
-from appswitch.features.secure.supervisor.extension import CertifiedIdentity, SignedPolicies
+from appswitch.features.secure.supervisor.extension import HostCertificate, SignedPolicies
 from appswitch.router import membership
 from appswitch.router.membership import FOUNDER, SECURE_UNSUPPORTED, Membership
 from appswitch.router.router import Router
@@ -59,7 +59,9 @@ def outcome_of_start(run_dir, settings):
 
     async def main():
         counters = Counters(f"{run_dir.stats}/router")
-        router = Router(channel, run_dir.path, counters, start, Features().load_cluster_security(), Features().sockets)
+        router = Router(
+            channel, run_dir.path, counters, start, Features().load_cluster_security(), Features().kernel_sockets
+        )
         outcome, _ = await asyncio.gather(asyncio.to_thread(await_outcome), router.run(run_dir))
         return outcome
 
@@ -99,7 +101,7 @@ def test_a_secure_host_accepts_no_policy(run_dir, store, evidence, accept):
     assert policy_heads.head_of(store.table).current is None
 
 
-@pytest.mark.parametrize("secure", [CertificateSecurity, TunnelNetwork, CertifiedIdentity, SignedPolicies])
+@pytest.mark.parametrize("secure", [CertificateSecurity, TunnelNetwork, HostCertificate, SignedPolicies])
 def test_the_feature_inherits_no_answer_from_a_cluster_with_a_shared_key(secure):
     methods = {name for name in vars(secure.__base__) if not name.startswith("_")}
     assert methods <= vars(secure).keys()

@@ -50,7 +50,7 @@ def test_each_fault_is_recognized(fault, evidence):
 
 
 def test_doctor_splits_each_message_before_its_remedy():
-    for fault in tunnel_health.FAULTS:
+    for fault in tunnel_health.FAILURES:
         finding = from_message("problem", tunnel_health.describe(fault, "h2", 7943, "247.0.0.2"))
         assert finding.fix == tunnel_health.explain(fault, 7943, "247.0.0.2")[1]
     [message] = tunnel_health.describe_reports({"a": "firewall", "b": ["malformed"], "c": "host", "d": None}, 7943)
@@ -61,12 +61,12 @@ def test_slow_answers_and_restarts_do_not_take_a_tunnel_down():
     up = TunnelHealth().passed(0)
     assert up.failed(None, 1, 60).state == UP  # one probe, however long it took
     refused = up.failed(None, 1, 1).failed("host", 2, 4).failed("host", 5, 9)
-    assert (refused.state, refused.fault) == (UP, None)
+    assert (refused.state, refused.failure) == (UP, None)
     assert refused.passed(10).failed(None, 11, 17).failed("host", 17, 18).state == UP
     down = refused.failed("host", 10, 12)
-    assert (down.state, down.fault) == (DOWN, "host")
-    assert down.failed("firewall", 13, 19).fault == "host"  # the evidence of a tunnel that is just coming back
-    assert down.failed("firewall", 13, 19).failed("firewall", 20, 26).fault == "firewall"
+    assert (down.state, down.failure) == (DOWN, "host")
+    assert down.failed("firewall", 13, 19).failure == "host"  # the evidence of a tunnel that is just coming back
+    assert down.failed("firewall", 13, 19).failed("firewall", 20, 26).failure == "firewall"
     assert down.passed(13) == TunnelHealth(UP, None, 13)
 
 
@@ -99,7 +99,7 @@ def test_the_mtu_is_found_from_any_start():
 
     asyncio.run(check())
     assert [path_mtu.ceiling(1420, limit) for limit in (8921, 1420, 1320, 100)] == [1420, 1420, 1312, 576]
-    assert [path_mtu.fallback(size, 1420) for size in (1420, 1200, 576)] == [1200, 576, 1420]
+    assert [path_mtu.next_to_try(size, 1420) for size in (1420, 1200, 576)] == [1200, 576, 1420]
 
 
 def test_the_range_is_in_the_label():

@@ -12,7 +12,7 @@ from appswitch.cli.app.output import OutputClosed
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, Values
 from appswitch.cli.subcommands import ParentCommand, Subcommand
-from appswitch.control import restricted
+from appswitch.control import sandbox_socket
 from appswitch.control.errors import SwitchError
 
 _FILE = Option("--file", "FILE", "the file, or its folder (default: app.toml, Procfile or Procfile.dev)")
@@ -212,7 +212,7 @@ _EXPORT = Subcommand(
 def main(values: Values) -> int:
     subcommand, args = COMMAND.resolve(values)
     try:
-        if restricted.is_inside(os.environ):
+        if sandbox_socket.is_inside(os.environ):
             return inside.run(subcommand.name, values, args)
         return subcommand.run(values, args)
     except SwitchError as error:

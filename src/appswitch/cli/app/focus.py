@@ -11,7 +11,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import SetFocus
 from appswitch.features.apps import readiness
 from appswitch.features.apps.state import CopyRecord, StateDir
-from appswitch.model.apps.link_names import SUFFIX, link_label
+from appswitch.model.apps.url_names import SUFFIX, url_label
 
 
 def focus(values: Values, args: list[str]) -> int:
@@ -52,11 +52,11 @@ def warn_of_taken_ports(name: str, observed: readiness.Observation) -> None:
 
 
 def _named(values: Values, text: str) -> tuple[StateDir, CopyRecord]:
-    """Find a running copy by its name or by its link's, from any folder. Raises SwitchError if there is none."""
+    """Find a running copy by its name or by its URL's, from any folder. Raises SwitchError if there is none."""
     name = text.strip().lower().removeprefix("http://").partition(SUFFIX)[0]
     live = app_copy.live_copies(values)
     matches = [each for each in live if each[1].name == name]
-    matches = matches or [each for each in live if link_label(each[1].name) == name]
+    matches = matches or [each for each in live if url_label(each[1].name) == name]
     if len(matches) == 1:
         return matches[0]
     if not live:

@@ -84,8 +84,8 @@ def _restart(values: Values, args: list[str]) -> int:
         if signum := wait_or_interrupt(session, keys, options):
             return 128 + signum
     rows = options.own_rows(session.rows, keys)
-    for link in status.links(rows):
-        print_status(link)
+    for url in status.urls(rows):
+        print_status(url)
     return int(deploy.print_problems(errors, rows, session.deploy, options.timeout))
 
 

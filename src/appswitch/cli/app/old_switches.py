@@ -80,7 +80,7 @@ def _stop(switch: UnreachableSwitch, reason: str) -> None:
 
 
 def _host_ports(plan: Plan, copies: Sequence[Copy]) -> Iterator[int]:
-    """Yield the host's ports that the plan may need. Those of a Procfile are guessed from the links in use."""
+    """Yield the host's ports that the plan may need. Those of a Procfile are guessed from the URLs in use."""
     for part in plan.parts.values():
         yield from part.opens
         for option in part.options:
@@ -88,8 +88,8 @@ def _host_ports(plan: Plan, copies: Sequence[Copy]) -> Iterator[int]:
                 with suppress(Refusal):  # it is for a gateway
                     yield exposure.parse(option.partition("=")[2]).host_port
         if part.opens_any:
-            links = (url for _, record in copies for row in record.parts for url in row.urls)
-            yield from (urlsplit(url).port or 80 for url in links)
+            urls = (url for _, record in copies for row in record.parts for url in row.urls)
+            yield from (urlsplit(url).port or 80 for url in urls)
 
 
 def _reconnect(copy: StateDir) -> bool:

@@ -1,4 +1,4 @@
-"""Prints the output, the links and the states of an application's parts for `appswitch app`, in colour."""
+"""Prints the output, the URLs and the states of an application's parts for `appswitch app`, in colour."""
 
 from __future__ import annotations
 
@@ -75,11 +75,11 @@ class Printer:
         self.lines(LogLine(0, row.name, text) for text in row.last_lines)
         self.write("".join(f"appswitch: {row.name}: {logs.clean(hint)}\n" for hint in row.hints))
 
-    def print_links(self, heading: str, links: Mapping[str, str]) -> None:
-        """Print a heading, and below it each link after the name of its part. `links` maps links to those names."""
+    def print_urls(self, heading: str, urls: Mapping[str, str]) -> None:
+        """Print a heading, and below it each URL after the name of its part. `urls` maps URLs to those names."""
         lines = [self._paint(heading, 1)]
-        for link, name in links.items():
-            lines.append(f"  {self._paint(f'{name:<{self._width}}', self._color_of(name))}  {self._paint(link, 1)}")
+        for url, name in urls.items():
+            lines.append(f"  {self._paint(f'{name:<{self._width}}', self._color_of(name))}  {self._paint(url, 1)}")
         self.write("\n" + "\n".join(lines) + "\n\n")
 
     def write(self, text: str) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import host_ports, hosts, plain_links, stop
+from appswitch.cli.app import host_ports, hosts, plain_urls, stop
 from appswitch.cli.app.deploy import DeployOptions
 from appswitch.cli.app.output import Printer
 from appswitch.cli.app.placement import CopyPlacement
@@ -30,9 +30,9 @@ from appswitch.features.apps.keyboard import Keyboard
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import APP_VARIABLE, Plan, select_instances
 from appswitch.linux.process import signalling
-from appswitch.model.apps.link_names import link_url
+from appswitch.model.apps.url_names import localhost_url
 
-#: Seconds. The list of links follows a pause in the output, so that it comes after the servers' own greetings.
+#: Seconds. The list of URLs follows a pause in the output, so that it comes after the servers' own greetings.
 _PAUSE, _MAX_PAUSE_WAIT = 0.5, 3.0
 
 
@@ -204,11 +204,11 @@ def _start_detached(request: StartRequest, *, outlive_foreground: bool = True) -
         session.send("watch")  # requests the current states
         session.wait(lambda: not session.is_ending)
         has_problems = request.report_problems()
-        for link in status.links(session.rows):
-            print_status(link)
-        plain = plain_links.find(request, status.links(session.rows))
-        if plain.links:  # not as URLs, because scripts take those for links that always lead to this copy
-            places = ", ".join(urlsplit(link).netloc for link in plain.links)
+        for url in status.urls(session.rows):
+            print_status(url)
+        plain = plain_urls.find(request, status.urls(session.rows))
+        if plain.urls:  # not as URLs, because scripts expect those to always lead to this copy
+            places = ", ".join(urlsplit(url).netloc for url in plain.urls)
             print_stderr(f"{request.plan.name} has the focus, so it is also at {places}")
         if plain.warning:
             warn(plain.warning)
@@ -220,8 +220,8 @@ def _start_detached(request: StartRequest, *, outlive_foreground: bool = True) -
 def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
     """Start the parts and print their output until they exit. Ctrl-C stops them, and a second one kills them."""
     printer, plan = Printer(request.names, 1), request.plan
-    links = (link_url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
-    pending_links = "".join(f"{link}\n" for link in dict.fromkeys(links))
+    urls = (localhost_url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
+    pending_urls = "".join(f"{url}\n" for url in dict.fromkeys(urls))
     interrupt_times: list[float] = []
     signums: set[int] = set()
     listed: dict[str, str] = {}
@@ -229,10 +229,10 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
     keys = None if all_parts else request.keys
 
     def on_lines(_: str, lines: list[LogLine]) -> None:
-        nonlocal pending_links, printed_at
-        printer.write(pending_links)
+        nonlocal pending_urls, printed_at
+        printer.write(pending_urls)
         printer.lines(lines)
-        pending_links, printed_at = "", time.monotonic()
+        pending_urls, printed_at = "", time.monotonic()
 
     def on_interrupt(signum: int, _: object) -> None:
         signums.add(signum)
@@ -253,34 +253,34 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
         """Return whether our parts have stopped after Ctrl-C, while the runner continues with other parts."""
         return bool(interrupt_times) and stop.has_stopped(session, keys)
 
-    def new_links() -> dict[str, str]:
-        """Return the links of the ready parts, if the start is over and one of them has not been listed yet."""
+    def new_urls() -> dict[str, str]:
+        """Return the URLs of the ready parts, if the start is over and one of them has not been listed yet."""
         if interrupt_times or session.is_closed or session.is_ending or status.unsettled(session.rows, own_keys):
             return {}
         if own_keys.intersection(session.deploy.keys):
             return {}
-        links = status.links(row for row in session.rows if row.key in own_keys)
-        return links if links.keys() - listed.keys() else {}
+        urls = status.urls(row for row in session.rows if row.key in own_keys)
+        return urls if urls.keys() - listed.keys() else {}
 
     with (
         closing(request.open(on_lines, follow=keys, is_attached=True)) as session,
         closing(Keyboard(on_typed)) as session.keyboard,
         handling_signals(on_interrupt, INTERRUPTS),
     ):
-        on_lines("", [])  # prints the links, even if no part has written anything yet
+        on_lines("", [])  # prints the URLs, even if no part has written anything yet
         while not session.wait(has_stopped, 0):  # until the runner has answered Ctrl-C, or has exited
-            session.wait(lambda: has_stopped() or bool(new_links()))
+            session.wait(lambda: has_stopped() or bool(new_urls()))
             deadline = time.monotonic() + _MAX_PAUSE_WAIT
-            while new_links() and (delay := min(printed_at + _PAUSE, deadline) - time.monotonic()) > 0:
+            while new_urls() and (delay := min(printed_at + _PAUSE, deadline) - time.monotonic()) > 0:
                 session.wait(has_stopped, delay)
-            if ready_links := new_links():
-                listed |= ready_links
+            if ready_urls := new_urls():
+                listed |= ready_urls
                 is_ok = all(row.is_ok for row in session.rows if row.key in own_keys)
-                plain = plain_links.find(request, ready_links)
+                plain = plain_urls.find(request, ready_urls)
                 if plain.warning and not has_warned:
                     has_warned = True
                     warn(plain.warning)
-                printer.print_links(f"{plan.name} is {'up' if is_ok else 'partly up'}:", ready_links | plain.links)
+                printer.print_urls(f"{plan.name} is {'up' if is_ok else 'partly up'}:", ready_urls | plain.urls)
     if session.warning:
         warn(session.warning)
     if session.is_closed and not session.has_ended:  # the runner was killed

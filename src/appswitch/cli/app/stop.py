@@ -150,7 +150,7 @@ def has_stopped(session: Session, keys: Collection[str] | None) -> bool:
 
 
 def stop_without_runner(
-    copy: StateDir, keys: Collection[str] | None, timeout: float | None, fallback: CopyRecord | None = None
+    copy: StateDir, keys: Collection[str] | None, timeout: float | None, last_known: CopyRecord | None = None
 ) -> list[int]:
     """Stop the parts under the runner's lock, and update the saved record. Return the PIDs that survived."""
     lock = connect_or_lock(copy)
@@ -158,7 +158,7 @@ def stop_without_runner(
         lock.close()
         return []
     with open(lock, "rb"):
-        if (record := copy.read() or fallback) is None:
+        if (record := copy.read() or last_known) is None:
             return []
         survivors = stop_leftovers(copy, record, keys, timeout)
         if record.parts and not record.ended and not survivors:

@@ -57,7 +57,7 @@ def ensure(values: Values, plan: Plan, own: Sequence[Copy], others: Sequence[Cop
     """Return the run directory for a copy, and start a switch if needed.
 
     The copy gets the switch of the first of its `own` earlier copies that still has one. Otherwise it joins the
-    `others` under any switch of the user's, because only one switch can have the port of their links.
+    `others` under any switch of the user's, because only one switch can have the port of their URLs.
     """
     check_not_nested()
     current = run_dirs(values)[0]

@@ -25,7 +25,7 @@ from appswitch.features.apps import discovery, listing, logs
 from appswitch.features.apps.file.document import EXTERNAL
 from appswitch.features.apps.session import Session
 from appswitch.features.apps.state import CopyRecord, StateDir
-from appswitch.model.apps.link_names import link_url
+from appswitch.model.apps.url_names import localhost_url
 from appswitch.text.number import whole
 
 COLUMNS = ["part", "state", "pid", "ports", "focus", "links", "detail"]
@@ -181,7 +181,7 @@ def check(values: Values, _: list[str]) -> int:
             "kind": part.kind,
             "instances": part.instances,
             "needs": part.needs,
-            "links": [link_url(part.host, port) for port in part.opens],
+            "links": [localhost_url(part.host, port) for port in part.opens],
             "folder": None if part.kind == EXTERNAL else part.folder,
             "command": part.command[2] if part.command[:2] == ["/bin/sh", "-c"] else shlex.join(part.command),
         }

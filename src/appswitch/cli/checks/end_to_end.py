@@ -87,8 +87,8 @@ def _run_appswitch(environ: Mapping[str, str], command: str, run_dir: str, *args
     if result.returncode == 0:
         return ""
     lines = result.stderr.decode(errors="replace").splitlines()
-    fallback = f"`appswitch {command}` exited with {result.returncode}: check `dmesg` for what killed it"
-    return lines[-1].removeprefix("appswitch: ") if lines else fallback
+    default = f"`appswitch {command}` exited with {result.returncode}: check `dmesg` for what killed it"
+    return lines[-1].removeprefix("appswitch: ") if lines else default
 
 
 @contextmanager

@@ -131,18 +131,18 @@ def tunnel(facts: HostFacts) -> Iterator[Finding]:
 
 
 def _tunnel_findings(tunnels: dict[str, Row], own_mtu: int | None) -> Iterator[Finding]:
-    """Yield one finding for each fault and each small MTU, with the hosts that have it. `tunnels` is by host."""
-    faults: dict[str, tuple[Any, int]] = {}
+    """Yield one finding for each failure and each small MTU, with the hosts that have it. `tunnels` is by host."""
+    failures: dict[str, tuple[Any, int]] = {}
     small_mtus = {}
     for host, state in tunnels.items():
-        if state.get("fault") in tunnel_health.FAULTS or state["state"] == "down":
-            faults[host] = state.get("fault"), state["port"]
+        if state.get("fault") in tunnel_health.FAILURES or state["state"] == "down":
+            failures[host] = state.get("fault"), state["port"]
         elif own_mtu and (state["mtu"] or own_mtu) < own_mtu:
             small_mtus[host] = state["mtu"]
-    for (fault, port), hosts in group_names(faults).items():
+    for (failure, port), hosts in group_names(failures).items():
         subject = format_each(hosts)
-        if fault in tunnel_health.FAULTS:
-            yield from_message(PROBLEM, tunnel_health.describe(fault, subject, port, tunnels[hosts[0]]["address"]))
+        if failure in tunnel_health.FAILURES:
+            yield from_message(PROBLEM, tunnel_health.describe(failure, subject, port, tunnels[hosts[0]]["address"]))
         else:  # a switch of 0.3.0 does not know why
             yield Finding(PROBLEM, f"the tunnel to {subject} is down", "run `appswitch up --upgrade` to learn why")
     for mtu, hosts in group_names(small_mtus).items():

@@ -11,7 +11,7 @@ from appswitch.features.apps.file.document import COMMAND_PART
 from appswitch.features.apps.readiness import Observation, ObservedProgram
 from appswitch.features.apps.state import CopyRecord
 from appswitch.features.apps.status import InstanceStatus
-from appswitch.model.apps.link_names import link_url
+from appswitch.model.apps.url_names import localhost_url
 from appswitch.model.states import DENIED, DRAINING, UNHEALTHY
 
 _ORPHANED_DETAIL = "its runner was killed: use `appswitch app up` or `down`"
@@ -26,7 +26,7 @@ def diagnose_instance(row: InstanceStatus, copy_digest: str, observation: Observ
     if observation is None or program is None:
         reason = "the switch is down" if observation is None else "it has lost its switch"
         return row._replace(state=status.DISCONNECTED, detail=f"{reason}: use `appswitch app up`", urls=[])
-    row = row._replace(urls=[program.link(url) for url in row.urls])
+    row = row._replace(urls=[program.corrected_url(url) for url in row.urls])
     if program.denial:
         return row._replace(state=DENIED, detail=program.denial, urls=[])
     if program.health == UNHEALTHY:
@@ -68,5 +68,5 @@ def _unrecorded_status(program: ObservedProgram, application: str) -> InstanceSt
     key = "/".join([*reversed(subdomains), part])
     state = status.ORPHANED if program.managed else status.RUNNING
     detail = _ORPHANED_DETAIL if program.managed else "by systemd or app exec"
-    urls = [program.link(link_url(host, port)) for port in program.opens or ()]
+    urls = [program.corrected_url(localhost_url(host, port)) for port in program.opens or ()]
     return InstanceStatus(key, key, f"{host}/{part}", (), state, detail, program.pid, urls=urls)

@@ -1,7 +1,7 @@
 """Recognizes a runner of version 0.5.0 that can no longer start parts, so that a command can replace it.
 
 Under root, such a runner looks for a file of its installation at each start of a part, and fails if a reinstall has
-moved the package. It does not tell where that was, so only the output of such a start shows the fault.
+moved the package. It does not tell where that was, so only the output of such a start shows the problem.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from appswitch.control.requests import GetApp
 from appswitch.features.apps.file.document import AUTO, EXTERNAL, LISTEN, ONCE, RUN, START
 from appswitch.features.apps.plan import Part, Plan
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
-from appswitch.model.apps.link_names import SUFFIX, with_host
+from appswitch.model.apps.url_names import SUFFIX, with_host
 from appswitch.model.states import HEALTHY, UP
 
 #: Seconds for which a new instance that listens is awaited for further ports. Its release may have dropped them.
@@ -40,12 +40,12 @@ class ObservedProgram(NamedTuple):
     denial: str | None = None  # says which of its claims the policy reserves for others
     # Older switches send none of these.
     link_host: str | None = None
-    localhost: tuple[int, ...] | None = None  # the ports of the host that lead to it without a link's name
+    localhost: tuple[int, ...] | None = None  # the ports of the host that lead to it without a URL's name
     port_warnings: tuple[str, ...] | None = None  # about its ports of `expose` that other copies have
     opens: tuple[int, ...] | None = None  # the host's ports that are opened for it
 
-    def link(self, url: str) -> str:
-        """Correct one of its links: it has the full name if another program has the label, or the switch is older."""
+    def corrected_url(self, url: str) -> str:
+        """Correct one of its URLs: it has the full name if another program has the label, or the switch is older."""
         return with_host(url, self.link_host or f"{self.name}{SUFFIX}")
 
 

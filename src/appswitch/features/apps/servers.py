@@ -1,4 +1,4 @@
-"""Decides which ports of a Procfile's processes get a link. A Procfile does not say which of them speak HTTP.
+"""Decides which ports of a Procfile's processes get a URL. A Procfile does not say which of them speak HTTP.
 
 Others are recognized by their port, because a probing request would put errors into their logs.
 """
@@ -24,7 +24,7 @@ def opens_ports(part: Part) -> bool:
 
 
 def is_private(part: Part) -> bool:
-    """Return whether only the part's own user may use its links. That holds for a Procfile's, except `web`."""
+    """Return whether only the part's own user may use its URLs. That holds for a Procfile's, except `web`."""
     return f"--tag={app_tags.PRIVATE}=true" in part.options
 
 
@@ -35,7 +35,7 @@ def web_ports(part: Part, ports: Iterable[int]) -> list[int]:
     return [port for port in ports if str(port) == own or (port < FIRST_EPHEMERAL_PORT and port not in excluded)]
 
 
-def wrong_link_warning(part: Part, opened: Iterable[int]) -> str | None:
+def wrong_url_warning(part: Part, opened: Iterable[int]) -> str | None:
     """Return a warning if `web` listens elsewhere than APPSWITCH_URL says, and a variable or its command uses that."""
     url, ports = part.env.get(URL_VARIABLE, ""), list(opened)
     match = re.fullmatch(r"http://[^:]+\.localhost:(\d{1,5})", url)

@@ -97,10 +97,10 @@ def unsettled(rows: Iterable[InstanceStatus], keys: Collection[str]) -> list[Ins
     return [row for row in rows if row.key in keys and row.state in transitional and not row.has_failed]
 
 
-def links(rows: Iterable[InstanceStatus]) -> dict[str, str]:
-    """Map the links of the ready instances to the names of the instances that have them first."""
+def urls(rows: Iterable[InstanceStatus]) -> dict[str, str]:
+    """Map the URLs of the ready instances to the names of the instances that have them first."""
     found: dict[str, str] = {}
     for row in rows:
-        for link in row.urls if row.state == READY else ():
-            found.setdefault(link, row.name)
+        for url in row.urls if row.state == READY else ():
+            found.setdefault(url, row.name)
     return found

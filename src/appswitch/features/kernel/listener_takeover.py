@@ -15,10 +15,10 @@ from appswitch.features.kernel.worker import inbound
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.service import Service
 from appswitch.switch.registry import ProgramEntry
-from appswitch.switch.supervisor.listeners.listener_sockets import Holder, HostListeners, borrowed, holders
+from appswitch.switch.supervisor.listeners.listener_sockets import Holder, KernelListenerHooks, borrowed, holders
 
 
-class KernelListeners(HostListeners):
+class KernelListeners(KernelListenerHooks):
     def inodes(self, rows: Sequence[Service], hook_fds: Sequence[int]) -> dict[int, int]:
         hooks = Hooks(hook_fds)
         cookies = {row.instance: row.cookie for row in rows}

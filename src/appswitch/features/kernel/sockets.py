@@ -16,7 +16,7 @@ from appswitch.model.telemetry import flow
 from appswitch.table import compiled
 from appswitch.table.connections import ends
 from appswitch.table.connections.ends import End
-from appswitch.table.connections.inventory import KernelConnection, SocketInventory
+from appswitch.table.connections.inventory import KernelConnection, KernelSocketInventory
 
 #: For each path: the kind of connection end that policy treats alike, and the transport's name in listings.
 _PATHS = {
@@ -28,7 +28,7 @@ _PATHS = {
 }
 
 
-class KernelSockets(SocketInventory):
+class KernelSockets(KernelSocketInventory):
     def connections(self, table_directory: str) -> list[KernelConnection]:
         result = []
         for sock, state in _sockets(table_directory):

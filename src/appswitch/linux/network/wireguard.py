@@ -32,7 +32,7 @@ _TIMEOUT, _HANG_TIMEOUT = 10.0, 4.0
 #: The routing rule that keeps the tunnel's range out of the tables of VPNs: its usual priority, and its mark as ours.
 _RULE_PRIORITY, _RULE_PROTOCOL = 100, "247"
 _PATH_METRIC = "64000"  # of the routes that give single hosts a smaller MTU
-_FALLBACK_METRIC = "65000"  # of the `unreachable` route that applies while the device has none
+_UNREACHABLE_METRIC = "65000"  # of the `unreachable` route that applies while the device has none
 _SIOCGIFADDR = 0x8915
 _SIOCGIFMTU = 0x8921
 _UP_AND_RUNNING = 0x1 | 0x40
@@ -147,7 +147,7 @@ class WireGuardDevice:
 
     def route(self, address: str) -> None:
         """Route the tunnel's range to the device, ahead of the routing tables of VPNs."""
-        _run("ip", "route", "replace", "unreachable", str(self._network), "metric", _FALLBACK_METRIC)
+        _run("ip", "route", "replace", "unreachable", str(self._network), "metric", _UNREACHABLE_METRIC)
         _run("ip", "route", "replace", str(self._network), "dev", self.name, "src", address)
         with suppress(TunnelError):  # it exists, or this kernel has only one routing table
             _run("ip", "rule", "add", "priority", str(_RULE_PRIORITY), *self._routing_rule)
@@ -175,7 +175,7 @@ class WireGuardDevice:
                 raise TunnelError(
                     f"the tunnel needs {self._network}, but {other.interface} has {other.address}: {remedy}"
                 )
-        _run("ip", "route", "replace", "unreachable", str(self._network), "metric", _FALLBACK_METRIC)
+        _run("ip", "route", "replace", "unreachable", str(self._network), "metric", _UNREACHABLE_METRIC)
         self.load_rules(rules)
         is_new = self._create() or _run("wg", "show", self.name, "private-key").strip() == "(none)"
         self.set_mtu(mtu)
@@ -257,7 +257,7 @@ class WireGuardDevice:
         if self.exists:
             _run("ip", "link", "delete", self.name)
         with suppress(TunnelError):  # the route may already have been deleted
-            _run("ip", "route", "delete", "unreachable", str(self._network), "metric", _FALLBACK_METRIC)
+            _run("ip", "route", "delete", "unreachable", str(self._network), "metric", _UNREACHABLE_METRIC)
         self._delete_routing_rules()
         if has_rules:
             _run("nft", "delete", "table", "ip", self.name)

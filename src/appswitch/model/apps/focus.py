@@ -70,7 +70,7 @@ class Rank(NamedTuple):
 
 @dataclass(slots=True)
 class FocusState:
-    """The running `copies` in order of rank, and the names in links (`link_names.py`).
+    """The running `copies` in order of rank, and the names in URLs (`url_names.py`).
 
     `labels` maps each label to the running name that has it. `known` has each user's running and stopped names.
     """

@@ -1,7 +1,7 @@
 """HTTP at a port of `--open` (http://NAME.localhost): finds a request's Host header, and builds error responses.
 
 The status is 400 or 431 for a request that is not HTTP/1 or has no Host in its first 32 KiB, unless the focus takes it.
-The 404 page lists the links only for `localhost`, names below it and loopback addresses.
+The 404 page lists the URLs only for `localhost`, names below it and loopback addresses.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def begins_request(data: bytes) -> bool:
 
 
 def is_plain(host: str) -> bool:
-    """Return whether `host` means this machine without naming a program, as in the links that servers print."""
+    """Return whether `host` means this machine without naming a program, as in the URLs that servers print."""
     try:
         return host == "localhost" or is_loopback(address := pack(host.strip("[]"))) or is_any(address)
     except ValueError:
@@ -90,17 +90,17 @@ def is_local(host: str) -> bool:
 
 
 class HttpError(NamedTuple):
-    """An error response. With `links`, even if there are none, it is an HTML page."""
+    """An error response. With `urls`, even if there are none, it is an HTML page."""
 
     status: int
     text: str
-    links: Sequence[str] | None = None
+    urls: Sequence[str] | None = None
 
     def encode(self, *, with_body: bool = True) -> bytes:
-        body = (f"AppSwitch: {self.text}\n" if self.links is None else _page(self.text, self.links)).encode()
+        body = (f"AppSwitch: {self.text}\n" if self.urls is None else _page(self.text, self.urls)).encode()
         head = (
             f"HTTP/1.1 {self.status} {_REASONS[self.status]}\r\n"
-            f"Content-Type: text/{'plain' if self.links is None else 'html'}; charset=utf-8\r\n"
+            f"Content-Type: text/{'plain' if self.urls is None else 'html'}; charset=utf-8\r\n"
             "Content-Security-Policy: default-src 'none'; style-src 'unsafe-inline'\r\n"
             "X-Content-Type-Options: nosniff\r\n"
             "Cache-Control: no-store\r\n"
@@ -110,9 +110,9 @@ class HttpError(NamedTuple):
         return head.encode() + (body if with_body else b"")
 
 
-def _page(text: str, links: Sequence[str]) -> str:
+def _page(text: str, urls: Sequence[str]) -> str:
     """Return an HTML page with so little markup that it can also be read in a terminal."""
-    items = "".join(f'<li><a href="{link}">{link}</a>\n' for link in map(_escape, links))
+    items = "".join(f'<li><a href="{url}">{url}</a>\n' for url in map(_escape, urls))
     return (
         '<!DOCTYPE html><html lang="en"><title>AppSwitch: not found</title>\n'
         "<style>html{color-scheme:light dark;font:17px/1.7 system-ui;max-width:40em;margin:12vh auto}</style>\n"
@@ -121,16 +121,16 @@ def _page(text: str, links: Sequence[str]) -> str:
 
 
 def unknown_host(host: str, urls: Iterable[Url]) -> HttpError:
-    """Return a 404 that lists the links of the port, except to a page of another origin."""
+    """Return a 404 that lists the URLs of the port, except to a page of another origin."""
     if not is_local(host):
         return HttpError(404, "This port does not serve that host: use http://NAME.localhost.", ())
-    links = sorted(map(str, urls))
+    listed = sorted(map(str, urls))
     text = "None of your applications is open here." if is_plain(host) else f"No program is open at {host}."
-    if len(links) > MAX_LISTED:
-        text += f" This port serves these, and {len(links) - MAX_LISTED} more that `appswitch services` lists:"
-    elif links:
+    if len(listed) > MAX_LISTED:
+        text += f" This port serves these, and {len(listed) - MAX_LISTED} more that `appswitch services` lists:"
+    elif listed:
         text += " This port serves:"
-    return HttpError(404, text, links[:MAX_LISTED])
+    return HttpError(404, text, listed[:MAX_LISTED])
 
 
 def part_is_down(name: str) -> HttpError:

@@ -12,8 +12,8 @@ from appswitch.text.number import whole
 
 TCP, HTTP, COMMAND = "tcp", "http", "cmd"
 _MAX_CHECK_LENGTH = 2000
-#: The failures with which Django, Rails and Vite refuse an unknown Host header. They all accept FALLBACK_HOST.
-HOST_REFUSALS, FALLBACK_HOST = ("HTTP status 400", "HTTP status 403"), "localhost"
+#: The failures with which Django, Rails and Vite refuse an unknown Host header. They all accept ACCEPTED_HOST.
+HOST_REFUSALS, ACCEPTED_HOST = ("HTTP status 400", "HTTP status 403"), "localhost"
 
 
 class Check(NamedTuple):

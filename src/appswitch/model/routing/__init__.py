@@ -6,10 +6,11 @@ TCP, UDP, every generator and `appswitch resolve` only execute or print the resu
 `features/kernel/compiler/routes.py` compiles the policy into ranges, which a test compares with `route`.
 
 `route.route_address` has the security checks in their order. It uses `resolve` for virtual IPs, `egress` for the
-addresses that never leave the host, `granting` for allow lists, and `other_programs` for sandboxes. For a container's
-engine address, `containers.engine_namespace` applies the same policy, and then connects directly if both sides share a
-network, or else over the engine's. `route` then chooses the path: `engine_paths` decides detours and the fallback of
-pods, and a Kubernetes ClusterIP becomes a list of endpoints. `proxying` chooses between a proxy and the direct way.
+addresses that never leave the host, `granting` for allow lists, and `sandbox_other_programs` for sandboxes. For a
+container's engine address, `containers.engine_namespace` applies the same policy, and then connects directly if both
+sides share a network, or else over the engine's. `route` then chooses the path: `engine_paths` decides detours and the
+second path of pods, and a Kubernetes ClusterIP becomes a list of endpoints. `proxying` chooses between a proxy and the
+direct way.
 
 Two choices differ from one connection to the next, so they are not part of the decision, which is cached: `cluster_ip`
 picks among endpoints, and `balance` among instances.

@@ -46,7 +46,7 @@ class Translate:
     #: The decision for the address itself. It applies if another Service has this one as an endpoint.
     untranslated: Decision
     #: True if the endpoints only decide whether policy allows the connect, which then goes to the address itself.
-    by_proxy: bool = False
+    by_kube_proxy: bool = False
     #: True if the destination is a virtual IP, and the endpoints are its instances' addresses on an engine's network.
     is_vip: bool = False
     #: What the pod's allow list says to the ClusterIP, as `granting.check` returns it. None if there is no list.
@@ -68,7 +68,7 @@ class Choice(NamedTuple):
     decision: Decision
 
 
-def is_left_to_proxy(client: EngineNamespace, service: ClusterIp, *, is_judged: bool) -> bool:
+def is_left_to_kube_proxy(client: EngineNamespace, service: ClusterIp, *, is_judged: bool) -> bool:
     """Return whether a pod sends to the ClusterIP itself, for kube-proxy or the network plugin to translate.
 
     It does while it stays on the pod network. It also does if it is an endpoint, because kube-proxy masquerades a
@@ -100,8 +100,8 @@ def choices(
     endpoints, the only choice is a refusal at the ClusterIP's own address, `at`.
     """
     service = translate.service
-    if translate.by_proxy:
-        yield _by_proxy(translate, at, decide)
+    if translate.by_kube_proxy:
+        yield _by_kube_proxy(translate, at, decide)
         return
     if not service.endpoints:
         yield Choice(*at, Refuse(NO_LISTENER, cluster_ip=service.name))
@@ -147,7 +147,7 @@ def _choice(
     return Choice(*endpoint, decision)
 
 
-def _by_proxy(translate: Translate, at: Address, decide: Callable[[bytes, int], Decision | Translate]) -> Choice:
+def _by_kube_proxy(translate: Translate, at: Address, decide: Callable[[bytes, int], Decision | Translate]) -> Choice:
     """Decide a connect that leaves with the ClusterIP as its destination, so that any endpoint may get it.
 
     A pod of AppSwitch refuses a client that policy denies. Any other endpoint would not, so its denial holds for all.

@@ -1,6 +1,6 @@
 """Decides when a connection to a service's instances crosses the network of a container engine. `route` applies it.
 
-It does so by a *detour*, because a rule of that network may apply (`containers.detours`), or as a pod's *fallback*,
+It does so by a *detour*, because a rule of that network may apply (`containers.detours`), or as a pod's second path,
 because another node's ports may be blocked. An *engine namespace* is the network namespace that the engine made for a
 container or pod. `own` is the client's, or None outside containers. A `row` describes one instance.
 """
@@ -41,8 +41,8 @@ def detour(
     return [] if has_others and not (own and own.detour) else found
 
 
-def with_fallback(own: EngineNamespace | None, servers: Servers, reach: Reach) -> Reach:
-    """Add the pod network as a fallback to a pod's connection to another node, if it reaches each instance."""
+def with_pod_network(own: EngineNamespace | None, servers: Servers, reach: Reach) -> Reach:
+    """Add the pod network as a second path to a pod's connection to another node, if it reaches each instance."""
     if own is None or not any(row.remote for row in reach.instances):
         return reach
     if reach.source == reach.destination or is_loopback(reach.destination):

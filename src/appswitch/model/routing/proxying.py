@@ -37,7 +37,7 @@ def choose_path(
     """Choose the way to a destination. `names` are those of its address that the policy allows, the latest first."""
     assert proxies.used is not None
     address, port = to
-    is_confined = restriction is not None and not restriction.audit
+    enforces_allow_list = restriction is not None and not restriction.audit
     name = next((each for each in names if _may_name(restriction, each, port)), "")
     is_stand_in = stand_ins.is_stand_in(address)
     if is_stand_in and not name:  # only a range has allowed it
@@ -51,7 +51,7 @@ def choose_path(
     )
     if protocol != TCP:
         return allowed if is_exempt else Deny(_UDP_RULE, OUTSIDE, outside=True, name=name)
-    may_be_proxy = is_confined and port == proxies.used.port
+    may_be_proxy = enforces_allow_list and port == proxies.used.port
     if is_exempt and not may_be_proxy:
         return allowed
     return ByProxy(

@@ -24,10 +24,9 @@ from appswitch.model.policy.groups import Verdict, groups
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import Access, decide
 from appswitch.model.routing import balance, egress, engine_paths, granting, proxying
-from appswitch.model.routing.cluster_ip import ClusterIp, Translate, is_left_to_proxy
+from appswitch.model.routing.cluster_ip import ClusterIp, Translate, is_left_to_kube_proxy
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.engine_paths import Servers
-from appswitch.model.routing.other_programs import SandboxedClient
 from appswitch.model.routing.resolve import resolve, vip_and_destination
 from appswitch.model.routing.results import (
     Audited,
@@ -40,6 +39,7 @@ from appswitch.model.routing.results import (
     Reach,
     Refuse,
 )
+from appswitch.model.routing.sandbox_other_programs import SandboxedClient
 from appswitch.model.secure.reservation import refusal_reason
 from appswitch.model.service import TCP, UDP, Service
 from appswitch.model.stand_ins import is_stand_in
@@ -125,8 +125,8 @@ def route(caller: Caller, to: Lookup, access: Access) -> Decision | Translate:
         return Translate(service, decision, is_vip=True)
     if to.cluster_ip is not None and to.target is None and own is not None and own.pod:
         is_judged = access.has_policy or bool(groups(caller.identity.tags))
-        by_proxy = is_left_to_proxy(own, to.cluster_ip, is_judged=is_judged)
-        return Translate(to.cluster_ip, _with_path(caller, to, decision), by_proxy, listed=_listed(caller, to))
+        by_kube_proxy = is_left_to_kube_proxy(own, to.cluster_ip, is_judged=is_judged)
+        return Translate(to.cluster_ip, _with_path(caller, to, decision), by_kube_proxy, listed=_listed(caller, to))
     return _with_path(caller, to, decision)
 
 
@@ -186,10 +186,10 @@ def detour(caller: Caller, to: Lookup) -> list[tuple[EngineNamespace, bytes]]:
 
 
 def _with_path(caller: Caller, to: Lookup, decision: Decision) -> Decision:
-    """Add how an allowed connection is made: with a pod's fallback, under another address, or after a question."""
+    """Add how an allowed connection is made: with a pod's second path, under another address, or after a question."""
     if isinstance(decision, Reach):
         if caller.container is not None and caller.container.in_pod and not to.is_secure:
-            decision = engine_paths.with_fallback(to.caller_namespace, to.servers, decision)
+            decision = engine_paths.with_pod_network(to.caller_namespace, to.servers, decision)
         return replace(decision, is_redirected=True) if to.is_redirected and to.is_vip else decision
     if isinstance(decision, Direct) and to.is_redirected:
         return DirectUnlessServed(

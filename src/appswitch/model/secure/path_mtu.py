@@ -15,7 +15,7 @@ from appswitch.model.secure.tunnel import MIN_MTU
 _PADDING = 16
 _SIZES_PER_ROUND = 8
 #: The sizes to try in turn if only TCP passes the tunnel, so that nothing can be measured.
-_FALLBACKS = (1200, MIN_MTU)
+_SMALLER_MTUS = (1200, MIN_MTU)
 #: Seconds between two measurements without a cause. All tunnels of a host take turns.
 ROUTINE_INTERVAL = 20.0
 
@@ -43,9 +43,9 @@ async def search(measure: Measure, current: int, limit: int) -> int | None:
     return max(MIN_MTU, passing)
 
 
-def fallback(current: int, limit: int) -> int:
+def next_to_try(current: int, limit: int) -> int:
     """Return the size to try after `current` has failed, if nothing can be measured. After the smallest, start over."""
-    return next((size for size in _FALLBACKS if size < current), limit)
+    return next((size for size in _SMALLER_MTUS if size < current), limit)
 
 
 class MeasurementSchedule:

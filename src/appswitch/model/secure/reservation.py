@@ -1,7 +1,7 @@
 """Decides which names and addresses of other hosts stay *reserved* in a secure cluster.
 
 Without this, a name would go to outside DNS, and an address to the default route, as soon as its host is cut off. Each
-host therefore remembers what the others have. A reservation only stops that fallback: any live program outranks it.
+host therefore remembers what the others have. A reservation only prevents that: any live program outranks it.
 
 A host's *epoch* identifies one run of its router. A name that a host gives up within the epoch in which it had it is
 free again, because its program has ended. After a restart, the program may merely not have started yet. A shutdown

@@ -1,4 +1,4 @@
-"""Decides whether the tunnel to another host is up, which fault keeps it down, and which tunnels to probe next."""
+"""Decides whether the tunnel to another host is up, which failure keeps it down, and which tunnels to probe next."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from enum import Enum, auto
 from appswitch.model.secure.tunnel import DEVICES, MIN_MTU
 
 STATES = UP, DOWN, UNKNOWN = "up", "down", "unknown"
-#: The faults. With TCP_PORT, the tunnel itself is up. Those with REMOTE are on the other host.
+#: The failures. With TCP_PORT, the tunnel itself is up. Those with REMOTE are on the other host.
 UDP_PORT, TCP_PORT, FIREWALL, BLACK_HOLE, DEAD_HOST = "udp-port", "tcp-port", "firewall", "mtu", "host"
 ROUTE, REMOTE_ROUTE, HUNG, REMOTE_HUNG = "route", "remote-route", "wireguard", "remote-wireguard"
 #: A tunnel is down once two or more probes in a row have failed, over at least this many seconds.
@@ -20,7 +20,7 @@ _MAX_URGENT_PROBES, _MAX_NAMES_LISTED = 16, 8
 
 _HUNG_FIX = "end that process with `kill -9`, and the switch starts a new one"
 _ROUTE_FIX = "find it with `ip route get {address}` and `ip rule`, and remove it"
-#: The cause and the remedy of each fault.
+#: The cause and the remedy of each failure.
 _EXPLANATIONS = {
     UDP_PORT: ("UDP port {port} is blocked", "open it in both directions, on the hosts and between them"),
     TCP_PORT: (
@@ -41,7 +41,7 @@ _EXPLANATIONS = {
         "check that it and its switch are up, and that the network reaches it",
     ),
 }
-FAULTS = tuple(_EXPLANATIONS)
+FAILURES = tuple(_EXPLANATIONS)
 
 
 class ProbeOutcome(Enum):
@@ -76,9 +76,9 @@ class TunnelEvidence:
 
 
 def diagnose(evidence: TunnelEvidence) -> str:
-    """Return the fault that explains a failed probe."""
+    """Return the failure that explains a failed probe."""
     inside, here, there = evidence.inside, evidence.here, evidence.there
-    for is_healthy, fault in (
+    for is_healthy, failure in (
         (here.is_routed, ROUTE),
         (here.responds, HUNG),
         (there.is_routed, REMOTE_ROUTE),
@@ -86,7 +86,7 @@ def diagnose(evidence: TunnelEvidence) -> str:
         (inside != ProbeOutcome.STALLED, BLACK_HOLE),
     ):
         if not is_healthy:
-            return fault
+            return failure
     is_running = evidence.outside == ProbeOutcome.ANSWERED
     if inside == ProbeOutcome.TIMED_OUT:
         if here.may_send and there.may_send and not (here.receives and there.receives):
@@ -97,26 +97,30 @@ def diagnose(evidence: TunnelEvidence) -> str:
     return DEAD_HOST if has_stopped and not evidence.is_live else FIREWALL
 
 
-def explain(fault: str, port: object, address: str) -> tuple[str, str]:
-    """Return a fault's cause and remedy. `port` is the other host's WireGuard port, and `address` is in the tunnel."""
-    cause, remedy = _EXPLANATIONS[fault]
+def explain(failure: str, port: object, address: str) -> tuple[str, str]:
+    """Return a failure's cause and remedy. `port` is the other host's WireGuard port, and `address` in the tunnel."""
+    cause, remedy = _EXPLANATIONS[failure]
     return cause.format(port=port), remedy.format(address=address)
 
 
-def describe(fault: str, hosts: str, port: object, address: str) -> str:
+def describe(failure: str, hosts: str, port: object, address: str) -> str:
     """Return a message of the form "problem: remedy" about the tunnel to `hosts`."""
-    cause, remedy = explain(fault, port, address)
-    effect = f"the list of members cannot be sent to {hosts}" if fault == TCP_PORT else f"the tunnel to {hosts} is down"
+    cause, remedy = explain(failure, port, address)
+    effect = (
+        f"the list of members cannot be sent to {hosts}" if failure == TCP_PORT else f"the tunnel to {hosts} is down"
+    )
     return f"{effect}, because {cause}: {remedy}"
 
 
 def describe_reports(reports: Mapping[str, object], port: int) -> list[str]:
-    """Return messages for the faults that other hosts, given by name, report of their tunnels to this one."""
+    """Return messages for the failures that other hosts, given by name, report of their tunnels to this one."""
     messages = []
-    for fault in (UDP_PORT, TCP_PORT, FIREWALL, BLACK_HOLE):  # the others concern one host, which sees them itself
-        if hosts := sorted(host for host, reported in reports.items() if reported == fault):
-            cause, remedy = explain(fault, port, "")
-            way = "send the list of members to this host" if fault == TCP_PORT else "reach this host through the tunnel"
+    for failure in (UDP_PORT, TCP_PORT, FIREWALL, BLACK_HOLE):  # the others concern one host, which sees them itself
+        if hosts := sorted(host for host, reported in reports.items() if reported == failure):
+            cause, remedy = explain(failure, port, "")
+            way = (
+                "send the list of members to this host" if failure == TCP_PORT else "reach this host through the tunnel"
+            )
             messages.append(f"{', '.join(hosts[:_MAX_NAMES_LISTED])} cannot {way}, because {cause}: {remedy}")
     return messages
 
@@ -126,11 +130,11 @@ class TunnelHealth:
     """The state of one tunnel. Times are by the monotonic clock."""
 
     state: str = UNKNOWN
-    fault: str | None = None
+    failure: str | None = None
     probed_at: float = float("-inf")
     #: When the first of the current run of failed probes began.
     failing_since: float | None = None
-    #: The diagnosis of the last probe. It replaces `fault` only if the next probe agrees.
+    #: The diagnosis of the last probe. It replaces `failure` only if the next probe agrees.
     suspected: str | None = None
 
     @property
@@ -142,15 +146,15 @@ class TunnelHealth:
         return self.state == UP and not self.is_failing
 
     def passed(self, now: float) -> TunnelHealth:
-        return TunnelHealth(UP, self.fault if self.state == UP else None, now)
+        return TunnelHealth(UP, self.failure if self.state == UP else None, now)
 
-    def failed(self, fault: str | None, started: float, now: float) -> TunnelHealth:
-        """Return the state after a failed probe. `fault` is None if it was not diagnosed."""
+    def failed(self, failure: str | None, started: float, now: float) -> TunnelHealth:
+        """Return the state after a failed probe. `failure` is None if it was not diagnosed."""
         if self.failing_since is None:
             return replace(self, probed_at=now, failing_since=started)
-        is_confirmed = fault == self.suspected if self.state == DOWN else now - self.failing_since >= GRACE_PERIOD
-        state, shown = (DOWN, fault) if fault and is_confirmed else (self.state, self.fault)
-        return TunnelHealth(state, shown, now, self.failing_since, fault)
+        is_confirmed = failure == self.suspected if self.state == DOWN else now - self.failing_since >= GRACE_PERIOD
+        state, shown = (DOWN, failure) if failure and is_confirmed else (self.state, self.failure)
+        return TunnelHealth(state, shown, now, self.failing_since, failure)
 
 
 def due(tunnels: Mapping[str, TunnelHealth], live: Container[str], now: float) -> list[str]:

@@ -52,7 +52,7 @@ class DnsFilter:
 
     def denial(self, asker: RelayProgram, name: str) -> str | None:
         """Return why a query must not leave the host, or None if it may."""
-        if asker.is_confined and not is_listed(asker, name):
+        if asker.enforces_allow_list and not is_listed(asker, name):
             return _list_rule(asker, name)
         if not self._is_strict or asker.identity is None:
             return None
@@ -94,7 +94,7 @@ class DnsFilter:
         now = time.monotonic()
         if asker.container is not None:
             self._searches.note(asker.id, asker.container, name, now)
-        if asker.is_confined and _is_listed_exactly(asker, name):
+        if asker.enforces_allow_list and _is_listed_exactly(asker, name):
             self._missing.should_log(asker.id, name, now)
             for full_name in (name + suffix for suffix in self._suffixes(asker)):
                 if self._denied.has_logged(asker.id, full_name, now):

@@ -53,7 +53,7 @@ class Forwarding:
     def _record_and_deliver(self, asker: RelayProgram, name: str, deliver: OnAnswer, answer: bytes) -> None:
         if dns.rcode(answer) == dns.NXDOMAIN:  # an audit ignores it, because a list gives the same answer
             self._filter.on_missing(asker, name)
-        elif not asker.is_confined:
+        elif not asker.enforces_allow_list:
             self._filter.audit(asker, name)
         deliver(answer)
 
@@ -64,14 +64,14 @@ class Forwarding:
         if asker is None or query.over_tcp or asker.proxies.used is not None:
             return record
         # Each unlisted name is audited, and the server that may answer for a container's list is chosen each time.
-        if asker.restriction is not None and (not asker.is_confined or asker.container is not None):
+        if asker.restriction is not None and (not asker.enforces_allow_list or asker.container is not None):
             return record
         store = self._recent.store
         asked_at = self._timers.now()
 
         def on_answer(answer: bytes) -> None:
             record(answer)
-            if asker.is_confined and dns.rcode(answer) != dns.NOERROR:  # the filter must see each missing name
+            if asker.enforces_allow_list and dns.rcode(answer) != dns.NOERROR:  # the filter must see each missing name
                 return
             if asker.container is None:  # it gets exactly what the cache of the host's resolvers would give it
                 until = self._resolvers.unchanged_until(query.message, asker, asked_at)

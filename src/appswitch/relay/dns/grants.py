@@ -21,7 +21,7 @@ from appswitch.model import domains
 from appswitch.model.address import is_any, is_loopback, pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS, Container
 from appswitch.model.policy import by_name
-from appswitch.model.routing import links
+from appswitch.model.routing import localhost_urls
 from appswitch.model.routing.egress import span_of
 from appswitch.relay.dns.filtering import has_allow_list, is_listed
 from appswitch.relay.program import RelayProgram
@@ -124,10 +124,10 @@ class DnsGrants:
         name, found = _reused_grant(query[dns.HEADER.size :], answer[2:])
         return not found or self._try(lambda: self._open().add(grantee, name, found))
 
-    def grant_link(self, grantee: int, name: str) -> None:
+    def grant_url_host(self, grantee: int, name: str) -> None:
         """Record that a program has looked up a name below `localhost`, to which it may connect next."""
         if domains.is_name(name):
-            self._try(lambda: self._open().add(grantee, name, [links.GRANT_ADDRESS]))
+            self._try(lambda: self._open().add(grantee, name, [localhost_urls.GRANT_ADDRESS]))
 
     def _open_for_kernel(self, found: list[bytes], then: Callable[[], None]) -> None:
         """Call `then` once the kernel generator leaves those of the addresses in the virtual range to a worker."""

@@ -14,7 +14,7 @@ from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, end_se
 from appswitch.dns.forward import Stats
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timers
-from appswitch.model.apps import link_names
+from appswitch.model.apps import url_names
 from appswitch.model.instance_address import listed_name
 from appswitch.model.stand_ins import REVERSE_ZONE
 from appswitch.model.virtual_ip import DEFAULT_RANGE
@@ -30,6 +30,7 @@ from appswitch.relay.dns.stand_ins import StandIns
 from appswitch.relay.dns.views import NameViews, reserved_addresses
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
+from appswitch.table.telemetry.counters import INTERNAL_ERRORS
 
 if TYPE_CHECKING:
     from appswitch.relay.dns.faults import LookupFaults
@@ -53,7 +54,7 @@ class DnsQueries:
         decide: Callable[..., Decision],
         dns_filter: DnsFilter,
         resolver_file: ResolverFile,
-        extension_steps: Callable[[DnsParts], Sequence[Step]] = lambda _: (),
+        container_steps: Callable[[DnsParts], Sequence[Step]] = lambda _: (),
         virtual_range: str = DEFAULT_RANGE,
     ) -> None:
         self._timers = timers
@@ -74,7 +75,7 @@ class DnsQueries:
         self._steps: list[Step] = [
             self._drop_non_queries,
             self._inject_fault,
-            *extension_steps(parts),  # containers: the engine's DNS server may know a name of the table too
+            *container_steps(parts),  # containers: the engine's DNS server may know a name of the table too
             self._answer_from_table,
             self._end_search_for_reserved_name,
             self._deny_reverse_of_stand_in,
@@ -88,7 +89,11 @@ class DnsQueries:
         if (found := self.recent.current().get(asker.id, server, query, self._timers.now(), over_tcp=over_tcp)) is None:
             return None
         answer, counters = found
-        if asker.is_confined and counters != _FROM_TABLE and not self._grants.renew(asker.grantee, query, answer):
+        if (
+            asker.enforces_allow_list
+            and counters != _FROM_TABLE
+            and not self._grants.renew(asker.grantee, query, answer)
+        ):
             return None
         for counter in counters:
             self._stats.add(counter)
@@ -116,7 +121,7 @@ class DnsQueries:
                 ProgramQuery(message, program_id, asker, server, over_tcp, deliver, from_table)
             )
         except Exception as error:  # a fault in the table must not stop DNS for other programs
-            self._stats.add("faults")
+            self._stats.add(INTERNAL_ERRORS)
             if self._log_limiter.should_log(None, repr(error), time.monotonic()):
                 log.error("a DNS query could not be answered from the table: %r", error)
             deliver(dns.error(message, dns.SERVFAIL))
@@ -170,8 +175,8 @@ class DnsQueries:
 
         def reply() -> bytes:
             self._stats.add("dns_answered")
-            if query.asker is not None and not dns.rcode(answer) and query.name.endswith(link_names.SUFFIX):
-                self._grants.grant_link(query.asker.grantee, query.name)
+            if query.asker is not None and not dns.rcode(answer) and query.name.endswith(url_names.SUFFIX):
+                self._grants.grant_url_host(query.asker.grantee, query.name)
             query.deliver(answer)
             self.recording.record_table_answer(query.asker, query.message, answer)
             if query.asker is not None:

@@ -57,7 +57,7 @@ class Upstream(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class DnsParts:
-    """What an extension's steps may use."""
+    """What the steps for containers may use."""
 
     table: Table
     stats: Stats

@@ -31,7 +31,7 @@ class Resolvers:
         gateways: DatagramGateways | None,
         chosen_server: Callable[[RelayProgram, bytes, bool], bytes | Deny | None],
     ) -> None:
-        """`gateways` resolves for the programs that use egress gateways. `chosen_server` is the extension's."""
+        """`gateways` resolves for the programs that use egress gateways. `chosen_server` is a container's choice."""
         self._gateways = gateways
         self._chosen_server = chosen_server
         if gateways is not None:

@@ -181,7 +181,9 @@ class DnsServer:
 
 def is_own_server(program: RelayProgram, packet: packets.Packet) -> bool:
     """Return whether a container on its engine's network queries a DNS server at its own address."""
-    if program.is_confined and is_link_local6(packets.table_form(packet.destination)):  # it may be a neighbour's
+    if program.enforces_allow_list and is_link_local6(
+        packets.table_form(packet.destination)
+    ):  # it may be a neighbour's
         return False
     return program.engine_first and program.may_send_from(packet.destination)
 

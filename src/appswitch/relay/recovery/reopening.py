@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.relay.extension import RelayExtension
+from appswitch.relay.container_hooks import ContainerHooks
 from appswitch.relay.other_hosts.remote_conversations import MAX_CANDIDATES, RemoteConversations
 from appswitch.relay.packets import packets
 from appswitch.relay.packets.packets import FourTuple, Packet
@@ -28,7 +28,7 @@ class Reopening:
     _flows: FlowTable
     _remote: RemoteConversations
     _affinity: Affinity
-    _extension: RelayExtension
+    _containers: ContainerHooks
     #: `FirstDatagrams.begin`, which applies the same routing and policy as to a new conversation.
     _begin: Callable[[RelayProgram, Packet, bytes, float, tuple[str, ...]], Hop | None]
 
@@ -44,7 +44,7 @@ class Reopening:
         elif origin == BY_REMOTE:
             self._remote.resume(first_datagram(details[0]), details[1], time.monotonic())
         else:
-            self._extension.reopen(program, origin, details)
+            self._containers.reopen(program, origin, details)
 
     def reopen_for_client(self, server: RelayProgram, sent: FourTuple, now: float) -> Hop | None:
         """If this is a reply to a local client from before a restart, reopen the conversation as that client."""

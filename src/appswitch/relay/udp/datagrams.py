@@ -9,8 +9,8 @@ import time
 from dataclasses import dataclass
 
 from appswitch.dns.forward import Stats
+from appswitch.relay.container_hooks import ContainerPeer
 from appswitch.relay.egress.conversations import EgressConversations, OutsidePeer
-from appswitch.relay.extension import ExtensionPeer
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
 from appswitch.relay.packets import packets
@@ -69,7 +69,7 @@ class Datagrams:
         elif isinstance(to, Reason):  # a cached denial
             program.refuse(packet, to)
         else:
-            peer: ExtensionPeer = to
+            peer: ContainerPeer = to
             peer.send(packet.payloads)
 
     def on_icmp_error(self, program: RelayProgram, packet: Packet) -> None:

@@ -41,7 +41,7 @@ class ListChanges:
         if flow.within_vip:
             return True
         if (parties := flow.parties) is not None:
-            is_restricted = program.is_confined and parties.client is program
+            is_restricted = program.enforces_allow_list and parties.client is program
             return not is_restricted or self._allows(program, parties.server, parties.port)
         if isinstance(peer := flow.peer, RemotePeer):  # a receiver of another host that the table lacks
             is_client = peer.kind == DATA

@@ -14,7 +14,7 @@ from appswitch.model.routing.redirect import ToHost
 from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.service import UDP, Service
 from appswitch.model.telemetry.flow import NO_LISTENER
-from appswitch.relay.extension import RelayExtension
+from appswitch.relay.container_hooks import ContainerHooks
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
 from appswitch.relay.packets.packets import Packet, table_form
 from appswitch.relay.program import RelayProgram
@@ -65,7 +65,7 @@ class Routing:
     _local: LocalConversations
     _remote: RemoteConversations
     _outside: Outside
-    _extension: RelayExtension
+    _containers: ContainerHooks
     _affinity: Affinity
     _stale_routes: StaleRoutes
     _outcomes: Outcomes
@@ -91,7 +91,7 @@ class Routing:
 
     def _take(self, first: FirstDatagram, route: CachedRoute) -> Hop | None:
         if route.lookup.target is not None:  # an address that a container engine assigned
-            return self._extension.begin_at_engine_address(first.program, first.packet, route.lookup, first.now)
+            return self._containers.begin_at_engine_address(first.program, first.packet, route.lookup, first.now)
         if route.detour:
             return self._follow_detour(first, route)
         return self._follow(first, route)
@@ -130,7 +130,7 @@ class Routing:
         self._recorder.reached(program, reach, row)
         self._affinity.pin(hop.flow, program, first.key, row.host, row.instance)
         if first.to.redirect is not None:
-            self._stale_routes.watch_fallback(program, sent, hop, row.host, row.program)
+            self._stale_routes.watch_second_choice(program, sent, hop, row.host, row.program)
         return hop
 
     def _in_order(self, first: FirstDatagram, instances: Sequence[Service]) -> Sequence[Service]:
@@ -181,6 +181,6 @@ class Routing:
         # The choice depends only on the port, so it is the same after a restart.
         target, address = route.detour[first.packet.four_tuple.source_port % len(route.detour)]
         if detours.applies(namespaces.of(first.program.container), target):
-            return self._extension.begin_detour(first.program, first.packet, target, address, first.now)
+            return self._containers.begin_detour(first.program, first.packet, target, address, first.now)
         rows = [row for row in route.lookup.rows if namespaces.owns(target, row)]
         return self._follow(replace(first, is_shared=False), CachedRoute(route.lookup._replace(rows=rows), []))

@@ -24,9 +24,9 @@ from appswitch.model.identity import Tags
 from appswitch.model.marks import CHECK
 from appswitch.model.service import UDP
 from appswitch.model.states import FAILING
+from appswitch.relay.container_hooks import ContainerHooks, RelayContext
 from appswitch.relay.egress.conversations import EgressConversations
 from appswitch.relay.egress.gateways import DatagramGateways
-from appswitch.relay.extension import RelayContext, RelayExtension
 from appswitch.relay.offload.offload import Offload
 from appswitch.relay.other_hosts import socket_queries
 from appswitch.relay.other_hosts.host_queries import RelayQueries
@@ -81,7 +81,7 @@ class UdpStack:
         outside_addresses: tuple[str, ...],
         run_dir: str,
         owner_for: Callable[[int], RelayProgram | None],
-        extension: type[RelayExtension],
+        containers: type[ContainerHooks],
     ) -> None:
         """`owner_for` returns the attached program in the network namespace of the program with an id."""
         self._loop = loop
@@ -111,11 +111,11 @@ class UdpStack:
             self._leases.granted,
             stats,
             ListenerQueries(self._host_queries, self._leases.held, table).ask,
-            lambda program, served, connected: self.extension.on_ports(program, served, connected),
-            lambda program, sock: self.extension.on_bind(program, sock),
+            lambda program, served, connected: self.containers.on_ports(program, served, connected),
+            lambda program, sock: self.containers.on_bind(program, sock),
             owner_for,
         )
-        self.extension: RelayExtension = extension(self._context(kept))
+        self.containers: ContainerHooks = containers(self._context(kept))
         self._create_routing()
 
     def _create_flow_table(self, run_dir: str) -> None:
@@ -218,7 +218,7 @@ class UdpStack:
             self._local,
             self._remote,
             self._outside,
-            self.extension,
+            self.containers,
             self.affinity,
             stale_routes,
             self.outcomes,
@@ -232,7 +232,7 @@ class UdpStack:
             flows,
             self._remote,
             self.affinity,
-            self.extension,
+            self.containers,
             lambda *arguments: first_datagrams.begin(*arguments),
         )
         first_datagrams: FirstDatagrams = FirstDatagrams(
@@ -271,7 +271,7 @@ class UdpStack:
     def _begin_direct(self, program: RelayProgram, packet: Packet, now: float, to: bytes) -> Hop | None:
         if program.dont_fragment:
             self._bound_ports.catch_up(program)
-        return self.extension.begin_outside(program, packet, now, to) or self._egress.begin(program, packet, now, to)
+        return self.containers.begin_outside(program, packet, now, to) or self._egress.begin(program, packet, now, to)
 
     def _on_flow_dropped(self, flow: UdpFlow) -> None:
         self.offload.forget(flow)
@@ -318,7 +318,7 @@ class UdpStack:
             self.offload.on_packet,
             self._table.version,
         )
-        self.extension.attach(program)
+        self.containers.attach(program)
         self._loopback.attach(program)
         self._bound_ports.attach(program)
         self._leases.attach(program)
@@ -349,7 +349,7 @@ class UdpStack:
     def detach(self, program: RelayProgram) -> None:
         """Drop all state of a program that has ended. Call this before its descriptors are closed."""
         self._bound_ports.detach(program)
-        self.extension.detach(program)
+        self.containers.detach(program)
         self._loopback.detach(program)
         self._route_cache.clear()
         self.fast_paths.pop(program.id, None)

@@ -68,7 +68,7 @@ class StaleRoutes:
         others = decision.instances if isinstance(decision, Reach) else ()
         return any(must_leave(row, others) for row in rows if pinned.owns(row))
 
-    def watch_fallback(self, program: RelayProgram, sent: FourTuple, hop: Hop, host: str, server: int) -> None:
+    def watch_second_choice(self, program: RelayProgram, sent: FourTuple, hop: Hop, host: str, server: int) -> None:
         """If a conversation's server stands in for the instance that its address names, let that one take it over."""
         to = self._receivers.destination(program, sent)
         if to.redirect is not None and not to.names(host, server):

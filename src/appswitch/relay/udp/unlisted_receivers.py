@@ -93,7 +93,7 @@ class UnlistedReceivers:
             self._recorder.found_remotely(program, first, peer.host, peer.instance)
             hop = self._remote.open_flow(program, first.four_tuple, peer, now)
             self._affinity.pin(hop.flow, program, key, peer.host, peer.instance)
-            self._stale_routes.watch_fallback(program, first.four_tuple, hop, peer.host, program_of(peer.instance))
+            self._stale_routes.watch_second_choice(program, first.four_tuple, hop, peer.host, program_of(peer.instance))
             self._saved.save_begun(program, key, hop)
         for packet in query.packets:
             self._send(program, packet, hop, now)

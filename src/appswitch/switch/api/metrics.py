@@ -144,8 +144,8 @@ def _cluster_metrics(cluster: Row, members: list[Row]) -> Iterator[Family]:
     tunnels = Counter(row["tunnel"]["state"] for row in members if row.get("tunnel"))
     samples = [Sample({"state": state}, tunnels[state]) for state in tunnel_health.STATES]
     yield Family("cluster_tunnels", "gauge", "Hosts of a secure cluster, by the state of their tunnel.", samples)
-    faults = Counter(row["tunnel"].get("fault") for row in members if row.get("tunnel") and row["state"] != "left")
-    samples = [Sample({"reason": fault}, faults[fault]) for fault in tunnel_health.FAULTS]
+    failures = Counter(row["tunnel"].get("fault") for row in members if row.get("tunnel") and row["state"] != "left")
+    samples = [Sample({"reason": failure}, failures[failure]) for failure in tunnel_health.FAILURES]
     yield Family("cluster_tunnel_faults", "gauge", "Hosts of a secure cluster, by the fault of their tunnel.", samples)
     if cluster.get("key"):
         help_text = "Fraction of its encryption limit that the cluster's key has used."

@@ -24,6 +24,7 @@ from appswitch.switch.queries.view import Row, View
 from appswitch.switch.registry import SIGNAL_TRACER
 from appswitch.table.containers import blocked_hosts
 from appswitch.table.store import Table
+from appswitch.table.telemetry.counters import INTERNAL_ERRORS
 from appswitch.text.names import describe_each
 
 _MAX_NAMES_LISTED = 3
@@ -37,7 +38,7 @@ def problems(
     by_kind: dict[str, Iterable[str]] = {
         switch_health.HOST: _host_problems(view, table, status),
         switch_health.POLICY: health.problems(status["policy"], is_gateway=bool(status["gateway"])),
-        switch_health.TRUST: [*status["trust_problems"], *_tunnel_faults(others)],
+        switch_health.TRUST: [*status["trust_problems"], *_tunnel_failures(others)],
         switch_health.CLUSTER: [*_cluster_problems(table, others), *_missing_hosts(view)],
         switch_health.PROGRAMS: _program_problems(view, table, rows),
         switch_health.GATEWAY: _summarize(
@@ -53,8 +54,8 @@ def _host_problems(view: View, table: Table, status: StatusRow) -> Iterator[str]
         yield "this host is drained: to undo that, run `appswitch undrain --host .`"
     if view.cluster and not view.cluster["address"]:
         yield NO_ADDRESS_PROBLEM
-    if faults := status["counters"]["faults"]:
-        yield f"errors inside the switch: {faults}; see `appswitch logs --level error`"
+    if errors := status["counters"][INTERNAL_ERRORS]:
+        yield f"errors inside the switch: {errors}; see `appswitch logs --level error`"
 
 
 def _cluster_problems(table: Table, others: dict[str, Row]) -> Iterator[str]:
@@ -112,15 +113,15 @@ def _blocked_hosts(table: Table) -> Iterator[str]:
         )
 
 
-def _tunnel_faults(members: dict[str, Row]) -> Iterator[str]:
-    """Yield one message for each fault that the tunnels to these members have."""
+def _tunnel_failures(members: dict[str, Row]) -> Iterator[str]:
+    """Yield one message for each failure that the tunnels to these members have."""
     names: defaultdict[str, list[str]] = defaultdict(list)
     for name, member in sorted(members.items()):
-        if member["state"] != "left" and (fault := (member.get("tunnel") or {}).get("fault")):
-            names[fault].append(name)
-    for fault, affected in names.items():
+        if member["state"] != "left" and (failure := (member.get("tunnel") or {}).get("fault")):
+            names[failure].append(name)
+    for failure, affected in names.items():
         first = members[affected[0]]["tunnel"]
-        yield tunnel_health.describe(fault, _list_names(affected), first["port"], first["address"])
+        yield tunnel_health.describe(failure, _list_names(affected), first["port"], first["address"])
 
 
 def _duplicate_singletons(view: View, table: Table) -> Iterator[str]:

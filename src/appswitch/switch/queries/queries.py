@@ -249,7 +249,7 @@ def ps(
     for row, entry in zip(program_rows, view.entries, strict=True):
         if problem := published_ports.problem(entry, rows, time.time()):
             row["problem"] = problem
-        if entry.options.is_confined:
+        if entry.options.enforces_allow_list:
             row["allow_list"] = allow_list.entries_of(entry.options.egress_allow)
     unserved: list[ProgramRow] = [
         {
@@ -310,7 +310,7 @@ def _live_pid(entry: ProgramEntry) -> int:
 
 
 def denials(view: View, table: Table) -> list[documents.Denial]:
-    confined = {entry.number: entry for entry in view.entries if entry.options.is_confined}
+    confined = {entry.number: entry for entry in view.entries if entry.options.enforces_allow_list}
     matcher = cache(allow_list.AllowList)
 
     def advice(row: Row) -> str | None:

@@ -262,7 +262,7 @@ def _resolve_port(
     service = decision.service
     choice = next(cluster_ip.choices(decision, (destination, port), first=0, decide=decide))
     result = {**result, **_describe(view, choice.decision, client, entry)}
-    if decision.by_proxy and (choice.address, choice.port) == (destination, port):
+    if decision.by_kube_proxy and (choice.address, choice.port) == (destination, port):
         return result
     if not service.endpoints:
         return result | {"rule": f"{service.name} has no ready endpoint"}

@@ -16,7 +16,7 @@ from appswitch.control.paths import RunDir
 from appswitch.model.switch_health import Health
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.registry import ProgramEntry
-from appswitch.table.connections.inventory import SocketInventory
+from appswitch.table.connections.inventory import KernelSocketInventory
 
 Row = dict[str, Any]
 _DEFAULT_NETWORK = ipaddress.IPv4Network(DEFAULT_RANGE)
@@ -51,7 +51,7 @@ class View:
     dns_forward: str = "all"  # the setting of that name
     outside_addresses: tuple[str, ...] = ()  # the values of `up --outside-address`
     #: Lists the sockets that the workers have not recorded.
-    sockets: SocketInventory = field(default_factory=SocketInventory)
+    sockets: KernelSocketInventory = field(default_factory=KernelSocketInventory)
 
     @property
     def host(self) -> str | None:

@@ -99,9 +99,9 @@ class Spec:
     def texts(self, setting: Setting[Any]) -> tuple[str, ...]:
         return self.given.get(setting, setting.default)
 
-    def get(self, setting: Setting[T], fallback: T) -> T:
-        """Return the setting's value if it was given, and otherwise `fallback` rather than its default."""
-        return setting.convert(self.given[setting]) if setting in self.given else fallback
+    def get(self, setting: Setting[T], if_absent: T) -> T:
+        """Return the setting's value if it was given, and otherwise `if_absent` rather than its default."""
+        return setting.convert(self.given[setting]) if setting in self.given else if_absent
 
     def with_value(self, setting: Setting[Any], *values: object) -> Self:
         """Return a copy in which the setting has these values, which must be valid."""

@@ -34,7 +34,7 @@ from appswitch.model.serving import draining
 from appswitch.router import membership
 from appswitch.router.membership import Membership
 from appswitch.switch import address_range
-from appswitch.switch.host_identity import HostIdentity
+from appswitch.switch.certificate_hooks import CertificateHooks
 from appswitch.switch.settings.cluster import default_host_name, differing_flags, resolve_membership
 from appswitch.switch.settings.spec import ClusterSpec
 from appswitch.switch.supervisor.children.child import Child
@@ -66,7 +66,11 @@ class Cluster:
     """Runs the router while this switch is a member. The keeper, a process, holds the state for the next supervisor."""
 
     def __init__(
-        self, context: SupervisorContext, membership_path: str, failover_grace: str, host_identity: type[HostIdentity]
+        self,
+        context: SupervisorContext,
+        membership_path: str,
+        failover_grace: str,
+        certificate_hooks: type[CertificateHooks],
     ) -> None:
         self._run_dir = context.run_dir
         self._roles = context.roles
@@ -75,7 +79,7 @@ class Cluster:
         self._children = context.children
         self._control = context.control
         self.membership_path = membership_path
-        self._identity = host_identity(membership_path)
+        self._certificate = certificate_hooks(membership_path)
         self._failover_grace = grace_seconds(failover_grace)
         self._file = MembershipFile(membership_path, Timer(context.loop, self._save_and_confirm_keys))
         #: For each child, the number of `SetNode` messages that it has not acknowledged.
@@ -186,10 +190,10 @@ class Cluster:
     def leave(self, client: ControlClient, request: LeaveCluster) -> None:
         self._check_ready(client)
         if not request.force:
-            self._identity.check_removable()
-        advice = self._identity.advice_on_leaving()
+            self._certificate.check_removable()
+        advice = self._certificate.advice_on_leaving()
         if self.membership is None:
-            if membership.remove(self.membership_path) | self._identity.remove():  # both must run
+            if membership.remove(self.membership_path) | self._certificate.remove():  # both must run
                 removed = "this switch is not in a cluster; its saved membership was removed"
                 raise SwitchError(f"{removed}. {advice}" if advice else removed)
             raise SwitchError("this switch is not in a cluster")
@@ -389,7 +393,7 @@ class Cluster:
             self._begin_leaving(f"this host has not joined, because a restart would undo it; {self._file.error}")
         else:
             with suppress(SwitchError):  # the router repeats this when it next saves its keys, and reports a failure
-                self._identity.commit_join()
+                self._certificate.commit_join()
             self._confirm_keys()
             self._finish(None)
 
@@ -452,7 +456,7 @@ class Cluster:
 
     def remove_tunnel(self) -> None:
         """Remove the WireGuard device, after the router has exited for good."""
-        self._identity.remove_tunnel()
+        self._certificate.remove_tunnel()
 
     def _save_and_confirm_keys(self) -> None:
         self._save()
@@ -492,9 +496,9 @@ class Cluster:
         self._broadcast_node()
         try:
             if self._leave_advice is None:
-                self._identity.discard_join()
+                self._certificate.discard_join()
             else:
-                self._identity.remove()
+                self._certificate.remove()
         except SwitchError as error:
             self.failure = self.failure or f"this switch has left its cluster, but {error}"
         log.info("this switch has left its cluster")

@@ -103,9 +103,9 @@ class Supervisor:
         self._roles = Roles(
             settings,
             worker=features.worker,
-            relay=features.relay,
+            relay=features.container_hooks,
             load_cluster_security=features.load_cluster_security,
-            sockets=features.sockets,
+            sockets=features.kernel_sockets,
         )
         clients = ControlServer(loop, self._on_request, self._on_client_timeout, self._on_client_close)
         context = SupervisorContext(
@@ -115,7 +115,7 @@ class Supervisor:
         self._shutdown = Shutdown(context)
         self._api = ApiSockets(context)
         membership_path = settings.membership_path or f"{settings.run_dir}.cluster"
-        self._cluster = Cluster(context, membership_path, settings.failover_grace, features.host_identity)
+        self._cluster = Cluster(context, membership_path, settings.failover_grace, features.certificate_hooks)
         self._health = HealthCheck(context, self._cluster, self._api)
         self._policy = PolicyUpdates(context, self._cluster, self._view, features.policy_security)
         self._gateway = GatewayLink(context)
@@ -425,5 +425,5 @@ class Supervisor:
             outside_addresses=self._settings.outside_addresses,
             killed_with_tracer=tuple(self._programs.tracers.killed),
             dns_forward=self._settings.dns_forward,
-            sockets=self._features.sockets,
+            sockets=self._features.kernel_sockets,
         )

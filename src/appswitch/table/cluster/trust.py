@@ -7,13 +7,13 @@ from collections.abc import Mapping
 from appswitch.model.secure import tunnel
 from appswitch.table.storage import TableStorage
 
-#: Kinds of records: where hosts enroll while a cluster is being secured, what has failed on a host, the faults of its
+#: Kinds of records: where hosts enroll while a cluster is being secured, what has failed on a host, the failures of its
 #: tunnels, and, for version 0.3.0, which hosts it cannot reach through the tunnel.
-AUTHORITY, PROBLEMS, FAULTS, UNREACHED = "authority", "trust-problems", "tunnel-faults", "tunnel-unreached"
+AUTHORITY, PROBLEMS, FAILURES, UNREACHED = "authority", "trust-problems", "tunnel-faults", "tunnel-unreached"
 #: A kind of record, in which the supervisor says that leaving for good is `REQUESTED`. The router answers that a member
 #: has confirmed that the certificate is `RETURNED`, or that it stays valid because the host is `CLONED`.
 DEPARTURE, REQUESTED, RETURNED, CLONED = "departure", "requested", "returned", "cloned"
-RECORD_KINDS = AUTHORITY, PROBLEMS, FAULTS, UNREACHED, DEPARTURE
+RECORD_KINDS = AUTHORITY, PROBLEMS, FAILURES, UNREACHED, DEPARTURE
 _AUTHORITY = b"authority"
 
 

@@ -1,4 +1,4 @@
-"""The interface by which a feature lists the programs' sockets that no worker has recorded.
+"""The interface by which the kernel generator lists the programs' sockets that no worker has recorded.
 
 Workers record each connection in the `ends-*` files. With `--generator kernel`, BPF programs connect a socket, and only
 the kernel knows it. Whatever lists or closes connections therefore asks the inventory too.
@@ -19,8 +19,8 @@ class KernelConnection(NamedTuple):
     has_queued_data: bool
 
 
-class SocketInventory:
-    """Lists the TCP sockets that only the kernel knows. Without a feature, there are none."""
+class KernelSocketInventory:
+    """Lists the TCP sockets that only the kernel knows. Without that feature, there are none."""
 
     def connections(self, table_directory: str) -> list[KernelConnection]:
         """Return the connections that are open, or waiting in an accept queue. Raises OSError on failure."""

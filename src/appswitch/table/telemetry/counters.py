@@ -8,6 +8,9 @@ import struct
 
 from appswitch.linux.storage import reserve
 
+#: Despite its released name, this counter has nothing to do with injected faults.
+INTERNAL_ERRORS = "faults"
+
 #: Each counter's description, by name. Add new ones only at the end, because the order is the layout of the file.
 DESCRIPTIONS = {
     "traps": "system calls trapped",
@@ -24,7 +27,7 @@ DESCRIPTIONS = {
     "dns_failed": "unanswered DNS queries",
     "datagrams_refused": "packets refused that are neither UDP nor ICMP errors",
     "spoofed": "packets with a source that is not the program's",
-    "faults": "errors inside the switch, see its log",
+    INTERNAL_ERRORS: "errors inside the switch, see its log",
     "rows_refused": "refused: malformed rows and messages from other hosts",
     "gossip_sent": "gossip datagrams sent",
     "gossip_received": "gossip datagrams received",

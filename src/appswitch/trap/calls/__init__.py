@@ -31,7 +31,7 @@ from appswitch.trap.calls import (
     names,
     nested,
     options,
-    other_processes,
+    sandbox_other_processes,
     socket_32_bits,
 )
 from appswitch.trap.calls.nested import or_nested
@@ -69,7 +69,7 @@ HANDLERS: dict[str, Handler] = {
     "ptrace": _ptrace,
     "landlock_add_rule": landlock.add_rule,
     "landlock_restrict_self": landlock.restrict_self,
-    **dict.fromkeys(sandbox_filter.TRAPPED, other_processes.check_target),
+    **dict.fromkeys(sandbox_filter.TRAPPED, sandbox_other_processes.check_target),
 }
 #: The handlers by this architecture's system call numbers.
 BY_NUMBER = {NUMBERS[name]: handler for name, handler in HANDLERS.items() if name in NUMBERS}

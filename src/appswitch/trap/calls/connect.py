@@ -389,7 +389,7 @@ def _connect_non_tcp(attempt: Attempt, raw: bytes | None) -> None:
         _validate_address(raw)  # an invalid address is reported first
         raise Failure(errno.EISCONN)
     path = (raw or b"")[2:].partition(b"\0")[0]
-    is_hidden = is_hidden_socket(path, attempt.program.options.is_confined)
+    is_hidden = is_hidden_socket(path, attempt.program.options.enforces_allow_list)
     if is_hidden and attempt.sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_UNIX:
         raise Failure(errno.ENOENT)
     host_route.check(attempt, raw or b"")
@@ -398,9 +398,9 @@ def _connect_non_tcp(attempt: Attempt, raw: bytes | None) -> None:
         tracer.on_native_connect(attempt.call, attempt.cookie)
 
 
-def is_hidden_socket(path: bytes, is_confined: bool) -> bool:
+def is_hidden_socket(path: bytes, enforces_allow_list: bool) -> bool:
     """Return whether the path is that of a host resolver's Unix socket, which the program must not find."""
-    return path in _HOST_RESOLVER_SOCKETS or (is_confined and path.endswith(_LEAKING_SOCKETS))
+    return path in _HOST_RESOLVER_SOCKETS or (enforces_allow_list and path.endswith(_LEAKING_SOCKETS))
 
 
 # reading the address -------------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ from contextlib import ExitStack, suppress
 from appswitch.launch.check_runner import REQUEST, RESULT
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import is_any, loopback_like
-from appswitch.model.options.health import FALLBACK_HOST, HOST_REFUSALS, HTTP, Check, http_failure, http_request
+from appswitch.model.options.health import ACCEPTED_HOST, HOST_REFUSALS, HTTP, Check, http_failure, http_request
 from appswitch.model.service import TCP, Service
 from appswitch.peer import handoff, tcp
 from appswitch.table.connections.ends import INGRESS, UNIX
@@ -124,7 +124,7 @@ class ConnectionProbe:
         note = handoff.Note(kind, address, self._worker.source_ports.next(address), address, row.port)
         with theirs:
             if self._check.kind == HTTP:
-                host = FALLBACK_HOST if self._uses_fallback else self._program.identity.name_or_address
+                host = ACCEPTED_HOST if self._uses_fallback else self._program.identity.name_or_address
                 ours.send(http_request(self._check, host, row.port), _NONBLOCKING)
             else:
                 ours.shutdown(socket.SHUT_WR)

@@ -29,7 +29,7 @@ from appswitch.trap.tracer.tracees import Tracees
 _MAX_STOPS_PER_TURN = 64
 #: The status of the stop that PTRACE_INTERRUPT causes.
 _INTERRUPT_STOP = ptrace.EVENT_STOP << 8 | signal.SIGTRAP
-_FAULTS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGTRAP)
+_CRASH_SIGNALS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGTRAP)
 
 
 class SignalTracer:
@@ -102,8 +102,8 @@ class SignalTracer:
             ptrace.request(ptrace.LISTEN, tid)  # job control: it stays stopped until SIGCONT
 
     def _on_signal(self, tid: int, number: int) -> None:
-        if _is_fatal_fault(tid, number):
-            self._detach(tid, number)  # the kernel lets no fault kill a container's first process while it is traced
+        if _is_fatal_crash(tid, number):
+            self._detach(tid, number)  # the kernel lets no crash kill a container's first process while it is traced
         else:
             self._interrupted.on_signal(tid)
             self._resume(tid, number)
@@ -173,9 +173,9 @@ class SignalTracer:
                 _interrupt(tid)
 
 
-def _is_fatal_fault(tid: int, number: int) -> bool:
+def _is_fatal_crash(tid: int, number: int) -> bool:
     with suppress(OSError):
-        return number in _FAULTS and procfs.dispositions(tid).are_default(number)
+        return number in _CRASH_SIGNALS and procfs.dispositions(tid).are_default(number)
     return False
 
 

@@ -40,7 +40,7 @@ def prepare(worker: Worker, program: TrappedProgram, destination: bytes, port: i
     decision = decide(destination, port)
     if decisions.is_faulted(program, destination, port):
         return None
-    if isinstance(decision, Translate) and decision.by_proxy:
+    if isinstance(decision, Translate) and decision.by_kube_proxy:
         decision = next(cluster_ip.choices(decision, (destination, port), 0, decide)).decision
     if not isinstance(decision, Direct | ByEngine) or is_link_local6(destination):
         return None

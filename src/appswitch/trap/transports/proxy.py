@@ -104,7 +104,7 @@ class ProxyConnect:
             return
         if not addresses:
             self._fail(errno.ENETUNREACH, f"cannot resolve the name of the proxy {self._server.endpoint}")
-        elif self._program.options.is_confined and self._is_to_proxy(addresses):
+        elif self._program.options.enforces_allow_list and self._is_to_proxy(addresses):
             self._deny(Deny(proxy_warnings.PROXY_IS_CLOSED, OUTSIDE, outside=True))
         elif self._decision.is_exempt:
             detached_egress.dial(self._connect, self._started_at, self._flow)

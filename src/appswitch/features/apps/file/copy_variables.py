@@ -10,7 +10,7 @@ from appswitch.features.apps.file import document, procfile
 from appswitch.features.apps.file.document import AppEntry, AppFile, FileError
 from appswitch.features.apps.plan import APP_VARIABLE, URL_VARIABLE
 from appswitch.model.apps import opening
-from appswitch.model.apps.link_names import link_url
+from appswitch.model.apps.url_names import localhost_url
 from appswitch.model.identity import Refusal
 
 _REFERENCE = re.compile(rf"\$\{{({APP_VARIABLE}|{URL_VARIABLE})(?::-[^${{}}]*)?\}}")
@@ -19,10 +19,10 @@ _REFERENCE = re.compile(rf"\$\{{({APP_VARIABLE}|{URL_VARIABLE})(?::-[^${{}}]*)?\
 def of(app_file: AppFile, host: str) -> dict[str, str]:
     """Return the variables of a file that runs under the name `host`.
 
-    The link is that of `web`, or else of the first part that has one. Without any, it has no port.
+    The URL is that of `web`, or else of the first part that has one. Without any, it has no port.
     """
     entries = sorted(app_file.entries.values(), key=lambda entry: (entry.name != "web", _may_be_worker(entry)))
-    url = next(filter(None, (_link(entry, host) for entry in entries)), link_url(host, 80))
+    url = next(filter(None, (_url(entry, host) for entry in entries)), localhost_url(host, 80))
     return {APP_VARIABLE: host, URL_VARIABLE: url}
 
 
@@ -31,12 +31,12 @@ def _may_be_worker(entry: AppEntry) -> bool:
     return entry.opens_privately and not procfile.mentions_port(entry.command)
 
 
-def _link(entry: AppEntry, host: str) -> str | None:
+def _url(entry: AppEntry, host: str) -> str | None:
     if entry.opens_any or entry.opens_privately:
-        return link_url(host, procfile.expected_port(entry.command, entry.env["PORT"]))
+        return localhost_url(host, procfile.expected_port(entry.command, entry.env["PORT"]))
     with suppress(Refusal):  # the planner reports an invalid port
         for text in entry.options.get("open", ()):
-            return link_url(entry.host_below(host), opening.parse(text).host_port)
+            return localhost_url(entry.host_below(host), opening.parse(text).host_port)
     return None
 
 

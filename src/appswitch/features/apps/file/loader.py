@@ -323,7 +323,7 @@ class _Loader:
         if paths is None:
             options_path = display_path(folder / foreman_options.FILE_NAME)
             paths = self._env_paths(folder, options.env_files, options_path, options.env_line)
-        variables = self._env_files.variables(paths, {APP_VARIABLE: host}, quiet=True)  # the link depends on the port
+        variables = self._env_files.variables(paths, {APP_VARIABLE: host}, quiet=True)  # the URL depends on the port
         port = options.port or variables.get("PORT", self._environment.get("PORT"))
         if not port and path.name == DEVELOPMENT_FILE and os.path.isfile(script := folder / "bin/dev"):
             with suppress(SwitchError):
@@ -347,7 +347,7 @@ class _Loader:
         return [path for path in paths if os.path.lexists(path)]
 
     def _variables(self, paths: Sequence[Path], own: Mapping[str, str]) -> dict[str, str]:
-        """Return the variables of env files, and the copy's link unless they set that themselves."""
+        """Return the variables of env files, and the copy's URL unless they set that themselves."""
         return {URL_VARIABLE: own[URL_VARIABLE]} | self._env_files.variables(paths, own)
 
     def _warn(self, message: str) -> None:

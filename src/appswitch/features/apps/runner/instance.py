@@ -25,7 +25,7 @@ from appswitch.features.apps.status import InstanceStatus
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import program_processes
-from appswitch.model.apps.link_names import link_url
+from appswitch.model.apps.url_names import localhost_url
 from appswitch.model.states import FAILING
 
 #: Seconds until an unfinished line, such as a prompt, is reported, and the same for a process that is being typed to.
@@ -226,7 +226,7 @@ class PartInstance:
         """Return the instance's status. `stopping` is its previous process, if that is still being stopped."""
         part, child = self.part, self.child or stopping
         ports = [*part.opens, *(port for port, is_open in self.opened.items() if is_open)]
-        urls = [link_url(part.host, port) for port in dict.fromkeys(ports)] if self.child else []
+        urls = [localhost_url(part.host, port) for port in dict.fromkeys(ports)] if self.child else []
         detail = "for its previous process to stop" if stopping and self.state == status.WAITING else self.detail
         if self.child and self.child.prompt:
             detail = f"at the prompt {self.child.prompt.strip()}: use `appswitch app attach {part.key}`"
@@ -240,7 +240,7 @@ class PartInstance:
             pid=child.pid if child else None,
             process=child.key if child else None,
             namespace=child.tree.namespace if child else 0,
-            urls=list(map(self.observed.link, urls)) if self.observed else urls,
+            urls=list(map(self.observed.corrected_url, urls)) if self.observed else urls,
             failures=self.failures,
             last_lines=self.last_lines,
             stop_signal=part.stop_signal,

@@ -278,8 +278,8 @@ class Runner:
             self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
             instance.ready_at = time.monotonic()
             self._warn_of_udp(instance, program)
-            about_links = servers.wrong_link_warning(part, instance.opened), warnings.unusable_link(part)
-            for warning in filter(None, (*(program.port_warnings or ()), *about_links)):
+            about_urls = servers.wrong_url_warning(part, instance.opened), warnings.unusable_url(part)
+            for warning in filter(None, (*(program.port_warnings or ()), *about_urls)):
                 self._report(part.key, instance.name, f"warning: {warning}")
             return
         instance.detail = f"waiting for it {pending}"

@@ -1,4 +1,4 @@
-"""Finds what the runner warns of: changed variables, ports that parts share, and links that cannot work."""
+"""Finds what the runner warns of: changed variables, ports that parts share, and URLs that cannot work."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from collections.abc import Mapping
 
 from appswitch.features.apps.plan import Part
 from appswitch.features.apps.readiness import Observation
-from appswitch.model.apps.link_names import link_host
-from appswitch.model.routing.links import links_in
+from appswitch.model.apps.url_names import url_host
+from appswitch.model.routing.localhost_urls import url_hosts_in
 
 #: Matches the variables that differ between the terminals and commands of one user.
 _SESSION_VARIABLE = re.compile(
@@ -23,11 +23,11 @@ def changed_variables(old: Mapping[str, str], new: Mapping[str, str]) -> list[st
     return sorted(name for name in changed if not _SESSION_VARIABLE.fullmatch(name))
 
 
-def unusable_link(part: Part) -> str | None:
-    """Return a warning if a part is given another's link, although the worker does not see its connects."""
+def unusable_url(part: Part) -> str | None:
+    """Return a warning if a part is given another's URL, although the worker does not see its connects."""
     if "--generator=kernel" not in part.options:
         return None
-    hosts = (host for host in links_in([*part.command, *part.env.values()]) if host != link_host(part.host))
+    hosts = (host for host in url_hosts_in([*part.command, *part.env.values()]) if host != url_host(part.host))
     if (host := next(hosts, None)) is None:
         return None
     return f"with the kernel generator, {host} is its own localhost: use the application's name, or another generator"

@@ -14,7 +14,7 @@ from appswitch.linux.isolation import namespace
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.apps import app_tags, singletons
 from appswitch.model.apps.focus import FocusState
-from appswitch.model.apps.link_names import assigned_host
+from appswitch.model.apps.url_names import assigned_host
 from appswitch.model.marks import CHECK
 from appswitch.model.service import PROTOCOLS, UDP
 from appswitch.switch import published_ports
@@ -81,7 +81,7 @@ def is_unconfined(view: View, request: CheckNamespace) -> bool:
         if namespace.cookie(own.fileno()) == request.cookie:
             return True
     programs = [entry.options for entry in view.entries if namespace.cookie(entry.diags.queries) == request.cookie]
-    return bool(programs) and not any(options.is_confined or options.sandbox for options in programs)
+    return bool(programs) and not any(options.enforces_allow_list or options.sandbox for options in programs)
 
 
 def _focus_row(focus: FocusState, uid: int, file: str) -> Row:
@@ -91,7 +91,7 @@ def _focus_row(focus: FocusState, uid: int, file: str) -> Row:
 
 
 def _localhost_ports(entry: ProgramEntry, focus: FocusState) -> list[int]:
-    """Return the ports of the host that lead to a program without a link's name."""
+    """Return the ports of the host that lead to a program without a URL's name."""
     if (key := entry.copy) is None:
         return []
     return sorted({place.host_port for place in entry.places if not place.by_host or not focus.rival(key, [place])})

@@ -22,7 +22,7 @@ from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
-from appswitch.model.apps import app_tags, link_names
+from appswitch.model.apps import app_tags, url_names
 from appswitch.model.apps.focus import MAX_REMEMBERED, CopyKey, FocusState, Rank, RankedCopy
 from appswitch.model.identity import check_name
 from appswitch.model.options.exposure import Exposure
@@ -165,7 +165,7 @@ class Focus:
                 with suppress(OSError):  # it has exited
                     self._watch_runner(copy, *procfs.stat_numbers(managed[-1].pid, procfs.STAT_PARENT))
         names = [name for copy in state.copies for name in copy.names]
-        state.labels = link_names.assign_labels([*names, *others], state.labels)
+        state.labels = url_names.assign_labels([*names, *others], state.labels)
         return members
 
     def _watch_runner(self, copy: RankedCopy, pid: int) -> None:

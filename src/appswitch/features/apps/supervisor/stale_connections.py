@@ -1,7 +1,7 @@
 """Closes the connections that browsers keep alive to a copy of an application that has lost the focus.
 
 Otherwise a reload of http://localhost:PORT would still show that copy. The worker has marked these connections when it
-delivered them (`features/apps/worker/focus_mark.py`). Others stay open, such as those of named links, psql or a
+delivered them (`features/apps/worker/focus_mark.py`). Others stay open, such as those of named URLs, psql or a
 debugger.
 """
 

@@ -1,11 +1,11 @@
 """The worker's part of applications: it routes the clients of opened ports, such as a browser at `NAME.localhost`.
 
 Start reading at `localhost_routing`, which is the worker extension. It peeks at a client's Host header, and hands the
-socket over. `opened_targets` finds the program by its link (`model/apps/link_names.py`), or by the focus. `focus_mark`
+socket over. `opened_targets` finds the program by its URL (`model/apps/url_names.py`), or by the focus. `focus_mark`
 marks the connections that the focus has routed, so that the supervisor can make browsers reconnect when it moves.
 
-`program_links` is a second extension, for the links that programs use. `link_connects` selects their connects, and
-`link_delivery` hands them over. `waiting_clients` has what both extensions need to peek at a client and to refuse it.
+`program_urls` is a second extension, for the URLs that programs use. `url_connects` selects their connects, and
+`url_delivery` hands them over. `waiting_clients` has what both extensions need to peek at a client and to refuse it.
 
 `forwarded_listeners` is a third extension. With `run --forward`, it holds listen() until the machine's port is open.
 `listener_reports` is the last one. It tells a runner when one of its parts listens.

@@ -1,6 +1,6 @@
 """Accepts clients at opened and forwarded ports, peeks at their Host header, and hands each to the right program.
 
-A link's host, in HTTP or TLS, selects a program by name. Plain `localhost` and other protocols lead to the focused copy
+A URL's host, in HTTP or TLS, selects a program by name. Plain `localhost` and other protocols lead to the focused copy
 of the client's own user, or else to that user's program of `--forward`. The supervisor binds such a port and listens.
 Every worker with a program that holds it accepts there, for all names. No data is consumed, so the program reads the
 whole request. A client that cannot be delivered gets an HTTP error.

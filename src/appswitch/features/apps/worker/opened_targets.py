@@ -1,4 +1,4 @@
-"""Finds the programs behind an opened or forwarded port of the host, by a link's name or by the focus."""
+"""Finds the programs behind an opened or forwarded port of the host, by a URL's name or by the focus."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from appswitch.model.address import pack
-from appswitch.model.apps import app_tags, focus, link_names
+from appswitch.model.apps import app_tags, focus, url_names
 from appswitch.model.apps.focus import CopyKey, FocusState, RankedCopy
 from appswitch.model.apps.forwarding import UserPort
 from appswitch.model.apps.opening import Opening, Url
@@ -48,7 +48,7 @@ class OpenedTargets:
         self._opened: dict[int, dict[str, list[_Target]]] = {}
         self._forwarded: dict[int, dict[str, list[_Target]]] = {}
         #: Like `_opened`, with the names of the running copies whose part at that port is down.
-        self._links: dict[int, dict[str, list[_Target]]] = {}
+        self._url_targets: dict[int, dict[str, list[_Target]]] = {}
         #: The programs of `--forward`, by user and port.
         self._programs: dict[UserPort, OpenedService] = {}
         self._winners: dict[tuple[int, int], RankedCopy] = {}
@@ -64,7 +64,7 @@ class OpenedTargets:
         self._version = version
         self._winners = state.winners()
         self._labels = state.labels
-        self._reserved = {link_names.link_label(name) for names in state.known.values() for name in names}
+        self._reserved = {url_names.url_label(name) for names in state.known.values() for name in names}
         records = self._table.programs()
         self._programs = {
             (uid, port): _program_service(number, records[number], port)
@@ -83,40 +83,40 @@ class OpenedTargets:
                 targets = index.setdefault(opening.host_port, {}).setdefault(name, [])
                 only_user = record["uid"] if is_private or index is self._forwarded else None
                 targets.append(_Target(number, pack(record["vip"]), key, opening, only_user))
-        self._links = {port: dict(services) for port, services in self._opened.items()}
+        self._url_targets = {port: dict(services) for port, services in self._opened.items()}
         for port, name in _ports_of_stopped_parts(state, self._opened):
-            self._links.setdefault(port, {}).setdefault(name, [])
+            self._url_targets.setdefault(port, {}).setdefault(name, [])
 
     def named(self, host: str, host_port: int, user: Callable[[], int | None]) -> OpenedService | None:
-        """Return what a link's host leads to. A forwarded or private port serves only the `user` who owns it."""
+        """Return what a URL's host leads to. A forwarded or private port serves only the `user` who owns it."""
         self._refresh()
         opened = self._opened.get(host_port, {})
         forwarded = self._forwarded.get(host_port, {})
-        name = link_names.name_for(host, opened.keys() | forwarded.keys(), self._labels, self._reserved) or ""
+        name = url_names.name_for(host, opened.keys() | forwarded.keys(), self._labels, self._reserved) or ""
         targets = _admitting(opened.get(name, ()), user) or _admitting(forwarded.get(name, ()), user)
         return OpenedService(name, targets) if targets else None
 
     def named_copy(self, host: str, host_port: int, uid: int | None) -> OpenedService | None:
-        """Return what a link's host leads to, if that is one of this user's own copies."""
+        """Return what a URL's host leads to, if that is one of this user's own copies."""
         if uid is None or (service := self.named(host, host_port, lambda: uid)) is None:
             return None
         own = service.admitting(uid, only_own_copies=True)
         return own if own.targets else None
 
     def is_shared(self, host_port: int, caller: Identity) -> bool:
-        """Return whether a link at this port leads elsewhere than the same port of the caller's own localhost."""
+        """Return whether a URL at this port leads elsewhere than the same port of the caller's own localhost."""
         self._refresh()
-        services = self._links.get(host_port, {}).items()
+        services = self._url_targets.get(host_port, {}).items()
         return any(not _is_own_port(name, targets, caller) for name, targets in services)
 
-    def linked(self, host: str, host_port: int, caller: Identity) -> OpenedService | None:
+    def by_url_host(self, host: str, host_port: int, caller: Identity) -> OpenedService | None:
         """Return what a host leads to for a program, or None if that is its own localhost."""
         self._refresh()
-        links = self._links.get(host_port, {})
-        name = link_names.name_for(host, links, self._labels, self._reserved)
-        if name is None or name not in links or _is_own_port(name, links[name], caller):
+        by_name = self._url_targets.get(host_port, {})
+        name = url_names.name_for(host, by_name, self._labels, self._reserved)
+        if name is None or name not in by_name or _is_own_port(name, by_name[name], caller):
             return None
-        return OpenedService(name, links[name])
+        return OpenedService(name, by_name[name])
 
     def focused(self, host_port: int, uid: int | None) -> OpenedService | None:
         """Return what plain `localhost` leads to for a user, who only ever reaches their own copies and programs."""
@@ -132,18 +132,18 @@ class OpenedTargets:
         return OpenedService(copy.name, [])
 
     def unnamed(self, host: str, host_port: int, uid: int | None) -> OpenedService | None:
-        """Return the user's program of `--forward` for a host that selects no name, unless it may be a link."""
+        """Return the user's program of `--forward` for a host that selects no name, unless it may be a URL."""
         self._refresh()
-        has_links = host_port in self._opened or host_port in self._forwarded
-        if uid is None or (has_links and host.endswith(link_names.SUFFIX)):
+        has_urls = host_port in self._opened or host_port in self._forwarded
+        if uid is None or (has_urls and host.endswith(url_names.SUFFIX)):
             return None
         return self._programs.get((uid, host_port))
 
     def urls(self, host_port: int, user: Callable[[], int | None]) -> list[Url]:
-        """Return the links of the programs that have opened a port to the client of this `user`."""
+        """Return the URLs of the programs that have opened a port to the client of this `user`."""
         self._refresh()
         names = (name for name, targets in self._opened.get(host_port, {}).items() if _admitting(targets, user))
-        return [Url(link_names.assigned_host(name, self._labels), host_port) for name in names]
+        return [Url(url_names.assigned_host(name, self._labels), host_port) for name in names]
 
     def listeners(self, service: OpenedService) -> list[Service]:
         openings = {target.program: target.opening for target in service.targets}
@@ -174,7 +174,7 @@ def _ports_of_stopped_parts(
 
 
 def _is_own_port(name: str, targets: list[_Target], caller: Identity) -> bool:
-    """Return whether a name's link means the same to the caller as plain `localhost` does at the link's port."""
+    """Return whether a name's URL means the same to the caller as plain `localhost` does at the URL's port."""
     if not targets:
         return name == caller.name
     return all(target.vip == caller.vip and target.opening.port == target.opening.host_port for target in targets)

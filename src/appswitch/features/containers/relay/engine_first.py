@@ -46,7 +46,7 @@ class EngineFirst:
         return partial(self._ask, query, query.from_table.message)
 
     def _ask(self, query: ProgramQuery, from_table: bytes) -> None:
-        """Ask the engine's resolver, with `from_table` as the fallback answer."""
+        """Ask the engine's resolver, and answer with `from_table` if that has no answer."""
         upstream = self._parts.upstream
         deliver = upstream.delivery(query)
         answers = CandidateAnswers(from_table)

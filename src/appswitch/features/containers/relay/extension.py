@@ -1,4 +1,4 @@
-"""Attaches containers to the relay. `RelayExtension` says when each method is called."""
+"""Attaches containers to the relay. `ContainerHooks` says when each method is called."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.routing.results import Deny
 from appswitch.model.routing.route import Lookup
 from appswitch.model.service import TCP, UDP
+from appswitch.relay.container_hooks import ContainerHooks, RelayContext
 from appswitch.relay.dns.query import DnsParts, Step
-from appswitch.relay.extension import RelayContext, RelayExtension
 from appswitch.relay.packets.packets import Packet
 from appswitch.relay.program import RelayProgram, Socket
 from appswitch.relay.recovery.resumption import BY_ENGINE
@@ -27,7 +27,7 @@ from appswitch.relay.udp.conntrack import Hop
 from appswitch.table.containers import engine_namespaces
 
 
-class ContainerRelay(RelayExtension):
+class ContainerRelay(ContainerHooks):
     def __init__(self, context: RelayContext) -> None:
         self._stats = context.stats
         self._bound_ports = context.bound_ports

@@ -41,7 +41,7 @@ def decide(options: ContainerOptions, config: Document, *, on_host: bool, firewa
 
     Raises Refusal if it could undo its allow list, or is on the host's network but is not plain.
     """
-    if options.is_confined and may_set_rules(config["process"]):
+    if options.enforces_allow_list and may_set_rules(config["process"]):
         raise Refusal(RULES_DEFEAT_LIST)
     if on_host:
         if not options.plain:
@@ -53,7 +53,7 @@ def decide(options: ContainerOptions, config: Document, *, on_host: bool, firewa
         cause = "this container shares a network namespace that has firewall rules of its own"
     else:
         return Mode()
-    if options.plain and options.scoped and not options.is_confined:  # it may have inherited a list
+    if options.plain and options.scoped and not options.enforces_allow_list:  # it may have inherited a list
         return Mode(native=True, firewalled=True, warning=_NATIVE_WARNING.format(cause=cause))
     return Mode(
         firewalled=True, warning=_ROUTES_WARNING.format(cause=cause) if may_set_rules(config["process"]) else ""

@@ -266,7 +266,7 @@ class _RuntimeCall:
             # Never use a gateway; the engine may attach an outside network later.
             request["options"]["egress"] = "allow"
         # Only Landlock keeps it from tracing others' processes, such as a pod's pause, which have no allow list.
-        needs_landlock = notes.options.is_confined and not spec.has_own_processes(config)
+        needs_landlock = notes.options.enforces_allow_list and not spec.has_own_processes(config)
         container = container._replace(guarded=not needs_landlock and self._is_guarded(container, pid))
         sibling = network_sharing.find_sibling(request, container, self._containers, self._egress)
         # `init` has held our end of its socket pair since `create`, as the second of `init.descriptors`.
@@ -331,7 +331,7 @@ class _RuntimeCall:
         process = json.loads(path.read_bytes())
         if process.get("capabilities") is None:
             process["capabilities"] = config["process"].get("capabilities")
-        if programs[0].options.is_confined and native.may_set_rules(process):
+        if programs[0].options.enforces_allow_list and native.may_set_rules(process):
             raise Refusal(native.RULES_DEFEAT_LIST)
         _write(path, spec.with_init(process, self._args.first_fd))
         fds = init.descriptors(self._init)

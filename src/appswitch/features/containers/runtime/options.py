@@ -66,7 +66,7 @@ class ContainerOptions(NamedTuple):
     inherits_list: bool = False  # its allow list is that of the container whose network it joins
 
     @property
-    def is_confined(self) -> bool:
+    def enforces_allow_list(self) -> bool:
         """Whether it has an allow list that is enforced."""
         options = self.request["options"]
         return bool(options.get("egress_allow")) and str(options.get("egress_audit")).strip().lower() != "true"

@@ -22,7 +22,7 @@ class Uplink(NamedTuple):
     is_up: bool
     port: int = 0
     bridge: DeviceState | None = None
-    #: Whether the bridge has ever forwarded for the port. A new port is disabled for a moment, which is no fault.
+    #: Whether the bridge has ever forwarded for the port. A new port is disabled for a moment, which is normal.
     has_forwarded: bool = False
     is_isolated: bool = False
 

@@ -106,7 +106,7 @@ class EngineNetwork(ProgramNetwork):
         """Return whether a container outside AppSwitch, but in the same pod, listens on this loopback port."""
         if not is_loopback(destination):
             return False
-        if self._program.options.is_confined and (destination == _DOCKER_DNS or port == DNS_PORT):
+        if self._program.options.enforces_allow_list and (destination == _DOCKER_DNS or port == DNS_PORT):
             return False  # a DNS server there would forward any name; Docker's listens at a random port
         try:
             return port in sock_diag.tcp_ports_listening(self.diag)

@@ -1,4 +1,4 @@
-"""Serves the restricted socket of each sandboxed program (`control.restricted`).
+"""Serves the restricted socket of each sandboxed program (`control.sandbox_socket`).
 
 The socket identifies the program, because only its network namespace has it. A request is refused unless it was added
 with `on` or `query`, and its handler must confine it to that program.
@@ -11,7 +11,7 @@ import socket
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from appswitch.control import requests, restricted, validation, wire
+from appswitch.control import requests, sandbox_socket, validation, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
 from appswitch.features.sandbox.supervisor.replaced_files import ReplacedFiles
@@ -85,13 +85,13 @@ class Sandboxes(SupervisorExtension):
         """Make the unbound socket that `run` has created in the program's network namespace listen."""
         if not entry.options.sandbox:
             return
-        sockets = fds[restricted.FD_KIND]
+        sockets = fds[sandbox_socket.FD_KIND]
         if not sockets or namespace_of(view(sockets[0])) != namespace_of(view(fds["diags"][0])):
             raise SwitchError("the sandbox's socket is missing: use `appswitch run` of the same version")
         listener = socket.socket(fileno=sockets[0])
         try:
             listener.setblocking(False)
-            listener.bind(restricted.ADDRESS)
+            listener.bind(sandbox_socket.ADDRESS)
             listener.listen(_BACKLOG)
         except OSError as error:
             raise SwitchError(f"cannot open the sandbox's socket ({error.strerror}): try again") from None
@@ -107,7 +107,7 @@ class Sandboxes(SupervisorExtension):
         for entry in entries:
             if entry.options.sandbox and entry.number in self._registry.entries:
                 self._replaced_files.add(entry, may_have_missed_events=False)
-                for fd in entry.fds.get(restricted.FD_KIND, ()):
+                for fd in entry.fds.get(sandbox_socket.FD_KIND, ()):
                     self._control.open_restricted(fd, entry, self._on_request)
 
     def release(self, entry: ProgramEntry) -> None:

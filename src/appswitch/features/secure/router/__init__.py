@@ -10,7 +10,7 @@ WireGuard (`mesh.py`). `clones.py` detects another machine with the same keys. W
 the changes for the audit log.
 
 While a host runs, `monitor.py` probes each tunnel (`probes.py`). `model/secure/tunnel_health.py` decides the tunnel's
-state and fault, and `model/secure/path_mtu.py` its MTU.
+state and failure, and `model/secure/path_mtu.py` its MTU.
 
 When a host is away, its names and addresses stay reserved, because `reservations.py` has written them to the table
 before its rows. DNS and `route()` therefore refuse them instead of going outside. `model/secure/reservation.py` decides

@@ -90,13 +90,13 @@ class TunnelMonitor:
             await self.server.stand_in(own.gossip_port)  # until trust is enforced, gossip listens only on IPv6
         self.probe_now(addresses)
 
-    def faults(self) -> dict[str, str]:
-        """Return the faults of the tunnels to live members, by name."""
+    def failures(self) -> dict[str, str]:
+        """Return the failures of the tunnels to live members, by name."""
         live = set(self._live_names())
         return {
-            host.name: fault
+            host.name: failure
             for host in self._identity.peers
-            if (fault := self.health(host).fault) and host.name in live
+            if (failure := self.health(host).failure) and host.name in live
         }
 
     def health(self, host: CertifiedHost) -> TunnelHealth:
@@ -105,10 +105,10 @@ class TunnelMonitor:
     def describe(self, host: CertifiedHost) -> dict[str, Any]:
         """Return the measured fields of `tunnel` in a row of `appswitch members`."""
         if host.address == self._identity.host.address:
-            is_hung = any(health.fault == tunnel_health.HUNG for health in self._health.values())
+            is_hung = any(health.failure == tunnel_health.HUNG for health in self._health.values())
             return {"state": DOWN if is_hung else UP, "fault": None, "mtu": self._mesh.mtu}
         health = self.health(host)
-        return {"state": health.state, "fault": health.fault, "mtu": self._mtus.get(host.address)}
+        return {"state": health.state, "fault": health.failure, "mtu": self._mtus.get(host.address)}
 
     async def tick(self) -> None:
         """Start the probes that are due, and forget former members. Call this once a second."""
@@ -178,8 +178,8 @@ class TunnelMonitor:
             observing = asyncio.create_task(self._observe(host)) if was_failing else None
             try:
                 if (outcome := await self._test(host, is_routine=is_routine)) != ProbeOutcome.ANSWERED:
-                    fault = tunnel_health.diagnose(replace(await observing, inside=outcome)) if observing else None
-                    self._record(host, self.health(host).failed(fault, started, time.monotonic()))
+                    failure = tunnel_health.diagnose(replace(await observing, inside=outcome)) if observing else None
+                    self._record(host, self.health(host).failed(failure, started, time.monotonic()))
                     if was_failing:
                         return
                     continue
@@ -188,16 +188,18 @@ class TunnelMonitor:
                     observing.cancel()
             self._record(host, self.health(host).passed(time.monotonic()))
             was_blocked, is_blocked = is_blocked, await self._is_tls_port_blocked(host)
-            if not is_blocked or was_blocked or self.health(host).fault:
-                self._record(host, replace(self.health(host), fault=TCP_PORT if is_blocked else None))
+            if not is_blocked or was_blocked or self.health(host).failure:
+                self._record(host, replace(self.health(host), failure=TCP_PORT if is_blocked else None))
                 return
 
     def _record(self, host: CertifiedHost, health: TunnelHealth) -> None:
         before, self._health[host.address] = self.health(host), health
-        if health.fault and health.fault != before.fault:
+        if health.failure and health.failure != before.failure:
             endpoint = self._endpoint(host)
-            log.warning("%s", tunnel_health.describe(health.fault, host.name, endpoint and endpoint.port, host.address))
-        elif before.fault and not health.fault:
+            log.warning(
+                "%s", tunnel_health.describe(health.failure, host.name, endpoint and endpoint.port, host.address)
+            )
+        elif before.failure and not health.failure:
             log.info("the %s %s is up again", "TLS port of" if before.state == UP else "tunnel to", host.name)
 
     def _endpoint(self, host: CertifiedHost) -> HostEndpoint | None:
@@ -226,7 +228,7 @@ class TunnelMonitor:
                 outcome = ProbeOutcome.STALLED
                 if not is_measured:
                     current, limit = self._mesh.path_mtu(host.address), self._mesh.ceiling(endpoint.address)
-                    await self._set_mtu(host, path_mtu.fallback(current, limit))
+                    await self._set_mtu(host, path_mtu.next_to_try(current, limit))
         gossips_inside = self._identity.ledger.stage == ENFORCED and host.name in self._live_names()
         if outcome == ProbeOutcome.ANSWERED and endpoint.probe_port and not gossips_inside:
             return await probes.exchange((host.address, endpoint.gossip_port))

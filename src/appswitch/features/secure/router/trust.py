@@ -35,7 +35,7 @@ from appswitch.linux.network import wireguard
 from appswitch.model.secure import tunnel, tunnel_health
 from appswitch.router.extension import RouterInterface
 from appswitch.router.membership import FOUNDER, NO_ADDRESS_PROBLEM, Membership
-from appswitch.table.cluster.trust import AUTHORITY, FAULTS, PROBLEMS, UNREACHED
+from appswitch.table.cluster.trust import AUTHORITY, FAILURES, PROBLEMS, UNREACHED
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.router")
@@ -216,16 +216,21 @@ class Trust:
         member = self.member
         records = self._table.records
         problems = [self._problem] if self._problem else []
-        faults: dict[str, str] = {}
+        failures: dict[str, str] = {}
         offer = None
         if member:
             problems = self._problems_of(member)
-            faults = dict(sorted(member.tunnels.faults().items())[:_MAX_NAMES_LISTED])
+            failures = dict(sorted(member.tunnels.failures().items())[:_MAX_NAMES_LISTED])
             if member.identity.admin and member.ledger.stage < ledger.ENFORCED:
                 port = tunnel.port_beside(self._settings.gossip_port)
                 offer = [member.ledger.authority.pin, self._router.here.address, port]
-        unreached = [name for name, fault in faults.items() if fault != tunnel_health.TCP_PORT]
-        values = {PROBLEMS: problems or None, AUTHORITY: offer, FAULTS: faults or None, UNREACHED: unreached or None}
+        unreached = [name for name, failure in failures.items() if failure != tunnel_health.TCP_PORT]
+        values = {
+            PROBLEMS: problems or None,
+            AUTHORITY: offer,
+            FAILURES: failures or None,
+            UNREACHED: unreached or None,
+        }
         with suppress(OSError):  # the next call retries
             for kind, value in values.items():
                 if records.get(kind, "") != value:
@@ -249,9 +254,9 @@ class Trust:
                 "hosts of the other run `appswitch leave --force`, then join again"
             )
         reports = {
-            host: faults.get(name)
-            for host, _, faults in self._table.records.of_kind(FAULTS)
-            if host and isinstance(faults, dict)
+            host: failures.get(name)
+            for host, _, failures in self._table.records.of_kind(FAILURES)
+            if host and isinstance(failures, dict)
         }
         problems += tunnel_health.describe_reports(reports, tunnel.port_beside(self._settings.gossip_port))
         return problems

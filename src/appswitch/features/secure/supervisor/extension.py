@@ -6,7 +6,7 @@ from appswitch.features.secure.files import audit_log, identity_files, trust_fil
 from appswitch.features.secure.supervisor import policy_signatures
 from appswitch.model.policy.versions import Version
 from appswitch.router.extension import ClusterSecurity
-from appswitch.switch.host_identity import HostIdentity
+from appswitch.switch.certificate_hooks import CertificateHooks
 from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.table.store import Table
 
@@ -18,7 +18,7 @@ def load_cluster_security() -> type[ClusterSecurity]:
     return CertificateSecurity
 
 
-class CertifiedIdentity(HostIdentity):
+class HostCertificate(CertificateHooks):
     """A host's keys and certificate, which are in the trust file."""
 
     def commit_join(self) -> None:

@@ -15,13 +15,13 @@ from typing import NoReturn
 
 from appswitch.linux.bpf.epoll_reader import loading
 from appswitch.model.identity import DOMAIN
-from appswitch.relay.extension import RelayExtension
+from appswitch.relay.container_hooks import ContainerHooks
 from appswitch.relay.relay import Relay
 from appswitch.router.extension import ClusterSecurity
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.user_limits import LISTENERS_PER_PROGRAM
-from appswitch.table.connections.inventory import SocketInventory
+from appswitch.table.connections.inventory import KernelSocketInventory
 from appswitch.table.names import TableDirectory
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import Counters
@@ -38,9 +38,9 @@ class Roles:
         settings: Settings,
         *,
         worker: Sequence[NewExtension],
-        relay: type[RelayExtension],
+        relay: type[ContainerHooks],
         load_cluster_security: Callable[[], type[ClusterSecurity]],
-        sockets: SocketInventory,
+        sockets: KernelSocketInventory,
     ) -> None:
         self._settings = settings
         self._worker_extensions = worker
@@ -95,7 +95,7 @@ class Roles:
             upstreams=list(self._settings.upstreams) or None,
             stats=Counters(f"{self._run_dir.stats}/relay"),
             filters_all=self._settings.dns_forward == "allowed",
-            extension=self._relay_extension,
+            containers=self._relay_extension,
         ).run()
 
     def _run_router(self, channel: socket.socket) -> NoReturn:

@@ -1,7 +1,7 @@
 """Finds the sockets behind listeners' rows in the service table, and the programs that have them open.
 
 A program holds a Unix socket as its listener. With `--generator kernel` it holds a TCP socket of the host instead,
-which only that feature can find (`HostListeners`).
+which only that feature can find (`KernelListenerHooks`).
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ class Holder(NamedTuple):
     inode: int
 
 
-class HostListeners:
-    """The interface by which a feature hands over listeners that are TCP sockets of the host.
+class KernelListenerHooks:
+    """The interface by which the kernel generator hands over listeners that are TCP sockets of the host.
 
-    `hook_fds` are the descriptors of the BPF programs and maps that know those sockets. Without a feature, no such
+    `hook_fds` are the descriptors of the BPF programs and maps that know those sockets. Without that feature, no such
     listener is ever found, so none is handed over.
     """
 
@@ -54,7 +54,7 @@ class HostListeners:
         return False
 
 
-def inodes(rows: Sequence[Service], host_listeners: HostListeners, hook_fds: Sequence[int]) -> dict[int, int]:
+def inodes(rows: Sequence[Service], kernel_listeners: KernelListenerHooks, hook_fds: Sequence[int]) -> dict[int, int]:
     """Return the inodes of the listeners that are still open, by their rows' cookies. Raises OSError."""
     if not rows:
         return {}
@@ -62,7 +62,7 @@ def inodes(rows: Sequence[Service], host_listeners: HostListeners, hook_fds: Seq
         unix = sock_diag.unix_listener_inodes(netlink)
     found = {row.cookie: unix.get(row.cookie, 0) for row in rows if row.transport != KERNEL_LISTENER}
     if hook_fds and (on_host := [row for row in rows if row.transport == KERNEL_LISTENER]):
-        found |= host_listeners.inodes(on_host, hook_fds)
+        found |= kernel_listeners.inodes(on_host, hook_fds)
     return {cookie: inode for cookie, inode in found.items() if inode}
 
 

@@ -31,7 +31,7 @@ from appswitch.switch import published_ports
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.listeners import listener_sockets
-from appswitch.switch.supervisor.listeners.listener_sockets import Holder, HostListeners
+from appswitch.switch.supervisor.listeners.listener_sockets import Holder, KernelListenerHooks
 from appswitch.switch.supervisor.listeners.orphanage import Orphanage
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.workers.worker_fds import WorkerFds
@@ -55,7 +55,7 @@ class Takeovers:
         context: SupervisorContext,
         worker_fds: WorkerFds,
         orphanage: Orphanage,
-        host_listeners: HostListeners,
+        kernel_listeners: KernelListenerHooks,
         shutdown: Shutdown,
     ) -> None:
         self._shutdown = shutdown
@@ -66,7 +66,7 @@ class Takeovers:
         self._workers = context.roles.workers
         self._worker_fds = worker_fds
         self._orphans = orphanage
-        self._host_listeners = host_listeners
+        self._kernel_listeners = kernel_listeners
         self._timer = Timer(context.loop, self._poll)
         self._delay = _FIRST_DELAY
         self._serials = itertools.count(time.monotonic_ns())
@@ -88,7 +88,7 @@ class Takeovers:
         with self._table() as table:
             owners = {row: entry for entry in ended for row in table.services(entry.number, TCP)}
             hooks = next((entry.fds["hooks"] for entry in ended if entry.fds.get("hooks")), [])
-            inodes = listener_sockets.inodes(list(owners), self._host_listeners, hooks)
+            inodes = listener_sockets.inodes(list(owners), self._kernel_listeners, hooks)
             rows = [row for row in owners if row.cookie in inodes]
             # Usually the process is just closing them, so only possible successors are searched now. But the accept()
             # of a listener with hooks is not trapped, so a program of another identity must be found at once.
@@ -126,7 +126,7 @@ class Takeovers:
         with self._table() as table:
             others = [entry for entry in others if DRAIN not in table.marks.of(entry.number)]
             rows = table.services(owner.number, TCP)
-            inodes = listener_sockets.inodes(rows, self._host_listeners, owner.fds.get("hooks", ()))
+            inodes = listener_sockets.inodes(rows, self._kernel_listeners, owner.fds.get("hooks", ()))
             holders = listener_sockets.holders(inodes.values(), others)
             for row in rows:
                 ports, found = owner.options.host_ports(row.port), holders.get(inodes.get(row.cookie, 0), [])
@@ -152,7 +152,7 @@ class Takeovers:
 
     def _keys(self, row: Service) -> list[str]:
         """Return the keys under which a worker stores a listener's descriptors."""
-        return [reserved_ports.key_of(row.cookie), *self._host_listeners.stored_keys(row.cookie)]
+        return [reserved_ports.key_of(row.cookie), *self._kernel_listeners.stored_keys(row.cookie)]
 
     def _move(self, table: Table, owner: ProgramEntry, row: Service, holder: Holder) -> None:
         moved = self._put_row(table, row, holder, owner.options.transport)
@@ -164,7 +164,7 @@ class Takeovers:
     def _put_row(self, table: Table, row: Service, holder: Holder, previous_transport: str) -> Service:
         successor = holder.entry
         if row.transport == KERNEL_LISTENER:
-            self._host_listeners.assign_listener(holder, row.instance)
+            self._kernel_listeners.assign_listener(holder, row.instance)
             self._assign_connections(row.program, successor, _FIRST_DELAY)
         moved = _row_of(successor, row, previous_transport)
         table.put_service(moved, takes_over=True)
@@ -174,7 +174,7 @@ class Takeovers:
     def _assign_connections(self, previous: int, successor: ProgramEntry, delay: float) -> None:
         """Make `ps --connections` and `--cut` see whose the connections are, as soon as they have left the queue."""
         with suppress(OSError):
-            if successor.fds and self._host_listeners.assign_connections(previous, successor):
+            if successor.fds and self._kernel_listeners.assign_connections(previous, successor):
                 again = partial(self._assign_connections, previous, successor, min(2 * delay, _MAX_DELAY))
                 self._loop.call_later(delay, again)
 
@@ -204,7 +204,7 @@ class Takeovers:
         if not (rows := list(self._orphans.rows.values())) or self._shutdown.is_run_dir_lost:
             return
         with self._table() as table:
-            inodes = listener_sockets.inodes(rows, self._host_listeners, self._orphans.hooks())
+            inodes = listener_sockets.inodes(rows, self._kernel_listeners, self._orphans.hooks())
             holders = listener_sockets.holders(inodes.values(), entries)
             revive = partial(self._revive, table)
             for row in rows:

@@ -31,7 +31,7 @@ def check_enforceable(options: ProgramOptions, container: Container | None) -> N
     """Raise Refusal if the program could connect past its allow list on this kernel."""
     if container is not None and container.guarded:  # the switch's cgroup hook replaces Landlock
         return
-    if options.is_confined and (features.left_out(features.LANDLOCK) or landlock.abi() < landlock.NETWORK_ABI):
+    if options.enforces_allow_list and (features.left_out(features.LANDLOCK) or landlock.abi() < landlock.NETWORK_ABI):
         what = "the network rules of --sandbox" if options.sandbox else "--egress-allow"
         raise Refusal(
             f"{what} cannot be enforced, because without Landlock a program can connect past the switch: use "
@@ -44,7 +44,7 @@ def check_request(registry: Registry, client: ControlClient, request: ControlReq
     if isinstance(request, _READING) or (isinstance(request, requests.ManagePolicy) and request.action != "apply"):
         return
     entries = registry.attached()
-    confined = [entry.diags.queries for entry in entries if entry.options.is_confined or entry.options.sandbox]
+    confined = [entry.diags.queries for entry in entries if entry.options.enforces_allow_list or entry.options.sandbox]
     # An accepted Unix socket is in the network namespace of its client's. A user's program can create another, but only
     # in or below its own user namespace.
     fd = client.sock.fileno()

@@ -114,7 +114,7 @@ class Programs:
         #: Exited programs whose rows are still in the table.
         self._undeleted: list[ProgramEntry] = []
         self._worker_fds = WorkerFds(context)
-        self.takeovers = Takeovers(context, self._worker_fds, orphanage, features.host_listeners, shutdown)
+        self.takeovers = Takeovers(context, self._worker_fds, orphanage, features.kernel_listeners, shutdown)
 
     def resume(self) -> None:
         self._registry.resume(self._keeper.stored)

@@ -1,4 +1,4 @@
-"""The interface by which a feature attaches to the relay. `appswitch.assembly` names the class that fills it in.
+"""The interface by which containers attach to the relay. `appswitch.assembly` names the class that fills it in.
 
 No method is called for a datagram of a known conversation, or for a DNS query that a cache answers.
 """
@@ -33,7 +33,7 @@ from appswitch.table.telemetry.outcomes import Outcomes
 
 @dataclass(frozen=True, slots=True)
 class RelayContext:
-    """The parts of the relay that an extension may use."""
+    """The parts of the relay that the hooks may use."""
 
     loop: EventLoop
     table: Table
@@ -53,15 +53,15 @@ class RelayContext:
     watch: Callable[[str, Callable[[], None]], None]
 
 
-class ExtensionPeer(Protocol):
-    """The target of a hop that an extension has added to the flow table."""
+class ContainerPeer(Protocol):
+    """The target of a hop that a hook has added to the flow table."""
 
     def send(self, payloads: Iterable[bytes]) -> None:
         """Send a program's datagrams to the peer."""
 
 
-class RelayExtension:
-    """What the relay does without a feature: it serves no container, and reaches no address that an engine assigned."""
+class ContainerHooks:
+    """What the relay does for containers. These defaults serve none, and reach no address that an engine assigned."""
 
     def __init__(self, context: RelayContext) -> None:
         """This is called once, before any program is attached."""
@@ -116,7 +116,7 @@ class RelayExtension:
         return None
 
     def reopen(self, program: RelayProgram, origin: bytes, details: Any) -> None:
-        """This is called after a restart, for each conversation that the extension has put into `SavedFlows`."""
+        """This is called after a restart, for each conversation that a hook has put into `SavedFlows`."""
 
     # ---- DNS ----
 

@@ -13,34 +13,34 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.apps import logs, readiness
 from appswitch.features.apps.file.document import format_names
 from appswitch.features.apps.plan import URL_VARIABLE
-from appswitch.model.apps.link_names import with_host
+from appswitch.model.apps.url_names import with_host
 
 _PLAIN_URL = re.compile(r"\bhttps?://(?:localhost|127\.0\.0\.1|\[::1\]):([0-9]{1,5})\b", re.IGNORECASE)
 
 
-class PlainLinks(NamedTuple):
-    links: dict[str, str]  # those that lead to the copy, with the names of their parts
+class PlainUrls(NamedTuple):
+    urls: dict[str, str]  # those that lead to the copy, with the names of their parts
     warning: str | None  # about variables with those that do not
 
 
-def find(request: StartRequest, links: Mapping[str, str]) -> PlainLinks:
-    """Ask the switch which ports of the copy's `links` have the focus. `links` maps links to the names of parts."""
+def find(request: StartRequest, urls: Mapping[str, str]) -> PlainUrls:
+    """Ask the switch which ports of the copy's `urls` have the focus. `urls` maps URLs to the names of parts."""
     plan = request.plan
     try:
-        programs = readiness.observe(request.state.run_dir, plan.digest).own_programs(plan.digest) if links else []
+        programs = readiness.observe(request.state.run_dir, plan.digest).own_programs(plan.digest) if urls else []
     except SwitchError:
         programs = []
     if all(program.localhost is None for program in programs):  # a switch of 0.3.0 has no focus
-        return PlainLinks({}, None)
+        return PlainUrls({}, None)
     focused = {port for program in programs for port in program.localhost or ()}
-    ports = {link: urlsplit(link).port or 80 for link in links}
+    ports = {url: urlsplit(url).port or 80 for url in urls}
     plain: dict[str, str] = {}
-    for link, name in links.items():
-        if ports[link] in focused:
-            plain.setdefault(with_host(link, "localhost"), name)
+    for url, name in urls.items():
+        if ports[url] in focused:
+            plain.setdefault(with_host(url, "localhost"), name)
     shell = app_copy.environment()
     variables = (item for key in request.keys for item in (shell | plan.parts[key].env).items())
-    return PlainLinks(plain, _warning(variables, set(ports.values()) - focused))
+    return PlainUrls(plain, _warning(variables, set(ports.values()) - focused))
 
 
 def _warning(variables: Iterable[tuple[str, str]], unfocused: Collection[int]) -> str | None:

@@ -1,10 +1,10 @@
-"""Lets programs use links, such as `http://shop.localhost:8000`, although these resolve to their own localhost.
+"""Lets programs use URLs, such as `http://shop.localhost:8000`, although these resolve to their own localhost.
 
-For the connects that `link_connects.py` selects, the worker makes a TCP connection in the caller's namespace, and holds
-the server's end until the request names a host. It only peeks. `link_delivery.py` then hands that end to a server, and
-the worker has no further part in the connection. Anything but a link goes to the program's own localhost.
+For the connects that `url_connects.py` selects, the worker makes a TCP connection in the caller's namespace, and holds
+the server's end until the request names a host. It only peeks. `url_delivery.py` then hands that end to a server, and
+the worker has no further part in the connection. Anything but a URL goes to the program's own localhost.
 
-A silent client may wait for a greeting, or be a browser's spare connection that will name a link later. So its own
+A silent client may wait for a greeting, or be a browser's spare connection that will name a URL later. So its own
 server first gets a *stand-in* connection, as in `localhost_routing.py`. If that server speaks, the two are spliced, and
 further connects to its listener are no longer held.
 """
@@ -21,9 +21,9 @@ from socket import SO_LINGER, SOL_SOCKET
 from typing import Any, NamedTuple
 
 from appswitch.channel import messages
-from appswitch.features.apps.worker.link_connects import LinkConnects
-from appswitch.features.apps.worker.link_delivery import LinkDelivery
 from appswitch.features.apps.worker.opened_targets import OpenedTargets
+from appswitch.features.apps.worker.url_connects import UrlConnects
+from appswitch.features.apps.worker.url_delivery import UrlDelivery
 from appswitch.features.apps.worker.waiting_clients import (
     HANGUP,
     MORE_DATA,
@@ -73,7 +73,7 @@ class _Client:
     stand_in: _StandIn | None = None
 
 
-class ProgramLinks(WorkerExtension):
+class ProgramUrls(WorkerExtension):
     """The connections of this worker's programs that have not named their host yet."""
 
     provides = ProgramFeature.OPENED_PORTS
@@ -82,8 +82,8 @@ class ProgramLinks(WorkerExtension):
         self._worker = worker
         self._events = worker.events
         self._targets = OpenedTargets(worker.table)
-        self._connects = LinkConnects(worker.table, self._targets)
-        self._delivery = LinkDelivery(worker, self._targets)
+        self._connects = UrlConnects(worker.table, self._targets)
+        self._delivery = UrlDelivery(worker, self._targets)
         self._refused = RefusedClients(worker.events)
         #: Oldest first.
         self._held: dict[_Client, None] = {}
@@ -91,7 +91,7 @@ class ProgramLinks(WorkerExtension):
         worker.loopback_router = self.connect
 
     def connect(self, attempt: Attempt, destination: bytes, port: int, own: Decision | Translate) -> bool:
-        """Answer a connect to loopback and return True, if it may be for a link. `own` is its route otherwise."""
+        """Answer a connect to loopback and return True, if it may be for a URL. `own` is its route otherwise."""
         program = attempt.program
         if destination not in (LOOPBACK4, LOOPBACK6):
             return False
@@ -99,7 +99,7 @@ class ProgramLinks(WorkerExtension):
         if is_read and self._has_closed(own):
             own = self._worker.decide(program, destination, port)
             is_read = isinstance(own, Reach) and self._connects.is_read(program, port, own)
-        if not (is_read or self._connects.may_be_for_link(program, attempt.call.tid, port, own)):
+        if not (is_read or self._connects.may_be_for_url(program, attempt.call.tid, port, own)):
             return False
         if isinstance(own, Reach):  # the connection is most likely for that server
             attempt.dual, attempt.window = own.instances[0].dual, read_window(own.instances[0].cookie)
@@ -156,7 +156,7 @@ class ProgramLinks(WorkerExtension):
                 host = opening_tls.host_of(data) if is_tls else opening_http.host_of(data)
             except BadRequest:
                 host = ""
-            if host and self._to_link(client, host, data):
+            if host and self._to_url(client, host, data):
                 return True
         if host is not None or data == b"" or events & HANGUP:
             self._to_own(client)
@@ -180,10 +180,10 @@ class ProgramLinks(WorkerExtension):
 
     # delivery ---------------------------------------------------------------------------------------
 
-    def _to_link(self, client: _Client, host: str, data: bytes) -> bool:
+    def _to_url(self, client: _Client, host: str, data: bytes) -> bool:
         """Deliver or refuse a client and return True, unless its host means the program's own localhost."""
         program, port = client.program, client.note.server_port
-        if (service := self._targets.linked(host, port, program.identity)) is None:
+        if (service := self._targets.by_url_host(host, port, program.identity)) is None:
             return False
         self._release(client)
         is_tls = opening_tls.begins_hello(data)
@@ -192,7 +192,7 @@ class ProgramLinks(WorkerExtension):
         if service.targets and not admitted.targets:
             error = opening_http.unknown_host(host, ())
         else:
-            error = self._delivery.to_link(program, client.sock, client.note, admitted)
+            error = self._delivery.to_url(program, client.sock, client.note, admitted)
         if error is None:
             client.sock.close()
         elif is_tls:

@@ -1,7 +1,7 @@
-"""Decides where a program's connection to a *link*, such as `http://shop.localhost:8000`, goes.
+"""Decides where a program's connection to a *URL*, such as `http://shop.localhost:8000`, goes.
 
-A link resolves to loopback, so connect() cannot tell it from the program's own localhost. Only the request names it.
-`features/apps/worker/program_links.py` gathers the inputs.
+A URL resolves to loopback, so connect() cannot tell it from the program's own localhost. Only the request names it.
+`features/apps/worker/program_urls.py` gathers the inputs.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from appswitch.model.routing.results import Decision
 from appswitch.model.routing.route import Caller, Lookup, route_address
 from appswitch.model.service import TCP, Service
 
-#: The address under which a program's grants have the links that it has looked up. No connection is routed to it.
+#: The address under which a program's grants have the URLs that it has looked up. No connection is routed to it.
 GRANT_ADDRESS = ANY
 
 _LINK = re.compile(r"(?<![a-z0-9_.-])[a-z0-9_.-]+\.localhost\b")
@@ -31,7 +31,7 @@ _RESOLVES_ITSELF = re.compile(
 
 
 def route(caller: Caller, rows: Sequence[Service], access: Access) -> Decision:
-    """Decide for the listeners behind a link, as for a connection to their name and port.
+    """Decide for the listeners behind a URL, as for a connection to their name and port.
 
     Their program has opened them, so they are reached even if they listen only on loopback, or in the other family.
     """
@@ -50,7 +50,7 @@ def visible_addresses(client: Identity, row: Service, dialed: bytes) -> tuple[by
     return client.source_for(local), own_address if is_any(row.bound) else local
 
 
-def links_in(arguments: Iterable[str]) -> list[str]:
+def url_hosts_in(arguments: Iterable[str]) -> list[str]:
     """Return the hosts below `localhost` that a command line names."""
     return _LINK.findall(" ".join(arguments).lower())
 
@@ -61,6 +61,6 @@ def names_plain_localhost(arguments: Iterable[str], port: int) -> bool:
     return re.search(pattern, " ".join(arguments).lower()) is not None
 
 
-def resolves_links_itself(memory_map: str) -> bool:
-    """Return whether a process with this /proc/PID/maps may connect to a link without having looked it up."""
+def resolves_localhost_itself(memory_map: str) -> bool:
+    """Return whether a process with this /proc/PID/maps may connect to a URL without having looked it up."""
     return _RESOLVES_ITSELF.search(memory_map) is not None

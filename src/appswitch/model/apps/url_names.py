@@ -1,6 +1,6 @@
-"""The links of opened ports: a program called `fix.shop` is served at http://fix-shop.localhost.
+"""The URLs of opened ports: a program called `fix.shop` is served at http://fix-shop.localhost.
 
-A link has one label without underscores before `.localhost`, because Rails, Next.js and Django accept no other.
+A URL has one label without underscores before `.localhost`, because Rails, Next.js and Django accept no other.
 
 If two names give one label, the name that equals it has it, or else the earlier one. The name of a stopped program or
 copy is never taken for a subdomain, so `fix.shop.localhost` does not fall to `shop`. For that, the switch remembers
@@ -18,7 +18,7 @@ SUFFIX = ".localhost"
 _MAX_LABEL, _DIGEST_LENGTH = 63, 8
 
 
-def link_label(name: str) -> str:
+def url_label(name: str) -> str:
     """Return the DNS label for a program's name. A long name is shortened, and ends with a digest."""
     label = re.sub(r"-*[._][._-]*", "-", name).strip("-")
     if 0 < len(label) <= _MAX_LABEL:
@@ -27,18 +27,18 @@ def link_label(name: str) -> str:
     return f"{label[: _MAX_LABEL - _DIGEST_LENGTH - 1].rstrip('-')}-{digest}".lstrip("-")
 
 
-def link_host(name: str) -> str:
-    """Return the host of a program's links, such as `fix-shop.localhost`."""
-    return link_label(name) + SUFFIX
+def url_host(name: str) -> str:
+    """Return the host of a program's URLs, such as `fix-shop.localhost`."""
+    return url_label(name) + SUFFIX
 
 
-def link_url(name: str, port: int) -> str:
-    """Return the link to a port that a program has opened, such as `http://fix-shop.localhost:5173`."""
-    return f"http://{link_host(name)}" + ("" if port == 80 else f":{port}")
+def localhost_url(name: str, port: int) -> str:
+    """Return the URL to a port that a program has opened, such as `http://fix-shop.localhost:5173`."""
+    return f"http://{url_host(name)}" + ("" if port == 80 else f":{port}")
 
 
 def with_host(url: str, host: str) -> str:
-    """Return a link with another host."""
+    """Return a URL with another host."""
     return re.sub(r"(?<=^http://)[^:/]+", host, url)
 
 
@@ -46,7 +46,7 @@ def assign_labels(names: Sequence[str], previous: Mapping[str, str]) -> dict[str
     """Map each label to one of the running `names`: the one that equals it, its previous owner, or the first."""
     labels: dict[str, str] = {}
     for name in names:
-        label = link_label(name)
+        label = url_label(name)
         if name == label or label not in labels or (previous.get(label) == name and labels[label] != label):
             labels[label] = name
     return labels
@@ -54,7 +54,7 @@ def assign_labels(names: Sequence[str], previous: Mapping[str, str]) -> dict[str
 
 def assigned_host(name: str, labels: Mapping[str, str]) -> str:
     """Return the host that leads to a program. It is the full name if another program has the label."""
-    return link_host(name) if labels.get(link_label(name), name) == name else name + SUFFIX
+    return url_host(name) if labels.get(url_label(name), name) == name else name + SUFFIX
 
 
 def name_for(host: str, opened: Container[str], labels: Mapping[str, str], reserved: Container[str]) -> str | None:
@@ -67,7 +67,7 @@ def name_for(host: str, opened: Container[str], labels: Mapping[str, str], reser
     while name:
         if name in opened:
             return name
-        if name in labels or link_label(name) in reserved:
+        if name in labels or url_label(name) in reserved:
             return labels.get(name)
         name = name.partition(".")[2]
     return None

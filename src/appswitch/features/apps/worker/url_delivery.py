@@ -1,4 +1,4 @@
-"""Delivers a program's connection to localhost once its host is known: to a link's server, or to the program's own.
+"""Delivers a program's connection to localhost once its host is known: to a URL's server, or to the program's own.
 
 A `row` describes a listener, and a `Note` has the addresses that its program will see.
 """
@@ -12,7 +12,7 @@ from appswitch.features.apps.worker.opened_targets import OpenedService, OpenedT
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_v4
 from appswitch.model.apps import opening, opening_http
 from appswitch.model.apps.opening_http import HttpError
-from appswitch.model.routing import links
+from appswitch.model.routing import localhost_urls
 from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.telemetry import flow
@@ -25,7 +25,7 @@ from appswitch.trap.transports.local_failover import offer
 from appswitch.trap.worker import Worker
 
 
-class LinkDelivery:
+class UrlDelivery:
     """The methods give the server a copy of `sock`, its end of the connection. `note` is as the client dialed it."""
 
     def __init__(self, worker: Worker, targets: OpenedTargets) -> None:
@@ -56,14 +56,14 @@ class LinkDelivery:
         self._record(program, note, decision if isinstance(decision, Deny | Refuse) else Refuse(flow.NO_LISTENER))
         return None
 
-    def to_link(
+    def to_url(
         self, program: TrappedProgram, sock: _socket.socket, note: Note, service: OpenedService
     ) -> HttpError | None:
-        """Deliver to a link's server, if the program may reach it by name. Otherwise return the error to send."""
+        """Deliver to a URL's server, if the program may reach it by name. Otherwise return the error to send."""
         worker = self._worker
         rows = self._targets.listeners(service)
         while best := {row.cookie: row for row in opening.best_listeners(rows, note.server)}:
-            decision = links.route(program.caller, list(best.values()), worker.table.policy.access())
+            decision = localhost_urls.route(program.caller, list(best.values()), worker.table.policy.access())
             if isinstance(decision, Deny):
                 first = next(iter(best.values()))
                 self._record(program, note._replace(server=first.vip, server_port=first.port), decision)
@@ -110,5 +110,5 @@ class LinkDelivery:
 
 
 def _note_for(program: TrappedProgram, dialed: Note, row: Service) -> Note:
-    client, server = links.visible_addresses(program.identity, row, dialed.server)
+    client, server = localhost_urls.visible_addresses(program.identity, row, dialed.server)
     return dialed._replace(client=client, server=server, server_port=row.port)
