@@ -139,11 +139,12 @@ demo-cluster: venv
 
 # One collection compiles the tests in advance. Otherwise each test process would spend ten seconds on that.
 unexport PYTHONDONTWRITEBYTECODE
-$(INSTALLED)-tests: | core
-	@$(VENV_PYTHON) -m pytest --collect-only -q >/dev/null || true
+$(INSTALLED)-quick-tests $(INSTALLED)-slow-tests: | core
+	@$(VENV_PYTHON) -m pytest --collect-only -q $(if $(findstring slow,$@),-m slow) >/dev/null || true
 	@touch $@
 
-test test-slow test-no-core test-extended: $(INSTALLED)-tests
+test: $(INSTALLED)-quick-tests
+test-slow test-no-core test-extended: $(INSTALLED)-slow-tests
 
 # The number of test processes. Tests mostly wait, so it takes three to keep a core busy. With many more than 16, their
 # switches would use up a user's 128 inotify instances.

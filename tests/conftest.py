@@ -15,7 +15,7 @@ import hypothesis
 import pytest
 
 from appswitch.linux.isolation import control_groups
-from support import modes, needs, offline
+from support import modes, needs, offline, tiers
 from support.command import command_for, python_for_everybody
 from support.modes import Mode, Person
 from support.native import Native
@@ -42,7 +42,7 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(number, signal.SIG_DFL)
     os.umask(0o022)
     # Processes that the tests are shared out among are told, as of any option.
-    if config.args_source is not pytest.Config.ArgsSource.ARGS and not config.option.keyword:
+    if not tiers.names_tests(config):
         config.option.one_mode = True
     # Sockets' paths are limited to 108 bytes (unix(7)), whatever $TMPDIR is.
     tempfile.tempdir = "/tmp"

@@ -10,6 +10,8 @@ import pytest
 from support.needs import need
 from support.offline import host_network
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _needs_a_namespace() -> None:

@@ -6,6 +6,8 @@ import pytest
 
 from support import needs
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _as_a_quick_test(monkeypatch):

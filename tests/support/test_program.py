@@ -11,6 +11,8 @@ import pytest
 from support.modes import MYSELF
 from support.program import DEADLINE, Program
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def stranger() -> Iterator[subprocess.Popen[bytes]]:

@@ -1,19 +1,23 @@
-"""Sorts tests into the tiers of tests/tiers.toml, and accounts for every test that is skipped."""
+"""Selects and orders tests by their markers, and accounts for every test that is skipped.
+
+A test is quick unless it is marked `slow` or `extended`. An extended test counts as slow too.
+conftest.py imports this plugin before pytest does, hence PYTEST_DONT_REWRITE.
+"""
 
 import os
+import re
 import subprocess
 import sys
-import tomllib
 from collections import Counter
 from collections.abc import Generator
-from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
 
 from . import needs
 
-TIERS: dict[str, list[str]] = tomllib.loads((Path(__file__).parents[1] / "tiers.toml").read_text())
+QUICK = "not slow"
+_SLOW_MODULE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(slow|extended)\b", re.MULTILINE)
 
 # It tries the kernel, not a switch: a bug in the switch must fail tests instead of skipping them.
 _PROBE = """
@@ -34,19 +38,6 @@ except namespace.NamespaceError as error:
 _CANNOT_RUN = "AppSwitch cannot run on this machine"
 
 
-def rank(test: str, tier: str) -> int | None:
-    """The position of the first pattern that matches a test's id."""
-    name = test.removeprefix("tests/")
-    return next((place for place, pattern in enumerate(TIERS[tier]) if fnmatchcase(name, f"{pattern}*")), None)
-
-
-def has_only_slow_tests(file: str) -> bool:
-    """Return whether tests/tiers.toml leaves every test of a file out of `make test`."""
-    name = file.removeprefix("tests/")
-    has_exception = any(fnmatchcase(name, f"{pattern.partition('::')[0]}*") for pattern in TIERS["quick"])
-    return rank(file, "slow") is not None and not has_exception
-
-
 def why_appswitch_cannot_run() -> str:
     return subprocess.check_output([sys.executable, "-c", _PROBE], text=True).partition("\n")[0]
 
@@ -55,21 +46,34 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--no-skips", action="store_true", help="fail every test that would be skipped")
 
 
+def names_tests(config: pytest.Config) -> bool:
+    """Return whether the command line chooses some of the tests, by their path or with -k."""
+    whole_suite = {config.rootpath.resolve(), config.rootpath.resolve() / "tests"}
+    paths = {(config.invocation_params.dir / argument).resolve() for argument in config.args}
+    return bool(config.option.keyword or paths - whole_suite)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if not config.option.markexpr and not names_tests(config):
+        config.option.markexpr = QUICK
+
+
+def pytest_report_header(config: pytest.Config) -> list[str]:
+    return ["tier: quick (for other tests, name their file or use -m slow)"] if config.option.markexpr == QUICK else []
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Skip the files that `make test` would only deselect, because each of its processes would import them."""
-    if config.option.markexpr != "not slow" or not collection_path.is_file():
-        return None
-    return has_only_slow_tests(os.path.relpath(collection_path, config.rootpath)) or None
+    """Skip the files that the quick tier would only deselect, because each of its processes would import them."""
+    if config.option.markexpr == QUICK and collection_path.match("test_*.py"):
+        return bool(_SLOW_MODULE.search(collection_path.read_text())) or None
+    return None
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
     for item in items:
-        if rank(item.nodeid, "slow") is not None and rank(item.nodeid, "quick") is None:
+        if item.get_closest_marker("extended"):
             item.add_marker("slow")
-        if rank(item.nodeid, "extended") is not None:
-            item.add_marker("slow")
-            item.add_marker("extended")
     if os.uname().machine != "x86_64":
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("x86_64")])
         items[:] = [item for item in items if not item.get_closest_marker("x86_64")]
@@ -86,9 +90,9 @@ def _start_long_files_first(items: list[pytest.Item]) -> None:
     """Started last, they would leave the other processes without work."""
     counts = Counter(item.path for item in items)
 
-    def place(item: pytest.Item) -> tuple[int, int, Path]:
-        listed = rank(item.nodeid.partition("::")[0], "slow")
-        return len(TIERS["slow"]) if listed is None else listed, -counts[item.path], item.path
+    def place(item: pytest.Item) -> tuple[bool, bool, int, Path]:
+        is_unit_test = item.nodeid.startswith("tests/unit/")
+        return not item.get_closest_marker("starts_first"), is_unit_test, -counts[item.path], item.path
 
     items.sort(key=place)
 

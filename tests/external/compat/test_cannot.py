@@ -3,8 +3,12 @@
 import json
 from pathlib import Path
 
+import pytest
+
 from external.compat.cannot import IMPOSSIBLE, IN_KERNEL
 from support.switch import Switch
+
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 SOURCE = Path(__file__).with_name("src") / "cannot.py"
 

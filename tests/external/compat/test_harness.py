@@ -11,6 +11,8 @@ from external.compat.report import markdown
 from external.compat.results import Result, judged
 from external.compat.scene import REPEAT, End
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 RIGHT = hashlib.sha256(b"right").hexdigest()
 
 

@@ -10,6 +10,8 @@ from external.compat.scene import Scene
 from support import modes
 from support.command import installed_command
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 CALLS = "1000"
 
 

@@ -10,6 +10,8 @@ from external.compat.scene import Effort
 from support import modes
 from support.needs import need
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 LESS = Effort(one_after_the_other=10, at_once=5)
 CHOSEN = [
     ("nginx", "reload under load, curl", "one host", ["nginx", "curl"]),

@@ -16,7 +16,7 @@ from support import modes
 from support.released import Versions, use
 from support.switch import Switch
 
-pytestmark = pytest.mark.usefixtures("runtime")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("runtime")]
 
 CRI = 'plugins."io.containerd.grpc.v1.cri".containerd.runtimes'
 FILES = {

@@ -7,8 +7,9 @@ from external.containers.dockerd import HTTPD, RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_create_start_exec_and_kill(machine: Machine) -> None:
     dockerd.set_up(machine)
     crun.install(machine, "docker")

@@ -9,6 +9,8 @@ from external.containers.dockerd import RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 GATEWAY, CLIENT, SITE, GIVEN = "10.91.0.1", "10.91.0.10", "192.0.2.1", "192.0.2.53"
 LIST = "-l appswitch.egress-allow=good.test:7"
 UDP6 = "from socket import *; c = socket(AF_INET6, SOCK_DGRAM); c.connect(('fd00:91::1', 8)); c.send(b''); c.recv(1)"

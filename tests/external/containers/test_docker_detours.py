@@ -10,6 +10,8 @@ from external.containers.images import BOX
 from external.containers.machine import Machine
 from support.program import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 SERVE = f"{BOX} sh -c 'while :; do probe serve 7; done'"  # a reset ends the probe
 #: Prints, for TCP and UDP, the client's address as the server sees it, or else `no`.
 ASK = "for p in tcp udp; do timeout {seconds} probe ask $p {host} 7 | grep -o '^[0-9.]\\+' || echo no; done"

@@ -7,6 +7,8 @@ from external.containers.dockerd import HTTPD, PLAIN, RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 GROUP = "--label appswitch.tag.group"
 SOURCES = ("api", "database")
 

@@ -1,9 +1,13 @@
 """A container is checked, and drained before it is stopped."""
 
+import pytest
+
 from external.containers.dockerd import HTTPD, RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 from support.program import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 
 def await_state(docker: Machine, name: str, state: str) -> None:

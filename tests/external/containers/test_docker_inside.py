@@ -12,6 +12,8 @@ from external.containers.images import BOX
 from support import needs
 from support.modes import ORDINARY
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 CHECKOUT = Path(__file__).parents[3]
 PAGE = (CHECKOUT / "docs/installing.md").read_text()
 USER, ROOT, ROOT_WITH_SANDBOX = re.findall(r"(?m)\| `(--.*)` \|$", PAGE)

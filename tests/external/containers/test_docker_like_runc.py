@@ -9,6 +9,8 @@ from external.containers.dockerd import HTTPD, PLAIN, RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 
 @pytest.fixture(scope="module")
 def docker(machine: Machine) -> Machine:

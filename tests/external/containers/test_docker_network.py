@@ -14,6 +14,8 @@ from support.hosts import Hosts
 from support.modes import MYSELF
 from support.program import DEADLINE, wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 __all__ = ["hosts"]
 
 

@@ -16,6 +16,8 @@ from support import needs
 from support.modes import MYSELF, Person
 from support.released import Versions
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 
 @pytest.fixture(scope="module")
 def docker(engines: None) -> Iterator[Machine]:

@@ -12,6 +12,8 @@ from external.containers.machine import Machine
 from external.containers.probing import PROBE, hosts
 from support.hosts import Hosts
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 __all__ = ["hosts"]
 
 SERVE = f"{BOX} probe serve 7"

@@ -10,6 +10,8 @@ from external.containers.images import BOX
 from external.containers.machine import Machine
 from support.program import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 SERVE = f"{BOX} sh -c 'while :; do probe serve 7; done'"  # a reset ends the probe
 WEB, APP = "10.92.0.10", "10.92.0.11"
 WEB6 = "fd00:92::10"

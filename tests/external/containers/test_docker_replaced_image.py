@@ -1,8 +1,12 @@
 """A container restarts after Docker has deleted its image, and the image's labels still choose nothing."""
 
+import pytest
+
 from external.containers import dockerd, images
 from external.containers.dockerd import RUN
 from external.containers.machine import Machine
+
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 IMAGE = "localhost/replaced:1"
 #: What an image would carry to pass for a service of Compose.

@@ -15,6 +15,8 @@ from external.containers.machine import Machine
 from external.containers.probing import PROBE
 from system.kernel.using import need_hooks
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 
 def rights(docker: Machine, run: str, options: str) -> list[str]:
     """Of a container's first process, and of an exec as another user."""

@@ -16,6 +16,8 @@ from support.modes import MYSELF, Person
 from support.program import wait_until
 from support.released import Versions
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 PROBE = Path(__file__).parent / "src/probe.py"
 SERVE = f"{BOX} probe serve 7"
 SERVE_AND_ECHO = f"{BOX} sh -c 'nc -ll -p 8 -e cat & exec probe serve 7'"

@@ -11,6 +11,8 @@ from support.policies import apply, owner
 from support.program import wait_until
 from system.secure import using
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 __all__ = ["hosts"]
 
 OWNERS = "default = 'allow'\n" + owner("name = 'db*'\ntag = 'tier=db'", "host = 'h2'")

@@ -15,6 +15,8 @@ from appswitch.linux.firewall import xtables
 from appswitch.linux.isolation import other_namespace
 from external.containers.machine import PATH
 
+pytestmark = pytest.mark.slow
+
 V4, V6 = (BridgedTraffic("br0", 7, ipaddress.ip_interface(each)) for each in ("172.18.0.2/16", "fd00:1::2/64"))
 #: Rules in the manner of Docker, for a network that is internal, and for a published port on another.
 DOCKER = """

@@ -20,6 +20,8 @@ from external.containers.kubelet import endpoint
 from external.containers.machine import Machine
 from support.program import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 SERVICE, SERVICE6 = "10.96.0.10", "fd00:96::10"
 #: In the order of their addresses, from .2 on. `idle` does not listen.
 PODS = {"client": {}, "a": {}, "b": {}, "idle": {}, "secret": {"appswitch.tag.group": "1"}, "plain": {}}

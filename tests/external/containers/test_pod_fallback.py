@@ -20,6 +20,8 @@ from external.containers.machine import Machine
 from support.hosts import Hosts
 from support.program import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 SERVICE, SERVER = "10.96.0.10", "10.99.1.2"
 REPORT = ReportKubernetes(
     services={

@@ -11,7 +11,7 @@ import pytest
 from appswitch.features.containers import install
 from appswitch.features.containers.engines.settings import cri_runtimes
 
-pytestmark = pytest.mark.usefixtures("engines")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("engines"), pytest.mark.starts_first]
 
 CONTAINERD = os.environ.get("CONTAINERD", "containerd")
 CRI = 'plugins."io.containerd.grpc.v1.cri".containerd'

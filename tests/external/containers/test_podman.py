@@ -9,6 +9,8 @@ from external.containers.dockerd import HTTPD
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 GROUP = "--annotation appswitch.tag.group"
 
 

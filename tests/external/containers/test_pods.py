@@ -10,6 +10,8 @@ from external.containers.kubelet import Kubelet, Refused
 from external.containers.machine import Machine
 from support.program import wait_until
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 _SETTINGS = """
 version = 2
 root = "/run/containerd-data"

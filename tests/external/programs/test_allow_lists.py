@@ -12,6 +12,8 @@ from support.internet import RESOLVER, Internet, destinations
 from support.needs import need
 from support.program import wait_until
 
+pytestmark = pytest.mark.slow
+
 #: ssh and PostgreSQL need a user with an entry in /etc/passwd.
 NOBODY = modes.Person(65534, 65534)
 FORBIDDEN_NAME, FORBIDDEN_ADDRESS = "forbidden.test", "203.0.113.66"

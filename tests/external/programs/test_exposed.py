@@ -19,6 +19,8 @@ from support.ports import quiet_ports
 from support.program import DEADLINE
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def port() -> int:

@@ -12,6 +12,8 @@ from support.needs import find, need
 from support.program import Program, wait_until
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 _PYTHON_GET = "import shutil, sys, urllib.request as r; shutil.copyfileobj(r.urlopen(sys.argv[1]), sys.stdout.buffer)"
 
 

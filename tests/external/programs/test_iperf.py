@@ -7,6 +7,8 @@ import pytest
 from support.needs import need
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 SIZE = 16 << 20
 
 

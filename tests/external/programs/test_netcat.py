@@ -4,8 +4,12 @@ import hashlib
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from support.needs import need
 from support.switch import Switch
+
+pytestmark = pytest.mark.slow
 
 
 def test_netcat_carries_a_file_and_its_end(switch: Switch, site: Path, digest: str) -> None:

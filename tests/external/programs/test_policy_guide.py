@@ -9,11 +9,12 @@ from support.modes import possible
 from support.needs import need
 from support.switch import PATH
 
+pytestmark = pytest.mark.slow
+
 PAGE = (Path(__file__).parents[3] / "docs/guides/policy.md").read_text()
 TASK = PAGE.split("\n## ")[1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "mode", [mode for mode in possible() if mode.switch_owner == mode.program_owner], ids=str, indirect=True
 )

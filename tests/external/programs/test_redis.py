@@ -9,6 +9,8 @@ import pytest
 from support.needs import need
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cache(switch: Switch) -> str:

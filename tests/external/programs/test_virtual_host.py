@@ -4,11 +4,15 @@ import json
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from support.modes import Person
 from support.needs import need
 from support.program import wait_until
 from system.hosts.clusters import NODE, members
 from system.hosts.conftest import hosts, trio
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["hosts", "trio"]
 
@@ -59,6 +63,7 @@ def test_prometheus_scrapes_each_instance(trio):
         program.stop()
 
 
+@pytest.mark.extended
 def test_nats_servers_of_one_name_form_a_cluster(trio):
     command = [need("nats-server"), "-m=8222", "--cluster_name=main", "--cluster=nats://0.0.0.0:6222"]
     command.append("--routes=nats://instances.nats:6222")
@@ -80,6 +85,7 @@ def test_nats_servers_of_one_name_form_a_cluster(trio):
         program.stop()
 
 
+@pytest.mark.extended
 def test_passive_ftp_at_localhost(trio):
     near, far, _ = trio
     files = folder(near, "files")
@@ -94,6 +100,7 @@ def test_passive_ftp_at_localhost(trio):
     server.stop()
 
 
+@pytest.mark.extended
 def test_pgbouncer_reconnects_after_its_servers_host_has_failed(hosts):
     doomed, survivor = hosts(2)
     doomed.up(*NODE)

@@ -14,6 +14,8 @@ from suites.outcomes import Outcome, differences
 from support import needs
 from support.modes import Mode, Person, possible
 
+pytestmark = pytest.mark.slow
+
 #: What takes a second or two each, and has most kinds of calls and of programs in it.
 QUICK = (
     Part(

@@ -14,6 +14,8 @@ from suites.verdicts import Judged, judge
 
 from support.modes import MODES
 
+pytestmark = pytest.mark.slow
+
 PASSED, FAILED, SKIPPED = Outcome("passed"), Outcome("failed"), Outcome("skipped")
 LANE = Lane(MODES[0], UNIX)
 LISTED = next(listed.test for listed in EXCEPTIONS if listed.transport == UNIX)

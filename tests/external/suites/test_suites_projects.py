@@ -5,11 +5,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from suites import page
 from suites.compare import beside_native
 from suites.outcomes import Outcome, read
 from suites.projects import commands, report
 from suites.projects.causes import CAUSES, known
+
+pytestmark = pytest.mark.slow
 
 PASSED, FAILED = Outcome("passed"), Outcome("failed")
 

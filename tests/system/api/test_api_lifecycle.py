@@ -17,6 +17,8 @@ from support.released import Command, Versions, use
 from support.switch import Switch
 from system.api.shop import fetch, free_port
 
+pytestmark = pytest.mark.slow
+
 PLAIN = Mode("plain", MYSELF, MYSELF)
 
 

@@ -49,6 +49,7 @@ def test_the_policy_version_is_its_number(shop: Shop, id_: str | None, number: i
     assert f"appswitch_policy_version {number}" in metrics.render(found, metrics.PROMETHEUS).splitlines()
 
 
+@pytest.mark.slow
 def test_promtool_finds_nothing(text: str) -> None:
     done = subprocess.run([need("promtool"), "check", "metrics"], input=text, capture_output=True, text=True)
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
@@ -87,6 +88,7 @@ def test_the_docs_name_only_metrics_that_exist(text: str) -> None:
         )
 
 
+@pytest.mark.slow
 def test_prometheus_scrapes_them_and_fills_each_panel(shop: Shop, text: str, tmp_path: Path) -> None:
     targets = [{"targets": [f"127.0.0.1:{shop.metrics_port}"]}]
     job = {"job_name": "appswitch", "scrape_interval": "2s", "static_configs": targets}

@@ -20,6 +20,8 @@ from support.program import DEADLINE, wait_until
 from system.api.browser import Browser
 from system.api.shop import Shop
 
+pytestmark = pytest.mark.slow
+
 NAMES = ".box .name"
 
 

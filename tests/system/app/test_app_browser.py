@@ -6,11 +6,15 @@ Everything runs in a network namespace of the test's own, so no port of the mach
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from support.hosts import Host
 from support.needs import need
 from support.program import wait_until
 from system.api.browser import Browser
 from system.app.laptop import CHECKOUT, app, browser, copy, laptop, node_modules, processes, worktrees
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["app", "browser", "laptop"]
 

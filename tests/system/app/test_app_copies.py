@@ -11,6 +11,8 @@ from support.program import wait_until
 from system.app.fixtures import folder_on, roots_host
 from system.app.folders import browse
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["folder_on", "roots_host"]
 
 SHOP = """
@@ -38,7 +40,6 @@ def folder(folder_on, roots_host):
     return partial(folder_on, roots_host)
 
 
-@pytest.mark.slow
 def test_worktrees_and_their_includes_share_nothing(folder, roots_host):
     shop = folder("shop", SHOP)
     folder("payments", PAYMENTS)
@@ -94,7 +95,6 @@ def test_two_folders_never_share_a_name(folder, roots_host):
     assert (second.parts_left(), len(first.parts_left())) == ([], 1)
 
 
-@pytest.mark.slow
 def test_strict_allows_only_needs_and_never_more_than_the_policy(folder, roots_host, python):
     text = """
         strict = true

@@ -38,7 +38,9 @@ def running_release(folder):
     return os.path.basename(os.readlink(f"/proc/{program['pid']}/cwd"))
 
 
-@pytest.mark.parametrize("options", [[], ["--sandbox"]], ids=["plain", "sandboxed"])
+@pytest.mark.parametrize(
+    "options", [pytest.param([], marks=pytest.mark.extended), ["--sandbox"]], ids=["plain", "sandboxed"]
+)
 def test_a_new_release_replaces_the_parts_of_the_same_copy(own_host, folder_on, options):
     shop = site(own_host, folder_on, f"shop{len(options)}")
     shop.app("up", "-d", *options)
@@ -49,7 +51,7 @@ def test_a_new_release_replaces_the_parts_of_the_same_copy(own_host, folder_on, 
     shop.app("run", "--", "test", "-e", "../one/app.toml", status=len(options))
 
 
-@pytest.mark.parametrize("file", FILES)
+@pytest.mark.parametrize("file", ["app.toml", pytest.param("Procfile", marks=pytest.mark.extended)])
 def test_a_copy_of_a_released_version_is_found(own_host, folder_on, appswitch_command, public, file):
     shop = site(own_host, folder_on, file[:3].lower(), file)
     units = ("export", "systemd", "--as", "site", "--to", str(shop.path.with_name("units")))

@@ -15,6 +15,8 @@ from system.app.deploys import API, MIGRATE, MIGRATED_API, progress, rolled, sit
 from system.app.fixtures import own_host, roots_host
 from system.hosts.conftest import hosts
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["hosts", "own_host", "roots_host", "site_on"]
 
 SINGLE_API = API.replace("instances = 2\n", "")

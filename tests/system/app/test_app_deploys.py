@@ -9,6 +9,8 @@ import pytest
 from system.app.deploys import API, MIGRATED_API, progress, rolled, site_on, wait_said
 from system.app.fixtures import own_host
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["own_host", "site_on"]
 
 

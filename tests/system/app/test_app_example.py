@@ -30,6 +30,8 @@ from system.app.laptop import (
     worktrees,
 )
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["app", "browser", "laptop"]
 
 NOTES = CHECKOUT / "examples/notes"

@@ -3,10 +3,14 @@
 import os
 import signal
 
+import pytest
+
 from support.delay import slow_link
 from support.program import wait_until
 from system.app.fixtures import folder_on
 from system.hosts.conftest import hosts
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["folder_on", "hosts"]
 

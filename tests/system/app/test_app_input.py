@@ -13,6 +13,8 @@ import pytest
 from support.program import DEADLINE, wait_until
 from system.app.fixtures import folder_on, own_host
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["folder_on", "own_host"]
 
 PARTS = """
@@ -49,7 +51,6 @@ def reader_of(terminal):
     return expect
 
 
-@pytest.mark.slow
 def test_typed_lines_reach_the_prompt_or_else_web_and_only_from_the_foreground(folder_on, own_host, python):
     shop = folder_on(own_host, "typed", PARTS.replace("PYTHON", str(python)))
     os.mkfifo(shop.path / "fg")
@@ -75,7 +76,6 @@ def test_typed_lines_reach_the_prompt_or_else_web_and_only_from_the_foreground(f
         assert termios.tcgetattr(terminal) == mode
 
 
-@pytest.mark.slow
 def test_attach_shows_a_waiting_prompt_and_detaches_without_stopping(folder_on, own_host, python):
     text = f"""
         [web]

@@ -13,6 +13,8 @@ import pytest
 from support.program import wait_until
 from system.app.workstation import SHELLS, workstation
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["workstation"]
 
 
@@ -226,7 +228,6 @@ COMMANDS = {
 }
 
 
-@pytest.mark.slow
 def test_up_ends_with_one_copy_after_any_events(workstation, pytestconfig):
     count, seed = pytestconfig.getoption("--events"), pytestconfig.getoption("--seed") or 1
     rng = random.Random(seed)

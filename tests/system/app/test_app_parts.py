@@ -59,6 +59,7 @@ def outcome(client, host, label):
     return tcp(client, host, PORTS[label]), client(f"ask('{host}', {PORTS[label]})")
 
 
+@pytest.mark.slow
 def test_a_strict_part_reaches_only_its_needs_whatever_the_policy_allows(pair, parts):
     api, db, web = parts["shop/api"], parts["shop/db"], parts["shop/web"]
     for policy in (None, rule("allow")):
@@ -73,6 +74,7 @@ def test_a_strict_part_reaches_only_its_needs_whatever_the_policy_allows(pair, p
         assert outcome(db, "pay.shop", "pay.shop/api") == DENIED
 
 
+@pytest.mark.slow
 def test_the_servers_host_checks_needs_too(pair, parts):
     """The client's host has no row for a port that the kernel chose, so it cannot judge."""
     parts["pay.shop/api"]("v = udp(); v.sendto(b'', ('127.0.0.1', 85)); echo(v)")
@@ -81,6 +83,7 @@ def test_the_servers_host_checks_needs_too(pair, parts):
     assert "shop/db is strict, and pay.shop/api is not in its needs" in [row["rule"] for row in pair[1].ask("denials")]
 
 
+@pytest.mark.slow
 def test_another_folder_cannot_join_and_tag_cannot_change_an_application(pair, parts):
     one = pair[0]
     assert "appswitch app up --as NAME" in one.check(["true"], name="shop", tags=["app.file=other"]).stderr
@@ -122,6 +125,7 @@ def test_listings_name_parts(pair, parts):
         assert "shop/web" in said
 
 
+@pytest.mark.slow
 def test_flows_denials_and_open_connections_name_parts(pair, parts):
     api, db, client = parts["shop/api"], parts["shop/db"], Client(pair[0].run_dir)
     outcome(api, "127.0.0.1", "shop/db"), outcome(db, "127.0.0.1", "shop/web")
@@ -149,6 +153,7 @@ def test_flows_denials_and_open_connections_name_parts(pair, parts):
     assert "0 TCP connections cut" in apply(pair[0], rule("allow"), "--cut").stdout
 
 
+@pytest.mark.slow
 def test_a_suggested_policy_allows_only_the_parts_that_were_seen(pair, parts):
     one, web = pair[0], parts["shop/web"]
     assert outcome(web, "127.0.0.1", "shop/api") == ALLOWED
@@ -161,16 +166,19 @@ def test_a_suggested_policy_allows_only_the_parts_that_were_seen(pair, parts):
         apply(one, "default = 'group'")
 
 
+@pytest.mark.slow
 def test_tag_takes_a_part_of_another_host(pair, parts):
     assert column(pair[0], "NAME", "tag", "shop/mail", "tier=x", "--all-hosts") == {"shop/mail"}
 
 
+@pytest.mark.slow
 def test_health_checks_pass_strict_and_send_a_valid_host(pair, actor_on):
     checked = actor_on(pair[0], "site", tags=tags_of("site/api", "db"), options=["--health", "http:/"])
     checked("s, _ = take(l := listen(80))")
     assert "\r\nHost: site\r\n" in checked("s.recv(999).decode()").replace(":80", "")
 
 
+@pytest.mark.slow
 def test_commands_take_a_part_on_all_hosts_also_older_ones(hosts, actor_on, appswitch_command, public):
     new, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public, "0.2.0").released)

@@ -77,6 +77,7 @@ def test_parts_start_in_order_meet_on_localhost_and_stop_in_reverse(folder, own_
     assert "is not running" in shop.app("down").stderr
 
 
+@pytest.mark.slow
 def test_needs_waits_for_the_health_check_and_a_timeout_says_why(folder, own_host):
     shop = folder(
         "health",
@@ -108,6 +109,7 @@ def test_needs_waits_for_the_health_check_and_a_timeout_says_why(folder, own_hos
     assert "api.1 is unhealthy: HTTP status 503" in shop.app("up", "-d", status=1).stderr
 
 
+@pytest.mark.slow
 def test_ctrl_c_stops_in_reverse_and_output_is_labelled_and_coloured(folder):
     shop = folder(
         "colour",
@@ -153,6 +155,7 @@ def test_ps_shows_the_link_of_a_part_under_exec(folder):
     assert "()" not in table
 
 
+@pytest.mark.slow
 def test_a_failing_part_is_shown_with_its_last_lines_and_the_others_go_on(folder):
     shop = folder(
         "failing",
@@ -185,6 +188,7 @@ def test_a_failing_part_is_shown_with_its_last_lines_and_the_others_go_on(folder
     assert not (shop.path / "ran").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["nobody", "runner"])
 def test_down_leaves_no_process(folder, victim):
     shop = folder(f"down-{victim}", CHAIN + DAEMON)
@@ -274,6 +278,7 @@ def test_status_is_right_when_it_cannot_be_saved(folder, own_host):
         state.chmod(0o700)
 
 
+@pytest.mark.slow
 def test_up_again_restarts_only_what_changed(folder):
     shop = folder("again", CHAIN)
     shop.app("up", "-d", "api")
@@ -323,6 +328,7 @@ def test_restart_policies_and_appswitch_stop(folder, own_host):
     assert "loop has failed 3 times" in shop.app("up", "-d", status=1).stderr
 
 
+@pytest.mark.slow
 def test_run_starts_the_application_for_as_long_as_its_commands_run(folder):
     shop = folder("lease", '[db]\nrun = "SERVE 6379"')
     shop.write(".env", "SECRET=s3\n")

@@ -9,6 +9,8 @@ import pytest
 from support.program import wait_until
 from system.app.fixtures import folder_on, own_host
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["folder_on", "own_host"]
 
 COPY, LINK = "fix-login-redirect.store", "http://fix-login-redirect-store.localhost:8000"
@@ -21,7 +23,6 @@ PARTS = """
 """
 
 
-@pytest.mark.slow
 def test_listings_fit_and_health_checks_take_one_row(folder_on, own_host, python, appswitch_command):
     store = folder_on(own_host, "store", PARTS.replace("PYTHON", str(python)))
 

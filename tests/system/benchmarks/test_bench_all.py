@@ -12,6 +12,8 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 from bench.all import TARGETS, run_all
 from bench.harness import machine, page
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_failed_or_hanging_step_does_not_stop_the_others(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     steps = {"fails": ["sh", "-c", "echo why >&2; exit 3"], "hangs": ["sleep", "inf"], "works": ["true"]}

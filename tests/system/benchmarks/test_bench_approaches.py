@@ -14,6 +14,8 @@ from bench.harness.lab import FULL
 from bench.harness.record import Run
 from bench.report import approaches as report
 
+pytestmark = pytest.mark.slow
+
 
 def cells(run: Run, name: str) -> list[str]:
     """A row of the page, written from the run as it is stored."""

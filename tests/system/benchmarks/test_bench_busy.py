@@ -17,6 +17,8 @@ from bench.report import busy as report
 
 from support.needs import need
 
+pytestmark = pytest.mark.slow
+
 
 def rows(text, title):
     """Return the other cells of each table row that has this title."""

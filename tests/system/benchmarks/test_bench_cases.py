@@ -19,6 +19,8 @@ from bench.harness.procs import Unavailable
 from bench.harness.record import Run
 from bench.host import allow_list, footprint, forwarders, peers, stores, transactions, web
 
+pytestmark = pytest.mark.slow
+
 SHORT = Settings(rounds=2, transfer_s=0.01, transactions=1, starts=1, idle_s=0)
 #: What programs print, by a word of their command line.
 PRINTED = {

@@ -3,11 +3,15 @@
 import sys
 from pathlib import Path
 
+import pytest
+
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from bench.harness.lab import FULL
 from bench.harness.record import Run
 from bench.report import kernel as report
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_page_divides_runs_of_the_same_round() -> None:

@@ -21,6 +21,8 @@ from bench.harness.record import Run
 from bench.multihost import cluster, detection, fleet
 from bench.report import scale, scale_plot
 
+pytestmark = pytest.mark.slow
+
 NATIVE, BRIDGE, OWN = "native loopback", "veth + bridge", "AppSwitch"
 CELL = "Redis, new connections"
 

@@ -15,6 +15,8 @@ from bench.harness.sections import section_of
 from bench.report import signing
 from bench.simulation import scale
 
+pytestmark = pytest.mark.extended
+
 #: What makes a scene short.
 _LESS: dict[str, Any] = {"seconds": 1.0, "count": 1, "deaths": 1, "worlds": 1, "services": 10, "sharing": 10}
 

@@ -13,6 +13,8 @@ from bench.harness.record import Run
 from bench.report import secure
 from bench.simulation import signing
 
+pytestmark = pytest.mark.slow
+
 BEFORE, AFTER = "# Title\n\n## First\n\nText.\n", "\n## What limits the size of a cluster\n\nMore.\n"
 
 

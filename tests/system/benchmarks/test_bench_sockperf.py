@@ -10,6 +10,8 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 from bench.features.sockperf import arrived, counted, number, received
 from bench.harness.procs import Unavailable
 
+pytestmark = pytest.mark.slow
+
 PING_PONG = """\
 sockperf: \x1b[2;35m== version #3.7-no.git == \x1b[0m
 sockperf[CLIENT] send on:sockperf: using recvfrom() to block on socket(s)

@@ -22,6 +22,8 @@ from bench.workloads.__main__ import PAGE, WORKLOADS
 
 from support.needs import need
 
+pytestmark = pytest.mark.extended
+
 
 def rows(text, title):
     """Return the other cells of each table row that has this title."""

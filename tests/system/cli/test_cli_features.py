@@ -13,6 +13,8 @@ from support import filtered, modes
 from support.program import wait_until
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 NewSwitch = Callable[..., Switch]
 
 one_mode = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)

@@ -106,6 +106,7 @@ def test_programs_see_the_same(switch: Switch, python: str) -> None:
         assert not re.search("as0@.* state (?!UP)", output)  # a TUN device has no such state
 
 
+@pytest.mark.slow
 @one_mode
 def test_users_see_the_same_messages_and_exit_codes(switch: Switch) -> None:
     for name, text in {"plain": 'echo "$0" "$@"; exit 7', "orphan": "#!/none\n", "data": "#!/dev/null\n"}.items():
@@ -126,6 +127,7 @@ def test_users_see_the_same_messages_and_exit_codes(switch: Switch) -> None:
         assert said in outcome[2]
 
 
+@pytest.mark.slow
 @one_mode
 def test_python_takes_over_after_a_failure_in_the_new_namespaces(switch: Switch) -> None:
     """The launcher has registered the program by then, so it must give the port back."""
@@ -152,6 +154,7 @@ user "$1" "${{show[@]}}"
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(MYSELF.uid != 0, reason="root's switch needs root")
 def test_it_finds_a_switch_that_is_not_named(appswitch_command: Callable[[Person], Path]) -> None:
     command = appswitch_command(ORDINARY)
@@ -163,6 +166,7 @@ def test_it_finds_a_switch_that_is_not_named(appswitch_command: Callable[[Person
     assert done.stdout.split() == [roots, roots, "python", own], done.stderr
 
 
+@pytest.mark.slow
 def test_a_stale_launcher_is_removed_if_it_cannot_be_rebuilt(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     script, program = tmp_path / "appswitch", tmp_path / launcher.NAME
     script.write_text(f"#!{program} {sys.executable}\npass\n")

@@ -123,6 +123,7 @@ def test_a_script_without_a_shebang_runs_in_the_shell(switch: Switch) -> None:
     assert switch.check(["./script", "word"], status=0).stdout == "from the shell: word\n"
 
 
+@pytest.mark.slow
 @last_mode
 @pytest.mark.parametrize("made_by", ["path", "slash"])
 def test_a_program_that_cannot_be_executed_is_reported(switch: Switch, made_by: str) -> None:
@@ -230,6 +231,7 @@ def test_a_switch_that_died_is_replaced_by_the_next_run(switch: Switch) -> None:
     no_program_is_left(switch)
 
 
+@pytest.mark.slow
 @user_root
 def test_a_user_not_admitted_to_roots_switch_gets_an_error(new_switch: NewSwitch) -> None:
     switch = new_switch()
@@ -239,6 +241,7 @@ def test_a_user_not_admitted_to_roots_switch_gets_an_error(new_switch: NewSwitch
     assert "--socket-mode" in done.stderr
 
 
+@pytest.mark.slow
 @user_root
 def test_a_user_prefers_their_own_switch_to_roots(new_switch: NewSwitch, python: str) -> None:
     """`find` as in `run`, with another directory for root's: the machine's own /run/appswitch is not ours to use."""

@@ -17,6 +17,8 @@ from support.modes import MYSELF
 from support.program import DEADLINE, wait_until
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 NewSwitch = Callable[..., Switch]
 
 _HERE = control_groups.own()

@@ -14,6 +14,8 @@ from support.modes import MYSELF, ORDINARY
 from support.program import Program, wait_until
 from support.switch import PATH, Switch
 
+pytestmark = pytest.mark.slow
+
 NewSwitch = Callable[..., Switch]
 
 one_mode = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)

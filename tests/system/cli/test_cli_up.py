@@ -16,7 +16,7 @@ from support.released import Versions, use
 from support.switch import Switch
 from system.service.loads import cluster_of_one
 
-pytestmark = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
 New = Callable[..., Switch]
 Command = Callable[[Person], Path]
 

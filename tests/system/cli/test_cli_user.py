@@ -54,6 +54,7 @@ def test_the_program_belongs_to_the_given_user(switch: Switch, python: str) -> N
     switch.check(["true"], name="web", options=["--user", WHO], status=0)
 
 
+@pytest.mark.slow
 @only("root")
 def test_root_publishes_low_ports_for_a_user(switch: Switch) -> None:
     publish = ["--expose", "127.0.0.77:997:80"]
@@ -62,6 +63,7 @@ def test_root_publishes_low_ports_for_a_user(switch: Switch) -> None:
     assert "denies access" in refused.stderr
 
 
+@pytest.mark.slow
 @only("root")
 def test_names_and_groups_come_from_passwd(switch: Switch) -> None:
     look = ["sh", "-c", "id; echo $HOME $USER $LOGNAME $SHELL"]
@@ -70,6 +72,7 @@ def test_names_and_groups_come_from_passwd(switch: Switch) -> None:
     assert environment == "/usr/sbin daemon daemon /usr/sbin/nologin"
 
 
+@pytest.mark.slow
 @only("root")
 def test_outside_connections_belong_to_the_given_user(switch: Switch, python: str) -> None:
     # Not those of `lo`, where other tests have some for a while.
@@ -97,6 +100,7 @@ def owner_of(address: tuple[str, int]) -> int:
     return next(int(words[7]) for words in lines if words[1] == local)
 
 
+@pytest.mark.slow
 @only("user-own")
 def test_a_users_switch_runs_programs_only_as_that_user(switch: Switch) -> None:
     said = switch.check(["id", "-u"], user=MYSELF, options=["--user", WHO], status=0).stdout
@@ -105,6 +109,7 @@ def test_a_users_switch_runs_programs_only_as_that_user(switch: Switch) -> None:
     assert "cannot serve a program of user 1:" in refused.stderr
 
 
+@pytest.mark.slow
 @only("root")
 def test_a_file_that_the_user_cannot_execute_is_not_run(switch: Switch, tmp_path: Path) -> None:
     secret = tmp_path / "secret"
@@ -116,6 +121,7 @@ def test_a_file_that_the_user_cannot_execute_is_not_run(switch: Switch, tmp_path
     wait_until(lambda: switch.cli("ps", "-o", "json") == [], lambda: "no program")
 
 
+@pytest.mark.slow
 @only("root", "user-root")
 def test_non_root_callers_and_unknown_users_are_refused(new_switch: NewSwitch, python: str) -> None:
     switch = new_switch()
@@ -128,6 +134,7 @@ def test_non_root_callers_and_unknown_users_are_refused(new_switch: NewSwitch, p
     assert not switch.run_dir.exists(), "no switch was started for that"
 
 
+@pytest.mark.slow
 @only("user-root")
 def test_the_switch_refuses_a_user_field_from_a_non_root_caller(switch: Switch) -> None:
     script = (

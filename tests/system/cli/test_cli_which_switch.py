@@ -11,6 +11,8 @@ from support.modes import MYSELF, ORDINARY, Person
 from support.program import DEADLINE
 from support.switch import PATH
 
+pytestmark = pytest.mark.slow
+
 SCRIPT = f"""
 mount -t tmpfs -o mode=755 tmpfs /run && mount -t tmpfs -o mode=755 tmpfs /var/lib || exit
 touch "$APPSWITCH_CONFIG"

@@ -14,6 +14,8 @@ from system.core import sanitizers
 from system.core.counting import TIMES, counted
 from system.core.scripts import CONNECTS
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 
 def _switch(appswitch_command, env, workers):
     made = Switch(modes.possible()[0], appswitch_command)

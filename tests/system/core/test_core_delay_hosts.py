@@ -10,6 +10,8 @@ from support.delay import slow_link
 from support.program import wait_until
 from system.core.counting import TIMES, counted
 
+pytestmark = pytest.mark.slow
+
 CONNECTS = {
     "blocking": "s = socket(); s.connect((web, 80))",
     "SO_ERROR": "s, _ = begin_call(web, 80); events(s); assert pending_error(s) is None",

@@ -11,6 +11,8 @@ from system.core.counting import TIMES, counted
 from system.core.scripts import CONNECTS
 from system.hosts.by_hand import Caller, counters, fate, row_of, tell, up
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def known(pair, actor_on, request):

@@ -11,6 +11,8 @@ import pytest
 from appswitch.trap import core
 from support.needs import need
 
+pytestmark = pytest.mark.slow
+
 #: The folders of native/core, from the bottom.
 LAYERS = ("python", "worker", "seccomp", "transports", "calls", ".")
 

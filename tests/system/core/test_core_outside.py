@@ -17,6 +17,8 @@ from system.core import sanitizers
 from system.core.counting import TIMES, counted
 from system.grants.world import CDN, GIT4, GIT6, HELPERS, LISTED, world
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 CONNECTS = {
     "blocking": "s = socket(family); s.connect((web, 7))",
     "SO_ERROR": "s, _ = begin_call(web, 7); events(s); assert pending_error(s) is None; s.setblocking(True)",

@@ -9,6 +9,8 @@ import pytest
 from support import modes, needs
 from support.program import wait_until
 
+pytestmark = pytest.mark.slow
+
 #: Three processes share one processor. They compute between their calls for as long as the file exists.
 PROGRAM = """
 import os, socket, sys, time
@@ -23,7 +25,6 @@ while True:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
 def test_wake_ups_follow_the_programs_behavior(switch, python, public, tmp_path):
     needs.need("strace")

@@ -1,9 +1,13 @@
 """Random programs of socket calls see the same natively and under the switch, over either transport (campaign.py)."""
 
+import pytest
+
 from system.differential.playing import check, play
 
 from .found import FOUND
 from .lanes import Lanes
+
+pytestmark = pytest.mark.slow
 
 FEW, SEED = 50, 1
 """Programs a mode in a run of the suite, and from where they are drawn."""

@@ -9,6 +9,8 @@ from system.faults.injecting import REFUSED, add, await_hits, check_health_comma
 from system.grants.world import GIT4, world
 from system.kernel.using import KERNEL, need_hooks
 
+pytestmark = pytest.mark.slow
+
 RESET = {"ECONNRESET", "EPIPE"}
 
 

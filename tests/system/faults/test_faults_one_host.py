@@ -68,6 +68,7 @@ def test_the_command_adds_lists_and_clears(host, web):
     assert host.ask("status")["injected_faults"] == []
 
 
+@pytest.mark.slow
 def test_first_is_exact_across_workers_and_generators(host, db, program_on):
     options = ["--transport=unix", "--transport=tcp", "--generator=ptrace"]
     clients = [program_on(host, f"client{index}", option) for index, option in enumerate(options)]
@@ -82,11 +83,13 @@ def test_first_is_exact_across_workers_and_generators(host, db, program_on):
     assert (clear(host), clients[2]("finish(sock)")) == ([1], "ok")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
 def test_a_health_command_meets_no_fault(host, program_on, generator):
     check_health_command(host, program_on, f"--generator={generator}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("served", "other"), [("127.0.0.1", "::1"), ("::1", "127.0.0.1")])
 def test_no_hit_is_spent_on_the_family_without_a_listener(host, program_on, served, other):
     server = program_on(host, "families")
@@ -101,6 +104,7 @@ def test_no_hit_is_spent_on_the_family_without_a_listener(host, program_on, serv
     assert (client(f"attempt({other!r}, 8001)"), clear(host)) == (REFUSED, [1]), "neither family has a listener"
 
 
+@pytest.mark.slow
 def test_no_hit_is_spent_on_the_ipv6_address_of_an_ipv4_server(host, web, program_on):
     program_on(host, "four")("accepted = serve(80, '0.0.0.0')")
     add(host, "four", first=1)
@@ -108,6 +112,7 @@ def test_no_hit_is_spent_on_the_ipv6_address_of_an_ipv4_server(host, web, progra
     assert web("[attempt(address, 80) for address in (six, four, four)]") == [REFUSED, REFUSED, "ok"]
 
 
+@pytest.mark.slow
 def test_rate_takes_a_share_and_counts_it(host, web):
     web("attempt(DB, 80), lookup('db'), round_trip(conversation(DB, 80))")
     for effect, code, failure in [
@@ -121,6 +126,7 @@ def test_rate_takes_a_share_and_counts_it(host, web):
         assert clear(host) == [results.count(failure)]
 
 
+@pytest.mark.slow
 def test_the_core_takes_over_again_when_a_fault_has_expired(host, web):
     def calls_in_python():
         counters = host.ask("status")["counters"]
@@ -136,6 +142,7 @@ def test_the_core_takes_over_again_when_a_fault_has_expired(host, web):
     assert calls_in_python() - before < 50 or not host.ask("status")["core"]["compiled"]
 
 
+@pytest.mark.slow
 def test_a_hang_is_a_connect_in_progress(host, db, web):
     accepted = db("len(accepted)")
     fault = add(host, "db:80", "hang")
@@ -155,6 +162,7 @@ def test_a_hang_is_a_connect_in_progress(host, db, web):
     assert reasons(host, "web")[-1] == ("failed", f"injected fault {fault['id']}: hang")
 
 
+@pytest.mark.slow
 def test_a_hang_ends_with_its_fault_and_a_delay_before_it(host, web):
     add(host, "db", "hang", seconds=0.3)
     assert web("attempt(DB, 80)") == "ok"
@@ -168,6 +176,7 @@ def test_a_hang_ends_with_its_fault_and_a_delay_before_it(host, web):
     assert web("attempt(DB, 82), finish(begin_call(DB, 82)[0])") == [REFUSED, REFUSED]
 
 
+@pytest.mark.slow
 def test_a_refusal_reaches_a_non_blocking_client_by_poll(host, web):
     assert add(host, "store")["warnings"] == []  # an alias
     for address in ("DB", repr(ipv6_of_db(host))):
@@ -175,6 +184,7 @@ def test_a_refusal_reaches_a_non_blocking_client_by_poll(host, web):
         assert web("code, finish(sock)") == ["EINPROGRESS", REFUSED]
 
 
+@pytest.mark.slow
 def test_outside_names_and_addresses(host, web, program_on):
     assert web(f"[attempt(to, 7) for to in ('www.site.test', {CDN!r}, {CDN!r}, {GIT4!r}, {GIT4!r})]") == ["ok"] * 5
     add(host, "*.site.test:7")
@@ -191,6 +201,7 @@ def test_outside_names_and_addresses(host, web, program_on):
     assert results == ["ok", REFUSED, REFUSED, "ok"]
 
 
+@pytest.mark.slow
 def test_datagrams_are_refused_or_dropped_in_open_conversations_too(host, web):
     web(f"socks = [conversation(*to) for to in [(DB, 80), ({ipv6_of_db(host)!r}, 80), ({GIT4!r}, 7), (DB, 81)]]")
     assert web("[round_trip(sock) for sock in socks]") == ["ok"] * 4
@@ -201,6 +212,7 @@ def test_datagrams_are_refused_or_dropped_in_open_conversations_too(host, web):
     assert (clear(host), web("[round_trip(sock) for sock in socks]")) == ([2, 2], ["ok"] * 4)
 
 
+@pytest.mark.slow
 def test_a_failed_lookup_is_one_hit(host, web):
     for name in ("db", "store", "git.test", "wiki"):  # the last is found in the host's search domain
         assert web(f"lookup({name!r}), lookup({name!r})") == ["ok", "ok"]
@@ -212,6 +224,7 @@ def test_a_failed_lookup_is_one_hit(host, web):
     assert web("dns_over_tcp('db'), attempt(DB, 80)") == [2, "ok"]
 
 
+@pytest.mark.slow
 def test_cut_closes_only_the_selected_connections(host, web, program_on):
     by_tcp = program_on(host, "other", "--transport=tcp")
     for client in (web, by_tcp):
@@ -228,6 +241,7 @@ def test_cut_closes_only_the_selected_connections(host, web, program_on):
     assert reasons(host, "other")[-1] == ("failed", f"injected fault {fault['id']}: cut")
 
 
+@pytest.mark.slow
 def test_a_part_is_selected_over_localhost_and_other_copies_are_not(host, program_on):
     parts = {}
     for label in ("shop/db", "shop/api", "copy/db", "copy/api"):
@@ -243,6 +257,7 @@ def test_a_part_is_selected_over_localhost_and_other_copies_are_not(host, progra
     assert parts["copy/api"]("attempt('shop', 80)") == REFUSED
 
 
+@pytest.mark.slow
 def test_a_fault_opens_nothing(host, web, program_on, python):
     listed = program_on(host, "listed", f"--egress-allow={GIT4}:7")
     add(host, GIT4, "delay", delay=0.01)
@@ -265,6 +280,7 @@ def test_a_fault_opens_nothing(host, web, program_on, python):
         apply(host, "default = 'group'")
 
 
+@pytest.mark.slow
 def test_a_program_with_an_allow_list_may_only_list(host):
     command = host.command_line([])[0]
     script = f"{command} fault list -o json && {command} fault add --to db --refuse"
@@ -273,6 +289,7 @@ def test_a_program_with_an_allow_list_may_only_list(host):
     assert "may only read from the switch" in result.stderr
 
 
+@pytest.mark.slow
 def test_the_command_says_where_a_fault_cannot_hold(host, program_on):
     program_on(host, "site", "--open=8080")("sock = udp(8080)")
     host.wait_service("site")
@@ -282,6 +299,7 @@ def test_the_command_says_where_a_fault_cannot_hold(host, program_on):
     assert "links" in host.control("fault", "add", "--from=site", "--to=site", "--hang", status=0).stderr
 
 
+@pytest.mark.slow
 def test_invalid_faults_are_refused(host):
     for fields, message in [
         ({"to": "http://db/"}, "--to cannot take"),
@@ -294,6 +312,7 @@ def test_invalid_faults_are_refused(host):
         host.request(ClearFaults(ids=[99999]))
 
 
+@pytest.mark.slow
 def test_a_wait_in_the_background_survives_a_crash_and_then_meets_a_fault(host, program_on):
     client = program_on(host, "early", "--wait-for=late", "--wait-in-background", "--egress-allow=none")
     add(host, "late", first=1)
@@ -306,6 +325,7 @@ def test_a_wait_in_the_background_survives_a_crash_and_then_meets_a_fault(host, 
     assert (client("sorted(map(finish, socks))"), clear(host)) == ([REFUSED, "ok"], [1])
 
 
+@pytest.mark.slow
 def test_faults_and_hanging_connects_survive_crashes_and_an_upgrade(host, web, public):
     add(host, "db:80", "hang", first=2)
     add(host, "db:81", first=3)

@@ -9,6 +9,8 @@ from datetime import datetime
 from random import Random
 from unittest.mock import Mock
 
+import pytest
+
 from appswitch.control.paths import RunDir
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import NodeSettings
@@ -19,6 +21,8 @@ from support.policies import SERVE, apply, outcome
 from support.program import wait_until
 from support.released import Versions, use
 from system.flows.asking import flows, request
+
+pytestmark = pytest.mark.slow
 
 
 def test_flows_and_events_of_all_hosts(hosts, program_on):

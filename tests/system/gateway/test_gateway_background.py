@@ -82,6 +82,7 @@ def workers(host):
     return [row["pid"] for row in host.ask("status")["processes"] if row["role"].startswith("worker")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", [OUTSIDE4, OUTSIDE6])
 @pytest.mark.parametrize("port", [ECHO, CLOSED])
 @pytest.mark.parametrize("asking", ["pending_error(s)", "connect_again(s, host, port)"])
@@ -133,6 +134,7 @@ def test_a_program_that_does_not_ask_is_spliced(edge, client):
     assert client("[events(s, select.POLLOUT) and echoed(s) for s, _ in [begin_call(FAR, ECHO)]]") == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait", ["s.recv(1, MSG_PEEK)", "events(s, select.POLLIN)", "select.select([s], [], [])"])
 def test_a_thread_that_already_waits_gets_the_data(edge, client, wait):
     edge.outside.drop(f"tcp dport {ECHO}")
@@ -144,6 +146,7 @@ def test_a_thread_that_already_waits_gets_the_data(edge, client, wait):
     assert client("[ended(s), s.send(b'ping'), reader.join(TIMEOUT), heard]") == [0, 4, None, ["ping"]]
 
 
+@pytest.mark.slow
 def test_a_cut_ends_a_spliced_connection_only_if_it_is_forbidden(edge, client):
     client("s, _ = begin_call(FAR, ECHO)")
     assert client("events(s, select.POLLOUT) and echoed(s)")
@@ -157,6 +160,7 @@ def test_a_cut_ends_a_spliced_connection_only_if_it_is_forbidden(edge, client):
         apply(edge.a, 'default = "group"')
 
 
+@pytest.mark.slow
 def test_an_event_loop_runs_while_a_hundred_connects_wait(edge, client):
     edge.outside.drop(f"tcp dport {ECHO}")
     client("import asyncio; loop = asyncio.new_event_loop()")
@@ -168,6 +172,7 @@ def test_an_event_loop_runs_while_a_hundred_connects_wait(edge, client):
     assert client("len(loop.run_until_complete(asyncio.gather(*tasks)))") == 100
 
 
+@pytest.mark.slow
 def test_the_gateway_stops_when_the_program_gives_up(edge, client):
     edge.outside.drop("tcp dport 9")
     client("s, _ = begin_call(FAR, 9)")
@@ -177,6 +182,7 @@ def test_the_gateway_stops_when_the_program_gives_up(edge, client):
     assert "no answer before the client gave up" in str(edge.a.ask("flows"))
 
 
+@pytest.mark.slow
 def test_the_sockets_own_timeouts_hold(edge, client):
     edge.outside.drop(f"tcp dport {ECHO}")
     client("s = socket(); s.setsockopt(6, TCP_USER_TIMEOUT, 500)")
@@ -187,6 +193,7 @@ def test_the_sockets_own_timeouts_hold(edge, client):
     assert client("[ended(s), echoed(s)]") == [0, True]
 
 
+@pytest.mark.slow
 def test_a_socket_can_connect_again_after_a_refusal(client):
     client("s = socket()")
     assert client("[connect_again(s, FAR, port) for port in (CLOSED, CLOSED, ECHO, ECHO)]") == [
@@ -195,6 +202,7 @@ def test_a_socket_can_connect_again_after_a_refusal(client):
     assert client("os.get_blocking(s.fileno()) and echoed(s)")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["upgrade", "kill"])
 def test_pending_connects_survive_their_worker(edge, client, how):
     edge.outside.drop(f"tcp dport {ECHO}")
@@ -211,6 +219,7 @@ def test_pending_connects_survive_their_worker(edge, client, how):
     assert client("[ended(s), echoed(s), thread.join(), echoed(blocking[0])]") == [0, True, None, True]
 
 
+@pytest.mark.slow
 def test_a_ready_connect_survives_an_upgrade(edge, client):
     client("many = [begin_call(FAR, ECHO)[0] for _ in range(3)]; [events(s, select.POLLOUT) for s in many]")
     for pid in workers(edge.a):
@@ -218,6 +227,7 @@ def test_a_ready_connect_survives_an_upgrade(edge, client):
     assert client("[[pending_error(s), echoed(s)] for s in many]") == [[None, True]] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", [True, False])
 def test_a_new_policy_stops_a_pending_connect(edge, client, cut):
     edge.outside.drop(f"tcp dport {ECHO}")
@@ -231,6 +241,7 @@ def test_a_new_policy_stops_a_pending_connect(edge, client, cut):
         apply(edge.a, 'default = "group"')
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("default_ttl", [64, 255])
 def test_a_users_own_switch_needs_no_privilege(lab, appswitch_command, actor_on, default_ttl):
     with closing(Edge(appswitch_command, mode=MODES[1])) as own, own.server(OUTSIDE4, BANNER):
@@ -250,6 +261,7 @@ def test_a_users_own_switch_needs_no_privilege(lab, appswitch_command, actor_on,
             assert program("events(s, select.POLLIN) and s.recv(99).decode()") == "10.78.0.1"
 
 
+@pytest.mark.slow
 def test_down_ends_a_pending_connect(edge, client):
     """Last, for it takes the client's host down."""
     edge.outside.drop(f"tcp dport {ECHO}")

@@ -268,6 +268,7 @@ action = "allow"
 """
 
 
+@pytest.mark.slow
 def test_an_outside_address_is_never_an_identity(edge, publish, actor_on):
     edge.outside.ip("address add 10.78.0.60/24 dev eth1")
     twin = actor_on(edge.g1, "twin", ip="10.78.0.60")

@@ -18,6 +18,8 @@ from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY, OUTSIDE4, await_open, echoes
 from system.gateway.ports import real_port
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 6
 
 

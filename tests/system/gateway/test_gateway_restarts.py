@@ -15,6 +15,8 @@ from support import released
 from support.program import wait_until
 from system.gateway.edge import GATEWAY, OUTSIDE4, SERVE, Edge, await_open, echoes
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def edge(lab):

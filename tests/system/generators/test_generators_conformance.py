@@ -29,6 +29,7 @@ def test_both_sides_see_names_and_virtual_addresses(shared: GeneratorSwitch, act
     assert shown[server.pid] == shown[client.pid] == shared.generator.shown
 
 
+@pytest.mark.slow
 def test_policy_and_balancing(actor: Actors) -> None:
     for text in "ab":
         actor("pool", tags=["group=one"])(f"greet(listen(80), {text!r})")
@@ -38,6 +39,7 @@ def test_policy_and_balancing(actor: Actors) -> None:
     assert stranger(f"outcome({vip!r}, 80)") == "EACCES"
 
 
+@pytest.mark.slow
 def test_connects_that_do_not_block_dual_stack_and_udp(actor: Actors) -> None:
     server, client = actor("dual", ip="100.64.9.3"), actor(ip="100.64.9.4")
     server("greet(listen(80, '::', only6=0), 'hi'); six = listen(81, '::', only6=0)")
@@ -54,6 +56,7 @@ def test_connects_that_do_not_block_dual_stack_and_udp(actor: Actors) -> None:
     assert client("udp.recv(9).decode()") == "pong"
 
 
+@pytest.mark.slow
 def test_unix_sockets_and_descriptors_are_native(actor: Actors) -> None:
     program = actor("self")
     program(SELF)
@@ -64,6 +67,7 @@ def test_unix_sockets_and_descriptors_are_native(actor: Actors) -> None:
     assert program("at_the_limit(listener, address)") == [0, "EMFILE", "ok", 64]
 
 
+@pytest.mark.slow
 def test_a_unix_server_has_its_own_user_and_groups(actor: Actors) -> None:
     program = actor()
     program("unix = socket(AF_UNIX); unix.bind('\\0here'); unix.listen(); other = socket(AF_UNIX)")
@@ -72,6 +76,7 @@ def test_a_unix_server_has_its_own_user_and_groups(actor: Actors) -> None:
     assert program(asked.format("other")) == program(asked.format("pair[0]"))  # 59 is SO_PEERGROUPS
 
 
+@pytest.mark.slow
 def test_threads_fork_and_exec(actor: Actors) -> None:
     program = actor("self")
     program(SELF)
@@ -79,6 +84,7 @@ def test_threads_fork_and_exec(actor: Actors) -> None:
     assert program("fork_and_exec(listener, address)") == [3, [0, 0, 0]]
 
 
+@pytest.mark.slow
 def test_signals_and_job_control(actor: Actors) -> None:
     program = actor("self")
     program(SELF)
@@ -92,6 +98,7 @@ def test_signals_and_job_control(actor: Actors) -> None:
     assert (seen := program("storm(listener, address, 40)")) == [40, True], seen
 
 
+@pytest.mark.slow
 def test_pid_and_exit_code(shared: GeneratorSwitch) -> None:
     program = shared.run(["sh", "-c", "echo $$; exit 9"])
     assert (program.wait(), program.output()) == (9, f"{program.pid}\n")
@@ -105,7 +112,7 @@ http { access_log off; client_body_temp_path .; proxy_temp_path .; fastcgi_temp_
 """
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_go_calls_nginx_which_calls_node(shared: GeneratorSwitch, go_program: Callable[[Path], Path]) -> None:
     sources = Path(__file__).parents[2] / "external/programs/src"
     (shared.work / "http.js").write_text((sources / "http.js").read_text())
@@ -122,6 +129,7 @@ def test_go_calls_nginx_which_calls_node(shared: GeneratorSwitch, go_program: Ca
     assert (nginx.terminate(), node.terminate()) == (0, 0)
 
 
+@pytest.mark.slow
 def test_an_exclusive_port_has_one_holder(actor: Actors) -> None:
     first, second = (actor("lock", options=["--exclusive-ports"]) for _ in range(2))
     for take in ("held = listen(80, reuse=SO_REUSEADDR)", "held = socket(type=SOCK_DGRAM); held.bind(('', 80))"):

@@ -18,6 +18,8 @@ from support.program import wait_until
 from system.generators.signalling import SOURCES, Signalled
 from system.generators.under import SECCOMP, Generator, GeneratorSwitch, tracer_of
 
+pytestmark = pytest.mark.slow
+
 SCRIPTS = [("ruby", "spawning.rb"), ("perl", "forking.pl")]
 
 

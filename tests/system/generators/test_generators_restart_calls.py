@@ -18,6 +18,8 @@ from support.program import wait_until
 from system.generators.signalling import Signalled, stopped, workers_of
 from system.generators.under import KERNEL, SECCOMP, Actors, Generator, GeneratorSwitch, tracer_of
 
+pytestmark = pytest.mark.slow
+
 ALWAYS = ("--restart-calls", "always")
 #: Makes Yama admit the descendants of a process as debuggers.
 PR_SET_PTRACER = 0x59616D61

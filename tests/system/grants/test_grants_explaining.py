@@ -1,9 +1,13 @@
 """What users see of allow lists and domains: long lists, denials, resolve, inspect and suggestions."""
 
+import pytest
+
 from support.policies import apply, rule
 from support.program import wait_until
 from support.released import Versions, use
 from system.grants.world import CDN, DENIED, EVIL, OPEN, UNKNOWN, world
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_long_list_reaches_the_worker_and_explains_its_denials(internet, client_on):

@@ -18,6 +18,8 @@ from system.grants.world import (
     denials,
 )
 
+pytestmark = pytest.mark.slow
+
 NXDOMAIN = 3
 
 

@@ -7,6 +7,8 @@ from support.program import wait_until
 from system.grants.world import LINK_LOCAL, OPEN, world
 from system.kernel.using import KERNEL, need_hooks
 
+pytestmark = pytest.mark.slow
+
 #: Each is named in another way, or not at all.
 RESOLVED, FILED, LISTED, CONFIGURED, UNNAMED = "100.101.0.1", "100.101.0.2", "100.101.0.3", "100.102.0.4", "100.101.0.5"
 ROLES = "169.254.77.7"

@@ -2,11 +2,15 @@
 
 import json
 
+import pytest
+
 from appswitch.control import sandbox_socket, validation
 from appswitch.switch.supervisor.control import MAX_CLIENTS_PER_SANDBOX
 from support import modes
 from support.needs import need
 from system.grants.world import DENIED, EVIL, UNKNOWN
+
+pytestmark = pytest.mark.slow
 
 SOCKET = f"""
 def dial():

@@ -1,10 +1,14 @@
 """The other ways out and their rules: egress gateways, the kernel generator, and the host's firewall."""
 
+import pytest
+
 from support import modes, released
 from support.policies import apply, rule
 from support.program import wait_until
 from system.grants.world import DENIED, EVIL, GIT4, OPEN, UNKNOWN, world
 from system.kernel.using import need_hooks
+
+pytestmark = pytest.mark.slow
 
 POLICY = "default = 'deny'\n" + rule("allow", "name = 'api'", "domain = ['git.test', '*.site.test'], port = 7")
 

@@ -1,11 +1,15 @@
 """What a sandboxed program reaches: nothing outside by default, and only some of the other programs."""
 
+import pytest
+
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import ULA
 from support import modes
 from support.program import wait_until
 from system.grants.sandboxes import ECHO
 from system.grants.world import DENIED, GIT4, OPEN, UNKNOWN, denials, world
+
+pytestmark = pytest.mark.slow
 
 
 def serve(client_on, host, name, *ports, options=()):

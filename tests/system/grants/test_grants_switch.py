@@ -3,11 +3,15 @@
 import os
 import signal
 
+import pytest
+
 from appswitch.table.outside.grant_writer import MAX_PER_ADDRESS
 from support import modes
 from support.policies import apply, rule
 from support.program import wait_until
 from system.grants.world import CDN, DENIED, EVIL, GIT4, OPEN, PRIVATE, UNKNOWN, denials, world
+
+pytestmark = pytest.mark.slow
 
 BOTH = "[connected({0!r}, 7, kind) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)]"
 

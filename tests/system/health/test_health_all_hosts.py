@@ -20,6 +20,8 @@ from support.program import wait_until
 from system.health.names import name_of
 from system.health.pools import Start
 
+pytestmark = pytest.mark.slow
+
 
 def test_programs_without_listeners_and_hosts_out_of_reach(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)

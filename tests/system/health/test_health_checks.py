@@ -12,7 +12,7 @@ from support.switch import Switch
 from system.health.pools import QUICK, Start, await_states, heard, restart, site, taught
 
 
-@pytest.mark.parametrize("transport", ["auto", "tcp"])
+@pytest.mark.parametrize("transport", ["auto", pytest.param("tcp", marks=pytest.mark.slow)])
 def test_unhealthy_instances_are_skipped_unless_all_are_unhealthy(shared: Switch, actor: Start, transport: str) -> None:
     name, options = f"web-{transport}", ["--health", "http:/are you well", "--transport", transport, *QUICK]
     one, two = (site(actor(name, tags=["group=1"], options=options), label) for label in "ab")
@@ -32,6 +32,7 @@ def test_unhealthy_instances_are_skipped_unless_all_are_unhealthy(shared: Switch
     assert shared.ask("denials") == []
 
 
+@pytest.mark.slow
 def test_a_server_that_refuses_its_name_is_asked_for_localhost(shared: Switch, actor: Start) -> None:
     server = taught(actor("picky", options=["--health", "http:/", *QUICK]))
     server("site = Site('a'); site.status = 503")
@@ -49,6 +50,7 @@ def test_a_server_that_refuses_its_name_is_asked_for_localhost(shared: Switch, a
     wait_until(lambda: "Host: picky\r\n" in server("site.requests[-1]"), shared.describe)
 
 
+@pytest.mark.slow
 def test_tcp_means_that_the_program_accepts(shared: Switch, actor: Start) -> None:
     server = actor("deaf", options=["--health", "tcp:81", *QUICK])
     server("greet(listen(80), 'a')")
@@ -69,6 +71,7 @@ RIGHTS = (
 )
 
 
+@pytest.mark.slow
 def test_a_check_command_has_the_programs_rights_and_ends_with_it(shared: Switch, actor: Start) -> None:
     command = f"cmd:({RIGHTS}) >new; echo $PPID >runner; mv new rights; sleep 1000"
     server = actor("same", options=["--health", command, "--health-timeout", "1000"])
@@ -80,6 +83,7 @@ def test_a_check_command_has_the_programs_rights_and_ends_with_it(shared: Switch
     wait_until(lambda: all(row["name"] != "same" for row in shared.ask("ps")), shared.describe)
 
 
+@pytest.mark.slow
 def test_a_command_reaches_its_own_instance_and_has_a_time_limit(shared: Switch, actor: Start) -> None:
     options = ["--health", "cmd:test -e hang && sleep 1000; curl -fs http://127.0.0.1/", *QUICK]
     one, _ = (site(actor("own", options=options), label) for label in "ab")
@@ -93,6 +97,7 @@ def test_a_command_reaches_its_own_instance_and_has_a_time_limit(shared: Switch,
     await_states(shared, "own", "unhealthy", "up")
 
 
+@pytest.mark.slow
 def test_a_daemon_is_checked_and_stopped(shared: Switch) -> None:
     options = ["--health", "cmd:test ! -e ill", *QUICK]
     shared.check(["busybox", "httpd"], name="daemon", options=options, status=0)
@@ -104,6 +109,7 @@ def test_a_daemon_is_checked_and_stopped(shared: Switch) -> None:
         assert "ended" in shared.cli("stop", "daemon")
 
 
+@pytest.mark.slow
 def test_an_instance_that_does_not_accept_is_asked_last(switch: Switch, own_actor: Start) -> None:
     switch.cli("down")
     switch.up("--workers", "3")  # the hanging one's worker has nothing to do
@@ -120,6 +126,7 @@ def test_an_instance_that_does_not_accept_is_asked_last(switch: Switch, own_acto
     await_states(switch, "web", "up", "up")
 
 
+@pytest.mark.slow
 def test_a_slow_instance_gets_no_more_than_the_others_have_open(shared: Switch, actor: Start) -> None:
     slow, client = actor("slow"), taught(actor())
     slow("l = listen(80, backlog=500)")
@@ -130,6 +137,7 @@ def test_a_slow_instance_gets_no_more_than_the_others_have_open(shared: Switch, 
     assert client("labels('slow', 6)") == "bbbbbb"
 
 
+@pytest.mark.slow
 def test_states_and_checks_survive_restarts_of_the_switchs_processes(switch: Switch, own_actor: Start) -> None:
     checked = site(own_actor("web", options=["--health", "cmd:test -e well", *QUICK]), "a")
     drained, client = site(own_actor("web"), "b"), taught(own_actor())
@@ -153,6 +161,7 @@ def test_states_and_checks_survive_restarts_of_the_switchs_processes(switch: Swi
     assert checked.program.wait() == -signal.SIGTERM
 
 
+@pytest.mark.slow
 def test_one_failure_after_a_workers_restart_leaves_an_instance_up(switch: Switch, own_actor: Start) -> None:
     options = ["--health", "http:/", "--health-interval", "0.5", "--health-failures", "99", "--health-successes", "1"]
     server = site(own_actor("web", options=options), "a")
@@ -164,6 +173,7 @@ def test_one_failure_after_a_workers_restart_leaves_an_instance_up(switch: Switc
     assert switch.services("web", 80)[0]["state"] == "up"
 
 
+@pytest.mark.slow
 def test_the_end_of_the_commands_runner_is_reported(shared: Switch, actor: Start) -> None:
     site(actor("orphan", options=["--health", "cmd:echo $PPID >next; mv next its-runner", *QUICK]), "a")
     await_states(shared, "orphan", "up")

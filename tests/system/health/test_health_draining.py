@@ -44,6 +44,7 @@ def test_drained_instances_get_nothing_new_and_keep_what_is_open(shared: Switch,
     assert {from_outside(port) for _ in range(4)} == {"b"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keep_alive", [False, True])
 def test_a_rolling_replacement_loses_no_request(shared: Switch, actor: Start, keep_alive: bool) -> None:
     name, how = f"rolling-{keep_alive}".lower(), f"pause=0.2, graceful={keep_alive}"
@@ -56,6 +57,7 @@ def test_a_rolling_replacement_loses_no_request(shared: Switch, actor: Start, ke
     assert set(client("load.stop()")) == set("abcn")
 
 
+@pytest.mark.slow
 def test_stop_reports_what_remains_and_undrain_restores_it(shared: Switch, actor: Start) -> None:
     site(actor("stubborn"), "a")("signal.signal(signal.SIGTERM, signal.SIG_IGN)")
     assert "has not exited" in shared.control("stop", "stubborn", "--drain=0", "--timeout=0", status=1).stderr
@@ -65,6 +67,7 @@ def test_stop_reports_what_remains_and_undrain_restores_it(shared: Switch, actor
     await_states(shared, "stubborn", "up")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-root"], ids=str)
 def test_a_user_cannot_drain_or_stop_others_programs_or_the_host(switch: Switch, own_actor: Start) -> None:
     roots = site(own_actor("roots", user=modes.MYSELF), "a")
@@ -81,12 +84,14 @@ def test_a_user_cannot_drain_or_stop_others_programs_or_the_host(switch: Switch,
     await_states(switch, "roots", "up")
 
 
+@pytest.mark.slow
 def test_no_process_of_the_switchs_own_namespace_is_stopped() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
         assert not program_processes.select(program_processes.scan(), [procfs.network_namespace(child.pid)])
     assert child.returncode == 0
 
 
+@pytest.mark.slow
 def test_mistakes_get_a_one_line_error(shared: Switch) -> None:
     for words, status, said in (
         ("stop", 2, "`appswitch down` stops the switch"),
@@ -100,18 +105,21 @@ def test_mistakes_get_a_one_line_error(shared: Switch) -> None:
         assert said in line
 
 
+@pytest.mark.slow
 def test_weights(actor: Start) -> None:
     site(actor("heavy", options=["--weight", "3"]), "a")
     site(actor("heavy"), "b")
     assert heard(taught(actor()), "heavy", 8) == ("aaaaaabb", "aaaaaabb")
 
 
+@pytest.mark.slow
 def test_hash_keeps_a_client_with_one_instance(actor: Start) -> None:
     for label in "abc":
         site(actor("sticky", options=["--balance", "hash"]), label)
     assert [len(set(labels)) for labels in heard(taught(actor()), "sticky", 6)] == [1, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["unix", "tcp"])
 def test_least_connections_tracks_opened_and_closed_connections(shared: Switch, actor: Start, transport: str) -> None:
     name, options = f"least-{transport}", ["--balance", "least-connections", "--transport", transport]

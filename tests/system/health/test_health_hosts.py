@@ -4,12 +4,16 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from support.hosts import Host, Hosts
 from support.modes import ORDINARY, Person
 from support.program import wait_until
 from support.released import Versions, use
 from system.health.names import name_of
 from system.health.pools import QUICK, Start, await_states, heard, restart, site, taught
+
+pytestmark = pytest.mark.slow
 
 
 def await_both(host: Host, name: str, *states: str) -> None:

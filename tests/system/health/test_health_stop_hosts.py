@@ -8,6 +8,8 @@ from support import modes
 from support.program import DEADLINE, wait_until
 from system.health.pools import await_states, restart
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name != "user-root"], ids=str)
 def test_real_ports_refuse_connections_until_undrain(hosts, actor_on, mode):

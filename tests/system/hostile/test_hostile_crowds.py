@@ -12,6 +12,8 @@ from support.program import Program, wait_until
 from support.switch import Switch
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 COUNT = int(os.environ.get("CROWD", "2000"))
 """Threads. The kernel goes through a list of all of a program's calls at each step: ten times as many take a hundred

@@ -13,6 +13,8 @@ from support.program import wait_until
 from support.switch import Switch
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 SERVICE = ("10.99.0.1", 80)
 

@@ -13,6 +13,8 @@ from support.modes import MODES
 from support.program import wait_until
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 #: Said on purpose: netfilter's options are refused unasked; TCP stops listening (docs/reference/differences.md); an
 #: epoll has an ioctl of its own.
 OTHERWISE = {

@@ -7,9 +7,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from support.program import Program, wait_until
 from support.switch import Switch
 from system.service.acting import Actor
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Actor]
 SERVICE = ("10.99.0.1", 80)

@@ -7,6 +7,8 @@ import threading
 from collections.abc import Callable
 from dataclasses import replace
 
+import pytest
+
 from appswitch.model.address import pack, unpack
 from appswitch.model.virtual_ip import derived_vip
 from appswitch.table.store import Table
@@ -15,6 +17,8 @@ from support.modes import MODES, MYSELF, ORDINARY
 from support.program import wait_until
 from system.hosts.clusters import await_members, cluster, members
 from system.service.acting import Actor
+
+pytestmark = pytest.mark.slow
 
 Make = Callable[..., Hosts]
 Start = Callable[..., Actor]

@@ -19,6 +19,8 @@ from support.program import wait_until
 from support.switch import pids_with_environment
 from system.hosts.clusters import NODE, await_members, cluster, members
 
+pytestmark = pytest.mark.slow
+
 Make = Callable[..., Hosts]
 
 

@@ -3,10 +3,14 @@
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from support.hosts import Hosts
 from support.program import wait_until
 from support.released import Command, Versions, use
 from system.service.acting import Actor
+
+pytestmark = pytest.mark.slow
 
 
 def test_other_hosts_reach_an_adopted_program(

@@ -12,6 +12,8 @@ from support.hosts import PATIENCE, Host, Hosts
 from support.program import wait_until
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.extended
+
 Start = Callable[..., Actor]
 _ports = itertools.count(80)
 

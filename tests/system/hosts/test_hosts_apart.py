@@ -4,9 +4,13 @@ import os
 import signal
 from collections.abc import Callable
 
+import pytest
+
 from support.hosts import GOSSIP, PATIENCE, Hosts
 from support.program import wait_until
 from system.service.acting import Actor
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Actor]
 

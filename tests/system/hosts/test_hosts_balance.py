@@ -7,6 +7,8 @@ import pytest
 from support.hosts import Host, Hosts
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 
 

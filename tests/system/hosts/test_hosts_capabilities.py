@@ -2,10 +2,14 @@
 
 from contextlib import closing
 
+import pytest
+
 from appswitch.model import capabilities
 from appswitch.table.store import Table
 from support.program import wait_until
 from support.released import Versions, use
+
+pytestmark = pytest.mark.slow
 
 
 def test_unknown_names_are_kept_and_malformed_ones_ignored():

@@ -108,6 +108,7 @@ s.connect((host, port))
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", list(_WAYS), ids=lambda way: way.replace(" ", "-"))
 def test_every_way_to_connect(a: Host, b: Host, actor_on: Start, way: str) -> None:
     server, client = actor_on(b, "ways-web"), actor_on(a, "ways-cli")
@@ -134,6 +135,7 @@ _SERVERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", list(_SERVERS), ids=lambda way: way.replace(" ", "-"))
 def test_every_way_to_accept(a: Host, b: Host, actor_on: Start, way: str) -> None:
     server, client = actor_on(b, "serves"), actor_on(a)
@@ -149,6 +151,7 @@ def test_every_way_to_accept(a: Host, b: Host, actor_on: Start, way: str) -> Non
     assert client("s.recv(100).decode()") == "first"
 
 
+@pytest.mark.slow
 def test_a_server_may_speak_first_and_neither_waits(a: Host, b: Host, actor_on: Start) -> None:
     server, client = actor_on(b, "greeter"), actor_on(a)
     server("greet(listen(80), 'welcome')")
@@ -157,6 +160,7 @@ def test_a_server_may_speak_first_and_neither_waits(a: Host, b: Host, actor_on: 
         assert client(f"hear('{vip_of(b, 'greeter')}', 80)") == "welcome"
 
 
+@pytest.mark.slow
 def test_options_hold_and_are_inherited(a: Host, b: Host, actor_on: Start) -> None:
     server, client = actor_on(b, "opts-web"), actor_on(a)
     server("l = socket(); l.setsockopt(SOL_SOCKET, SO_KEEPALIVE, 1); l.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)")
@@ -182,6 +186,7 @@ def test_options_hold_and_are_inherited(a: Host, b: Host, actor_on: Start) -> No
     assert client("s.getsockopt(SOL_SOCKET, SO_DOMAIN)") == 2
 
 
+@pytest.mark.slow
 def test_much_data_both_ways_and_half_closes(a: Host, b: Host, actor_on: Start) -> None:
     server, client = actor_on(b, "bulk"), actor_on(a)
     server("l = listen(80)")
@@ -194,6 +199,7 @@ def test_much_data_both_ways_and_half_closes(a: Host, b: Host, actor_on: Start) 
         sender.end()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("client_of", ["10.1.1.1", "fd00:aa::1"])
 @pytest.mark.parametrize("service", ["10.1.1.2", "fd00:aa::2"])
 def test_virtual_addresses_of_both_families(a: Host, b: Host, actor_on: Start, client_of: str, service: str) -> None:
@@ -212,6 +218,7 @@ def test_virtual_addresses_of_both_families(a: Host, b: Host, actor_on: Start, c
 # one distributed application -------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bound", ["0.0.0.0", "127.0.0.1", "10.3.3.3"])
 def test_loopback_reaches_the_other_hosts_of_a_virtual_ip(a: Host, b: Host, actor_on: Start, bound: str) -> None:
     server, client, other = actor_on(b, ip="10.3.3.3"), actor_on(a, ip="10.3.3.3"), actor_on(a, ip="10.3.3.4")
@@ -232,6 +239,7 @@ def test_loopback_reaches_the_other_hosts_of_a_virtual_ip(a: Host, b: Host, acto
         assert client("outcome('10.3.3.3', 80)") == "ECONNREFUSED"
 
 
+@pytest.mark.slow
 def test_this_host_s_instances_come_first_unless_spread(a: Host, b: Host, actor_on: Start) -> None:
     for method, expected in (("round-robin", {"near"}), ("random", {"near"}), ("spread", {"near", "far"})):
         name = f"many-{method}"
@@ -267,6 +275,7 @@ def test_both_sides_apply_the_policy(a: Host, b: Host, actor_on: Start) -> None:
 # lives of workers and hosts --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_connection_survives_the_workers(a: Host, b: Host, actor_on: Start) -> None:
     server, client = actor_on(b, "lasting"), actor_on(a)
     server("l = listen(80)")
@@ -298,6 +307,7 @@ def with_pidfd_killed(pid: int) -> None:
     os.close(pidfd)
 
 
+@pytest.mark.slow
 def test_one_bound_port_connects_to_other_hosts_and_outside(a: Host, b: Host, actor_on: Start) -> None:
     server, client = actor_on(b, ip="10.20.30.50"), actor_on(a, "bound-cli")
     server("ports = [listen(80), listen(81)]")

@@ -19,6 +19,8 @@ from support.program import wait_until
 from system.hosts.by_hand import carry, counters, name_of, put, remote_row, row_of, tell, up_all, vip_of
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 WAYS = ("blocking", "non-blocking")
 #: Authors of rows that come before those of host 2, so that their instances are the first to be tried.

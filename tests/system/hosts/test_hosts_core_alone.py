@@ -14,6 +14,8 @@ from support.needs import need
 from support.program import wait_until
 from system.hosts.clusters import NODE, await_members
 
+pytestmark = pytest.mark.slow
+
 CORE_ALONE = Path(__file__).parent / "src/core_alone.py"
 FIGURE = Path(__file__).parents[3] / "examples/figure1"
 ANSWER = re.compile(r"web (\d+), app (\d+), visit (\d+)\n")

@@ -4,9 +4,13 @@ import json
 import socket
 from collections.abc import Callable
 
+import pytest
+
 from support.command import installed_command
 from support.hosts import Host, Hosts
 from support.modes import MYSELF
+
+pytestmark = pytest.mark.slow
 
 
 def doctor(host: Host, before: str = ":", **env: str) -> dict[str, str]:

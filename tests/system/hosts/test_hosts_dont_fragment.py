@@ -91,6 +91,7 @@ def test_an_ordinary_socket_that_takes_over_the_port_loses_nothing(internet, sen
         sender("new.close()")
 
 
+@pytest.mark.extended
 def test_closed_sockets_do_not_displace_the_option_of_an_open_one(internet, sender):
     server = new_server(internet, V4)
     sender(f"kept = connected({server!r}, {DO4})")

@@ -3,9 +3,13 @@
 import socket
 from collections.abc import Callable
 
+import pytest
+
 from support.hosts import Hosts
 from support.program import DEADLINE, wait_until
 from system.service.acting import Actor
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Actor]
 

@@ -10,6 +10,8 @@ from support.program import wait_until
 from system.hosts.clusters import NODE, await_members, members
 from system.kernel.conftest import kernel_on, udp_on
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["kernel_on", "udp_on"]
 POOL = (Path(__file__).with_name("src") / "pool.py").read_text()
 #: The kernel gives EPIPE, without a signal, to a thread that is blocked in recv() at that moment.

@@ -9,6 +9,8 @@ import pytest
 from support import modes
 from support.needs import need
 
+pytestmark = pytest.mark.slow
+
 
 def test_figure_1(capsys: pytest.CaptureFixture[str]) -> None:
     if modes.MYSELF.uid != 0:

@@ -14,6 +14,8 @@ from appswitch.table.connections.ends import INGRESS
 from support.program import DEADLINE, wait_until
 from system.hosts.by_hand import Caller, fate, row_of, up
 
+pytestmark = pytest.mark.slow
+
 ECHO = "with take(l)[0] as s: s.sendall(s.recv(100))"
 
 

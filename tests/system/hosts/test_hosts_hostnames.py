@@ -2,10 +2,14 @@
 
 from collections.abc import Callable
 
+import pytest
+
 from support.hosts import Hosts
 from support.program import wait_until
 from system.hosts.clusters import cluster
 from system.service.acting import Actor
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_hostname_is_known_on_all_hosts(hosts: Callable[..., Hosts], actor_on: Callable[..., Actor]) -> None:

@@ -9,6 +9,8 @@ from support.released import Versions, use
 from system.hosts.clusters import await_value, cluster
 from system.kernel.conftest import kernel_on, udp_on
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["kernel_on", "udp_on"]
 
 

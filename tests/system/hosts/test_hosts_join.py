@@ -48,6 +48,7 @@ def test_a_switch_with_programs_joins_and_leaves(hosts: Callable[..., Hosts], ac
     assert client("hear('late', 80)") == "from two"
 
 
+@pytest.mark.slow
 def test_a_host_that_dies_is_noticed_and_may_come_back(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two, three = lab = hosts(3)
     lab.up()
@@ -67,6 +68,7 @@ def test_a_host_that_dies_is_noticed_and_may_come_back(hosts: Callable[..., Host
     three.wait_service("here", 80)
 
 
+@pytest.mark.slow
 def test_an_ordinary_user_s_cluster(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2, mode=MODES[1])
     lab.up()
@@ -77,6 +79,7 @@ def test_an_ordinary_user_s_cluster(hosts: Callable[..., Hosts], actor_on: Start
     assert actor_on(two, tags=["group=2"])("outcome('web', 80)") == "EACCES"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "counted"),
     [
@@ -100,6 +103,7 @@ def test_a_stranger_is_refused_and_counted(
     assert list(states(one)) == [one.address]
 
 
+@pytest.mark.slow
 def test_gossip_between_members_is_encrypted(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     # Everything that reaches the first host, as on the wire.
@@ -123,6 +127,7 @@ def test_gossip_between_members_is_encrypted(hosts: Callable[..., Hosts], actor_
         assert word not in heard
 
 
+@pytest.mark.slow
 def test_joined_hosts_compare_digests_instead_of_full_states(hosts: Callable[..., Hosts]) -> None:
     lab = hosts(2)
     lab.up()
@@ -137,6 +142,7 @@ def test_joined_hosts_compare_digests_instead_of_full_states(hosts: Callable[...
     assert counted("gossip_stream_failed") == counted("gossip_malformed") == 0
 
 
+@pytest.mark.slow
 def test_noise_at_the_gossip_s_port_does_no_harm(hosts: Callable[..., Hosts]) -> None:
     one, two = lab = hosts(2)
     lab.up()

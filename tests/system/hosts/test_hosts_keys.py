@@ -10,12 +10,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from appswitch.cluster import key_usage
 from appswitch.cluster import token as tokens
 from appswitch.cluster.ring import name_of
 from support.hosts import PATIENCE, Host, Hosts
 from support.program import wait_until
 from system.service.acting import Actor
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Actor]
 
@@ -61,6 +65,7 @@ def busy(*clients: Actor) -> Iterator[list[str]]:
             thread.join()
 
 
+@pytest.mark.extended
 def test_a_key_is_changed_under_load_and_over_restarts(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two, three = lab = hosts(3)
     # The usual timings: by the fast ones a router that has to wait for its turn is soon thought dead, and missed.

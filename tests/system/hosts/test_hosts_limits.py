@@ -15,6 +15,8 @@ from system.secure.using import LEAN, TUNNEL_PORT, need_wireguard
 from system.service.acting import source
 from system.service.loads import footprint
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def program(actor_on):
@@ -74,7 +76,11 @@ def test_counters_that_wrap_around_spare_an_open_listener(hosts, program, tmp_pa
         assert client("hear('shop', 80)") == "first"
 
 
-@pytest.mark.parametrize("option", ["IPPROTO_TCP, TCP_KEEPCNT, 3", "IPPROTO_IP, IP_TTL, 3"], ids=["core", "python"])
+@pytest.mark.parametrize(
+    "option",
+    ["IPPROTO_TCP, TCP_KEEPCNT, 3", pytest.param("IPPROTO_IP, IP_TTL, 3", marks=pytest.mark.extended)],
+    ids=["core", "python"],
+)
 def test_forgotten_socket_options_are_counted(hosts, program, tmp_path, option):
     [host] = hosts(1)
     lowered = {"trap.program.MAX_TRACKED_SOCKETS": 8, "relay.dont_fragment.MAX_OPTIONS": 8}
@@ -96,6 +102,7 @@ def test_forgotten_socket_options_are_counted(hosts, program, tmp_path, option):
     assert "udp_options_evicted" in host.cli("status")
 
 
+@pytest.mark.extended
 def test_a_worker_frees_the_programs_that_have_exited(hosts):
     [host] = hosts(1)
     host.up("--workers", "1")
@@ -107,6 +114,7 @@ def test_a_worker_frees_the_programs_that_have_exited(hosts):
     assert kibibytes[1] - kibibytes[0] < 512  # each program leaves about 10 KiB until it is collected
 
 
+@pytest.mark.extended
 def test_only_the_oldest_silent_connection_to_a_link_is_given_up(hosts, actor_on, tmp_path):
     [host] = hosts(1)
     host.up("--workers", "1", env=environment_with(tmp_path, {"features.apps.worker.program_urls.MAX_HELD": 4}))
@@ -119,6 +127,7 @@ def test_only_the_oldest_silent_connection_to_a_link_is_given_up(hosts, actor_on
     assert [result.startswith("site ") for result in results] == [False] + [True] * 4
 
 
+@pytest.mark.extended
 def test_silent_tls_connections_do_not_keep_a_host_from_joining(hosts, tmp_path):
     need_wireguard()
     admin, member = lab = hosts(2)

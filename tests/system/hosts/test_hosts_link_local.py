@@ -5,9 +5,13 @@ import socket
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from support.hosts import Hosts
 from support.needs import need
 from system.service.acting import start_actor
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_program_reaches_its_hosts_neighbours(hosts: Callable[..., Hosts], actor_file: Path, python: str) -> None:

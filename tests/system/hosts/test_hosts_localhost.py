@@ -13,6 +13,8 @@ from support.program import wait_until
 from system.hosts.clusters import await_value, cluster
 from system.kernel.conftest import kernel_on, udp_on
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["kernel_on", "udp_on"]
 
 

@@ -2,7 +2,11 @@
 
 import errno
 
+import pytest
+
 from system.service.acting import source
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_restart_gets_the_first_result(hosts, actor_on, c_program):

@@ -9,6 +9,8 @@ from support.hosts import PATIENCE
 from support.program import wait_until
 from support.released import Versions, use
 
+pytestmark = pytest.mark.slow
+
 #: A sitecustomize.py with which gossip forgets a host after a second in place of a day.
 SHORT_DAY = """
 from appswitch.gossip import settings

@@ -2,9 +2,13 @@
 
 from collections.abc import Callable
 
+import pytest
+
 from support.hosts import PATIENCE, Host, Hosts
 from support.program import wait_until
 from system.service.acting import Actor
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Actor]
 

@@ -3,10 +3,14 @@
 import subprocess
 import sys
 
+import pytest
+
 from support import synthetic_members
 from support.hosts import PATIENCE
 from support.program import wait_until
 from system.secure import using
+
+pytestmark = pytest.mark.slow
 
 
 def lines_with(text, part):

@@ -5,6 +5,8 @@ import pytest
 from support.modes import MODES
 from system.hosts.placement import Native, Placed, draw, play
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("owner", MODES[:2], ids=str)
 def test_placement_changes_no_result(hosts, actor_file, python, owner, pytestconfig):

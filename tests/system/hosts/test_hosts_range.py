@@ -6,8 +6,12 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 
+import pytest
+
 from support.hosts import Host, Hosts
 from system.service.acting import Actor
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Actor]
 USUAL, OTHER = ipaddress.ip_network("100.64.0.0/10"), ipaddress.ip_network("198.18.0.0/15")

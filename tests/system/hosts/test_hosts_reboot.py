@@ -5,9 +5,13 @@ import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+import pytest
+
 from appswitch.cluster import token as tokens
 from support.hosts import Host, Hosts
 from support.program import wait_until
+
+pytestmark = pytest.mark.slow
 
 Make = Callable[..., Hosts]
 NODE = ("--node-interface", "eth0")

@@ -13,6 +13,8 @@ from support.program import wait_until
 from support.released import Versions, use
 from system.kernel.conftest import kernel_on, udp_on
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["kernel_on", "udp_on"]
 
 both_protocols = pytest.mark.parametrize("protocol", ["tcp", "udp"])
@@ -108,7 +110,7 @@ def test_a_new_program_waits_for_a_lease_that_cannot_be_withdrawn(pair, udp_on, 
 
 
 @both_protocols
-@pytest.mark.parametrize("role", ["relay", "worker"])
+@pytest.mark.parametrize("role", [pytest.param("relay", marks=pytest.mark.extended), "worker"])
 def test_the_wait_survives_a_crash(pair, udp_on, protocol, role):
     app = Application(pair, udp_on, protocol)
     [victim] = [row["pid"] for row in app.there.ask("status")["processes"] if row["role"].startswith(role)]
@@ -120,6 +122,7 @@ def test_the_wait_survives_a_crash(pair, udp_on, protocol, role):
         app.server.end()
 
 
+@pytest.mark.extended
 @both_protocols
 @pytest.mark.parametrize("generator", ["kernel", "ptrace"])
 def test_other_generators_withdraw_leases(pair, udp_on, kernel_on, protocol, generator):

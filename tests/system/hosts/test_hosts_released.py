@@ -11,6 +11,8 @@ from support.modes import Person
 from support.released import Versions, use
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 
 

@@ -14,6 +14,8 @@ from support.program import DEADLINE, wait_until
 from support.released import Versions, use
 from system.kernel.using import await_transport, need_hooks, real_port
 
+pytestmark = pytest.mark.slow
+
 GENERATORS = ["seccomp", "ptrace", "kernel"]
 GATEWAY = "10.78.0.1"
 _numbers = itertools.count(1)

@@ -20,6 +20,8 @@ from support.hosts import Host, Hosts
 from support.program import DEADLINE, wait_until
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 
 

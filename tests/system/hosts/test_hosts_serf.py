@@ -30,7 +30,7 @@ LATE = 1000
 VSN = bytes([1, 5, 2, *VERSIONS])
 
 
-@pytest.fixture(params=[KEY, None], ids=["encrypted", "plain"])
+@pytest.fixture(params=[KEY, pytest.param(None, marks=pytest.mark.extended)], ids=["encrypted", "plain"])
 def serf(request: pytest.FixtureRequest) -> Iterator[Serf]:
     with stopping([]) as agents:
         yield Serf(request.param, agents)
@@ -44,6 +44,7 @@ def name_of(host: Host) -> str:
     return str(next(row["name"] for row in host.members() if row["own"]))
 
 
+@pytest.mark.slow
 def test_agents_and_switches_see_each_other_live_die_and_leave(
     serf: Serf, hosts: Callable[..., Hosts], actor_on: Start
 ) -> None:
@@ -97,6 +98,7 @@ def test_agents_and_switches_see_each_other_live_die_and_leave(
     assert not [*agent.complaints(), *other.complaints()]
 
 
+@pytest.mark.extended
 @encrypted
 def test_agents_and_switches_probe_indirectly_for_each_other(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two, three, four = hosts(4)
@@ -134,6 +136,7 @@ def test_agents_and_switches_probe_indirectly_for_each_other(serf: Serf, hosts: 
     await_seen([other], {"agent-3": "failed", name_of(one): "alive", name_of(two): "alive"})
 
 
+@pytest.mark.extended
 @encrypted
 def test_agents_see_a_host_at_its_new_address_at_once(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two, three = hosts(3)
@@ -158,6 +161,7 @@ def test_agents_see_a_host_at_its_new_address_at_once(serf: Serf, hosts: Callabl
             )
 
 
+@pytest.mark.extended
 @encrypted
 def test_a_large_cluster_is_joined(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two = hosts(2)
@@ -180,6 +184,7 @@ def test_a_large_cluster_is_joined(serf: Serf, hosts: Callable[..., Hosts]) -> N
     await_seen([agent], {name_of(one): "alive"})
 
 
+@pytest.mark.slow
 @encrypted
 def test_serf_keys_changes_the_key_on_switches_too(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two, three, four = hosts(4)
@@ -207,6 +212,7 @@ def test_serf_keys_changes_the_key_on_switches_too(serf: Serf, hosts: Callable[.
     assert one.counters()["serf_wrong_key"] == 0
 
 
+@pytest.mark.slow
 @plain
 def test_serf_messages_do_not_affect_the_cluster(serf: Serf, hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two, three, four = hosts(4)
@@ -244,6 +250,7 @@ def test_serf_messages_do_not_affect_the_cluster(serf: Serf, hosts: Callable[...
     assert not [*agent.complaints(), *other.complaints()]
 
 
+@pytest.mark.slow
 @encrypted
 def test_over_ipv6(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two, three = hosts(3, family=6)
@@ -255,6 +262,7 @@ def test_over_ipv6(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     assert "Successfully contacted all live nodes" in agent.command("reachability")
 
 
+@pytest.mark.slow
 @encrypted
 def test_settings_and_their_error_messages(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two = hosts(2)

@@ -14,6 +14,8 @@ from support.needs import compile_c, need
 from support.program import DEADLINE, wait_until
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 
 SYN_WITH_DATA = "tcp flags & (syn | ack) == syn meta length > 60"

@@ -20,6 +20,8 @@ from support.program import DEADLINE, wait_until
 from system.health.pools import restart
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 
 

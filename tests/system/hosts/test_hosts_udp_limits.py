@@ -8,6 +8,8 @@ from support.released import Versions, use
 from system.health.pools import restart
 from system.service.acting import source
 
+pytestmark = pytest.mark.slow
+
 FIRST_PORT = 40000
 LIMITS = {
     "relay.udp.source_ports.REST_SECONDS": 100 * DEADLINE,

@@ -17,6 +17,8 @@ from support.program import DEADLINE, wait_until
 from support.released import Versions, use
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 ADDRESSES = (f"10.42.0.{number}" for number in itertools.count(1))
 PLACEMENTS = pytest.mark.parametrize("far", [0, 1], ids=["one-host", "two-hosts"])
@@ -290,7 +292,6 @@ def test_a_hosts_address_leads_to_the_application_at_its_ports(cluster: Hosts, u
     exchange(client, server, there.address)
 
 
-@pytest.mark.slow
 def test_a_released_member_works_and_takes_part_after_its_upgrade(hosts, udp_on: Start, appswitch_command, public):
     new, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public, "0.4.0").released)

@@ -3,10 +3,14 @@
 from collections.abc import Callable
 from dataclasses import replace
 
+import pytest
+
 from support.hosts import PATIENCE, Hosts
 from support.modes import MODES, Person
 from support.program import wait_until
 from system.service.acting import Actor
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Actor]
 

@@ -13,6 +13,8 @@ from support.released import Versions, use
 from support.upgrading import OURS, install, up
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 
 #: A version whose workers leave nothing of the real ports to the next one.

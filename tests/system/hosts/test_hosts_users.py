@@ -2,9 +2,13 @@
 
 from collections.abc import Callable
 
+import pytest
+
 from support.hosts import Host, Hosts
 from support.modes import ORDINARY
 from system.service.acting import Actor
+
+pytestmark = pytest.mark.slow
 
 _SOCKET = "__import__('os').fstat({}.fileno()).st_ino"
 

@@ -10,6 +10,8 @@ from support.hosts import Hosts
 from support.program import wait_until
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 
 

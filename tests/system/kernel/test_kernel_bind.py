@@ -12,6 +12,8 @@ from support.hosts import Hosts
 from support.program import wait_until
 from system.kernel.using import await_transport, connect_from, need_hooks, real_port
 
+pytestmark = pytest.mark.slow
+
 #: Gives the outcomes of two bind() and two listen() calls on one port, for each pair of addresses and options.
 _CONFLICTS = """
 import itertools, json

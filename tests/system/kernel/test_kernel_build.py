@@ -9,6 +9,8 @@ import pytest
 from appswitch.features.kernel import hooks, objects
 from system.kernel.using import need_hooks
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def checkout(tmp_path, monkeypatch):

@@ -3,9 +3,13 @@
 import os
 import signal
 
+import pytest
+
 from support.program import wait_until
 from support.upgrading import install, up
 from system.kernel.using import await_flow, group_of
+
+pytestmark = pytest.mark.slow
 
 
 def everything_works(server, kernel_client, other_client):

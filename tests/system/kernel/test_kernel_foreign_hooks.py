@@ -15,6 +15,8 @@ from support.hosts import Hosts
 from support.program import wait_until
 from system.kernel.using import KERNEL, group_of, need_hooks
 
+pytestmark = pytest.mark.slow
+
 _SOCK_ADDR, _BIND4, _CONNECT4 = 18, 8, 10
 
 

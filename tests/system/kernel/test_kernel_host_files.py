@@ -3,9 +3,13 @@
 import socket
 from contextlib import closing
 
+import pytest
+
 from support import modes
 from support.program import wait_until
 from system.service.host_directory import HostWithDirectory
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_hosts_resolvers_are_hidden_and_its_files_followed(appswitch_command, kernel_on):

@@ -16,6 +16,8 @@ from support.released import Versions, use
 from system.gateway.edge import GATEWAY, OUTSIDE4, Edge
 from system.kernel.using import await_flow, await_transport, need_hooks, real_port, transport, with_checksum
 
+pytestmark = pytest.mark.slow
+
 _SYN, _RESET, _ACK = 2, 4, 16
 _MATCHES_OPTION = "tcp flags syn tcp option 253 exists"
 

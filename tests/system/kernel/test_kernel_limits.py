@@ -1,6 +1,10 @@
 """The kernel generator's maps past lowered sizes."""
 
+import pytest
+
 from support.program import wait_until
+
+pytestmark = pytest.mark.extended
 
 #: A sitecustomize.py. The kernel hands out the entries of an LRU map to each processor in batches of 128.
 SMALL_MAPS = """

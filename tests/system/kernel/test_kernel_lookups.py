@@ -17,7 +17,10 @@ from support.program import wait_until
 from system.kernel.using import flows, need_hooks
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.skipif(not needs.kernel_has_tcx(), reason="the kernel answers lookups since Linux 6.6")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not needs.kernel_has_tcx(), reason="the kernel answers lookups since Linux 6.6"),
+]
 
 SOURCES = Path(__file__).with_name("src")
 FIRST, SECOND, SIX = "10.8.0.1", "10.8.0.2", "2001:db8::8"

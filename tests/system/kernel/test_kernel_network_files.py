@@ -12,6 +12,8 @@ from support.hosts import Hosts
 from support.program import wait_until
 from system.kernel.using import need_hooks
 
+pytestmark = pytest.mark.slow
+
 #: `listed` reads a socket's line as tools do, and `expected` asks the socket itself.
 _READER = """
 def rows():

@@ -28,6 +28,8 @@ from system.kernel.using import (
     with_checksum,
 )
 
+pytestmark = pytest.mark.slow
+
 OUTSIDE = "10.77.0.2"
 _IS_MEMBER = (
     "import sys; from appswitch.linux.isolation.program_cgroup import namespace_of, of_group; "

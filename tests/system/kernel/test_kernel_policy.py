@@ -8,12 +8,16 @@ from contextlib import ExitStack
 from ipaddress import ip_address
 from random import Random
 
+import pytest
+
 from appswitch.model.address import pack
 from appswitch.model.policy.document.reader import read
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.rule_index import RuleIndex
 from appswitch.model.policy.verdict import Policy, decide
 from support.policies import apply, rule
+
+pytestmark = pytest.mark.slow
 
 NAMES, PORTS, OUTSIDE = ("a1", "a2", "b1"), (80, 81, 90), ("10.77.0.2", "10.77.0.130", "fd77::2")
 TAGS = ("group=1", "group=2", "tier=db", "tier=web")

@@ -15,6 +15,8 @@ from system.kernel.using import KERNEL, group_of, need_hooks
 from system.service.acting import Actor
 from system.service.passing import await_owner, end, hand, number_of, resources
 
+pytestmark = pytest.mark.slow
+
 GENERATORS = ["seccomp", "ptrace", "kernel"]
 #: Like the actor's `Calling`, with a pause that leaves the processor to others.
 CALLING = "class Paced(Calling):\n def once(self): time.sleep(0.01); return super().once()"

@@ -1,7 +1,11 @@
 """Programs with the hooks of the released version, beside those that start after an upgrade."""
 
+import pytest
+
 from support.released import Versions, use
 from system.kernel.using import need_hooks, transport
+
+pytestmark = pytest.mark.slow
 
 
 def test_old_programs_keep_working_and_new_ones_get_new_hooks(hosts, kernel_on, appswitch_command, public):

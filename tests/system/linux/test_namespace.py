@@ -27,6 +27,8 @@ from appswitch.linux import features, libc
 from appswitch.linux.isolation import mounts, namespace
 from appswitch.linux.network import device, netlink, vnet
 
+pytestmark = pytest.mark.slow
+
 NOBODY = 65534
 AS_ROOT = os.geteuid() == 0
 PYTHON = os.path.realpath(sys.executable)  # a virtual environment may lie where others cannot read

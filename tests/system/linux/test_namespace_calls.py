@@ -7,6 +7,8 @@ from appswitch.linux.isolation import namespace, namespace_calls
 from support import filtered, needs
 from system.linux.children import in_child
 
+pytestmark = pytest.mark.slow
+
 #: Without these, there is no namespace in which to try the others.
 FIRST_CALLS = ("unshare", "mount")
 

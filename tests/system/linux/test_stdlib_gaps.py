@@ -11,6 +11,8 @@ from appswitch.linux import stdlib_gaps
 from support import modes
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 #: The modules whose contents depend on the build, with the names that every build for Linux 3.10 and glibc 2.17 has.
 #: Add a name only if it is that old. Otherwise add it to linux/stdlib_gaps.py, or its number to
 #: linux/sockets/sockopt.py.

@@ -5,6 +5,8 @@ import signal
 import socket
 from contextlib import closing
 
+import pytest
+
 from appswitch.model.cluster.gateway import NO_EGRESS_GATEWAY
 from appswitch.table import compiled
 from appswitch.table.store import Table
@@ -13,6 +15,8 @@ from support.program import wait_until
 from support.released import Versions, use
 from system.kernel.conftest import kernel_on
 from system.kernel.using import await_transport, transport
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["kernel_on"]
 GATEWAY = "--gateway", "eth0", "--egress-gateway"

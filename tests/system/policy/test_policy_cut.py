@@ -20,6 +20,8 @@ from support.program import DEADLINE, wait_until
 from support.released import Versions, use
 from system.policy.fixtures import DENY, OWN, ROOT, only
 
+pytestmark = pytest.mark.slow
+
 #: Whether each of the sockets `cs` is still open.
 OPEN = "[outcome_of(lambda: c.send(b'x')) == 1 for c in cs]"
 #: The first byte of each connection that arrives at `l`, up to the one that says "$".

@@ -17,6 +17,8 @@ from system.policy.cluster import DENY, await_policy, own
 from system.policy.fixtures import OWN, only
 from system.policy.slow_load import slow_policy_load
 
+pytestmark = pytest.mark.slow
+
 NO_OUTSIDE = rule("deny", "", "outside = true")
 
 

@@ -4,6 +4,8 @@ import socket
 from contextlib import ExitStack
 from random import Random
 
+import pytest
+
 from appswitch.model.policy.document.reader import read
 from appswitch.table.store import Table
 from support.policies import ALLOWED, DENIED, SERVE, apply, outcome, rule
@@ -53,6 +55,7 @@ def test_both_sides_judge_by_all_attributes(hosts, udp_on):
     assert (last["client"], last["rule"], last["count"] >= 2) == ("web", "the rule at line 1 of a newer one", True)
 
 
+@pytest.mark.slow
 def test_hosts_that_were_away_or_apart_catch_up(hosts):
     one, two, three = lab = hosts(3)
     one.up()
@@ -80,6 +83,7 @@ def test_hosts_that_were_away_or_apart_catch_up(hosts):
     await_policy([two, three], 3)
 
 
+@pytest.mark.slow
 def test_beside_the_released_version_policy_and_groups_must_both_allow(hosts, udp_on, appswitch_command, public):
     new, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public).released)
@@ -107,6 +111,7 @@ def test_beside_the_released_version_policy_and_groups_must_both_allow(hosts, ud
     assert new.ask("denials")[-1]["rule"] == "the rule at line 5 of policy 2"
 
 
+@pytest.mark.slow
 def test_connections_from_and_to_the_outside_are_cut(hosts, udp_on):
     edge, inner, outside = hosts(3)
     edge.up("--node-interface", "eth0", "--gateway", "eth0", "--egress-gateway")

@@ -21,6 +21,8 @@ from support.program import wait_until
 from system.policy.slow_load import slow_policy_load
 from system.service.acting import Actor
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 TIERS, OUTSIDE_PORTS = "ab", range(1001, 1009)
 NO_POLICY = (0, "")
 #: Seconds for which a joining host cannot load a policy, as with a very large one.

@@ -5,6 +5,8 @@ import pwd
 import signal
 from pathlib import Path
 
+import pytest
+
 from support import modes
 from support.policies import ALLOWED, DENIED, SERVE, apply, outcome, rule
 from support.program import wait_until
@@ -39,6 +41,7 @@ def test_from_apply_to_rollback(switch, udp_on):
     assert "rollback to 1" in switch.cli("policy", "history").splitlines()[3]
 
 
+@pytest.mark.slow
 @only(OWN)
 def test_the_policy_persists_and_the_switch_does_not_start_without_it(switch, udp_on):
     apply(switch, DENY)
@@ -53,6 +56,7 @@ def test_the_policy_persists_and_the_switch_does_not_start_without_it(switch, ud
     assert outcome(udp_on(switch), "db") == DENIED
 
 
+@pytest.mark.slow
 @only(ROOT, OWN)
 def test_established_connections_stay_unless_they_are_cut(switch, udp_on, mode):
     db = udp_on(switch, "db")
@@ -75,6 +79,7 @@ def test_established_connections_stay_unless_they_are_cut(switch, udp_on, mode):
     wait_until(lambda: all(client(udp) == [DENIED[1], "?"] for client in clients), lambda: "UDP to be cut")
 
 
+@pytest.mark.slow
 @only(OWN)
 def test_new_tags_apply_immediately_and_survive_the_supervisor(switch, udp_on):
     db, web = udp_on(switch, "db", tags=["gruop=1"]), udp_on(switch, "web")
@@ -95,6 +100,7 @@ def test_new_tags_apply_immediately_and_survive_the_supervisor(switch, udp_on):
     assert outcome(web, "db") == ALLOWED
 
 
+@pytest.mark.slow
 @only(SHARED)
 def test_users(switch, udp_on):
     udp_on(switch, "db", user=modes.MYSELF)(SERVE)

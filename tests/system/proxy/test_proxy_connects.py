@@ -43,6 +43,7 @@ def test_only_what_is_listed_goes_through_the_proxy(internet, proxy, client_with
     assert {row["transport"] for row in passed} == {"proxy"}
 
 
+@pytest.mark.slow
 def test_an_injected_fault_applies_before_the_proxy(internet, proxy, client_with):
     host = internet[0]
     client = client_with(BY_PROXY, allow("*.far"), name="faulted")
@@ -57,6 +58,7 @@ def test_an_injected_fault_applies_before_the_proxy(internet, proxy, client_with
     assert proxy.targets() == ["a.far:7"]
 
 
+@pytest.mark.slow
 def test_the_program_has_the_socket_to_the_proxy_itself(internet, proxy, client_with):
     client = client_with(BY_PROXY, allow("a.far"))
     client("sock = socket.socket(); sock.connect(('a.far', 7))")
@@ -64,10 +66,12 @@ def test_the_program_has_the_socket_to_the_proxy_itself(internet, proxy, client_
     assert client("way_of(sock)") == "proxy"
 
 
+@pytest.mark.slow
 def test_an_epoll_with_two_descriptors_gets_the_new_socket(proxy, client_with):
     assert client_with(BY_PROXY, allow("a.far"))("tunnel_with_two_descriptors_of_an_epoll('a.far')") == "proxy"
 
 
+@pytest.mark.slow
 def test_the_proxy_is_asked_for_the_latest_name_of_a_shared_address(proxy, client_with):
     client = client_with(BY_PROXY, allow("shared.test", "www.site.test"))
     names = ["shared.test", "www.site.test"] * 2
@@ -75,6 +79,7 @@ def test_the_proxy_is_asked_for_the_latest_name_of_a_shared_address(proxy, clien
     assert proxy.targets() == [f"{name}:7" for name in names]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("url", ["proxy:3128", "http://[2001:db8::80]:3128/", "HTTP://LocalHost:3128"])
 def test_a_proxy_may_have_a_short_name_or_ipv6_or_be_on_localhost(proxy, client_with, url):
     client = client_with(f"--egress-proxy={url}")  # without a list
@@ -83,6 +88,7 @@ def test_a_proxy_may_have_a_short_name_or_ipv6_or_be_on_localhost(proxy, client_
     assert proxy.targets() == ["a.far:7", f"[{GIT6}]:8"]
 
 
+@pytest.mark.slow
 def test_failures_of_the_proxy_show_in_flows(internet, proxy, client_with):
     host = internet[0]
     client = client_with(BY_PROXY, allow("*.far"), name="failing")
@@ -101,6 +107,7 @@ def test_failures_of_the_proxy_show_in_flows(internet, proxy, client_with):
         assert reason in flows(host, "lost")["four.test"]["rule"]
 
 
+@pytest.mark.slow
 def test_no_proxy_goes_directly_and_widens_nothing(internet, proxy, client_with):
     entries = allow("four.test", "shared.test", "a.far", "proxy.test", "203.0.113.0/24")
     variables = {"https_proxy": URL, "npm_config_proxy": URL, "TRUST_PROXY": "1"}
@@ -117,6 +124,7 @@ def test_no_proxy_goes_directly_and_widens_nothing(internet, proxy, client_with)
     assert client(f"[tunnel({PROXY4!r}, {PORT}), tunnel('proxy.test', {PORT})]") == ["EACCES"] * 2
 
 
+@pytest.mark.slow
 def test_a_resolver_that_stays_silent_delays_only_the_first_lookup(internet, proxy, client_with):
     client = client_with(f"--egress-proxy={PROXY4}:{PORT}", allow("*.far"))
     flooding = client_with(BY_PROXY, allow("*.far"))
@@ -130,6 +138,7 @@ def test_a_resolver_that_stays_silent_delays_only_the_first_lookup(internet, pro
         internet.outside.pass_all()
 
 
+@pytest.mark.slow
 def test_an_audit_learns_the_names_behind_the_proxy(internet, proxy, client_with):
     client = client_with(BY_PROXY, "--egress-audit", name="audited")
     assert client("[tunnel('a.far', 443), tunnel('four.test'), tunnel('nobody')]") == ["proxy", "proxy", "unknown"]
@@ -139,6 +148,7 @@ def test_an_audit_learns_the_names_behind_the_proxy(internet, proxy, client_with
     assert (learned["entries"], learned["warnings"]) == (["a.far:443", "four.test:7"], [])
 
 
+@pytest.mark.slow
 def test_a_sandbox_follows_the_changes_of_its_list(internet, proxy, actor_file, client_with):
     host = internet[0]
     (home := host.base / "home").mkdir()  # a sandbox refuses the home folder as its working folder
@@ -154,6 +164,7 @@ def test_a_sandbox_follows_the_changes_of_its_list(internet, proxy, actor_file, 
     assert "includes the proxy" in host.control("allow", "agent", "proxy.test").stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("generator", "first", "last"), [("seccomp", GIT4, GIT6), ("ptrace", GIT6, GIT4)])
 def test_a_client_that_tries_each_address_needs_one_tunnel(internet, proxy, client_with, generator, first, last):
     internet.records["slow.test"] = [GIT4, CDN, GIT6]
@@ -167,6 +178,7 @@ def test_a_client_that_tries_each_address_needs_one_tunnel(internet, proxy, clie
     assert proxy.targets() == ["slow.test:7"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("difference", ["program", "name", "port", "retry", "still-open"])
 def test_no_other_connect_takes_a_pending_tunnel(internet, proxy, client_with, difference):
     internet.records["slow.test"] = [GIT4, CDN, GIT6]
@@ -186,6 +198,7 @@ def test_no_other_connect_takes_a_pending_tunnel(internet, proxy, client_with, d
     assert len(proxy.targets()) == 2
 
 
+@pytest.mark.slow
 def test_a_slow_proxy_holds_up_nothing_and_restarts_change_nothing(internet, proxy, client_with):
     host = internet[0]
     client = client_with(BY_PROXY, allow("*.far", "four.test"))

@@ -14,6 +14,8 @@ from system.grants.world import denials, world
 from system.proxy.network import PORT, PROXY4, URL
 from system.proxy.scripted_proxy import Request
 
+pytestmark = pytest.mark.slow
+
 ROOTS_PASSWORD, USERS_PASSWORD = "r00t: sécret", "user-secret"
 LIST = "--egress-allow=*.far four.test"
 

@@ -2,7 +2,11 @@
 
 import socket
 
+import pytest
+
 from system.grants.world import CDN, denials
+
+pytestmark = pytest.mark.slow
 
 EVERY_SITE = "leads to every site"
 NAMED = {"HTTPS_PROXY": "http://alice:secret@Shared.test:7/"}

@@ -16,6 +16,8 @@ from appswitch.channel import codec, messages
 from support import needs
 from support.program import DEADLINE
 
+pytestmark = pytest.mark.slow
+
 V4, V6 = socket.AF_INET, socket.AF_INET6
 Until = Callable[[Callable[[], Any]], None]
 

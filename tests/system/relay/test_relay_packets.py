@@ -263,6 +263,7 @@ WHOLE = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=1000, deadline=None)
 @given(
     st.sampled_from(WHOLE),

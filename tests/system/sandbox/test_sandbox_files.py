@@ -34,6 +34,7 @@ def test_only_the_working_folder_is_writable_and_secrets_and_sockets_do_not_exis
     assert not any(os.path.exists(f"{folder}/{name}") for folder in private_folders)
 
 
+@pytest.mark.slow
 def test_the_program_cannot_undo_a_mount(laptop, way):
     laptop.file(laptop.project / "keys/token", "secret")
     shown = laptop.file(laptop.home / "notes/today", "text").parent
@@ -47,6 +48,7 @@ def test_the_program_cannot_undo_a_mount(laptop, way):
     assert actor.errno(f"make_writable('{shown}')") == "EPERM"
 
 
+@pytest.mark.slow
 def test_options_add_and_take_away_and_the_deeper_path_decides(laptop):
     laptop.file(laptop.home / "lib/code", "code")
     laptop.file(laptop.home / "lib/private/key", "secret")
@@ -81,6 +83,7 @@ def test_options_add_and_take_away_and_the_deeper_path_decides(laptop):
     assert ["read", str(lib)] in [line.split()[1:] for line in laptop.switch.cli("inspect", "layered").splitlines()]
 
 
+@pytest.mark.slow
 def test_the_switch_stays_hidden_in_an_added_folder(laptop):
     state = laptop.file(laptop.home / ".local/state/appswitch/apps/copy.json", "{}")
     actor = laptop.actor("--write", laptop.switch.base, "--write", "~/.local")
@@ -88,6 +91,7 @@ def test_the_switch_stays_hidden_in_an_added_folder(laptop):
     assert actor.errno(f"read('{state}')") == "ENOENT"
 
 
+@pytest.mark.slow
 def test_only_listed_variables_pass(laptop, way):
     given = {"TERM": "xterm", "WANTED": "a b\nc", "LC_SECRET": "secret", "SSH_AUTH_SOCK": "/agent"}
     done = laptop.run("exec env -0", "--pass-env", "WANTED", "--pass-env", "UNSET", env=given, way=way)
@@ -100,11 +104,13 @@ def test_only_listed_variables_pass(laptop, way):
     assert "LC_CTYPE" not in seen
 
 
+@pytest.mark.slow
 def test_a_passed_temporary_folder_is_private(laptop):
     folder = laptop.file(laptop.home / "tmp/old").parent
     laptop.run(f"mktemp; test ! -e {folder}/old", "--pass-env", "TMPDIR", env={"TMPDIR": str(folder)})
 
 
+@pytest.mark.slow
 def test_a_health_command_is_confined_and_its_runner_reveals_nothing(laptop):
     actor = laptop.actor("--health", f"cmd:echo $API_TOKEN $(cat {laptop.secret}) end > health", name="checked")
     actor("server = listen(80)")
@@ -113,6 +119,7 @@ def test_a_health_command_is_confined_and_its_runner_reveals_nothing(laptop):
     assert actor("shell('cat /proc/[0-9]*/environ 2>/dev/null | grep -c API_TOKEN')[1]") == "0\n"
 
 
+@pytest.mark.slow
 def test_an_inherited_folder_does_not_lead_out(laptop, way):
     folder = os.open(laptop.home, os.O_RDONLY)
     try:
@@ -123,6 +130,7 @@ def test_an_inherited_folder_does_not_lead_out(laptop, way):
         os.close(folder)
 
 
+@pytest.mark.slow
 def test_a_file_that_is_saved_outside_is_protected_again(laptop):
     laptop.file(laptop.project / "allowed.txt", "none")
     laptop.file(laptop.project / ".env", "secret")
@@ -143,6 +151,7 @@ def test_a_file_that_is_saved_outside_is_protected_again(laptop):
     wait_until(is_protected, lambda: "the mounts, after an upgrade")
 
 
+@pytest.mark.slow
 def test_a_link_in_a_writable_folder_does_not_widen_the_next_sandbox(laptop):
     laptop.script(laptop.secret.with_name("tool"), "true")
     laptop.link(laptop.project / "out", laptop.secret.parent)
@@ -152,6 +161,7 @@ def test_a_link_in_a_writable_folder_does_not_widen_the_next_sandbox(laptop):
     laptop.run(f"test ! -e {laptop.secret}", env=planted)
 
 
+@pytest.mark.slow
 def test_the_certificates_of_git_and_package_managers_are_readable_but_nothing_beside_them(laptop):
     names = ["GIT_SSL_CAINFO", "PIP_CERT", "npm_config_cafile", "CARGO_HTTP_CAINFO"]
     env = {name: str(laptop.file(laptop.home / "certs" / name, f"{name}\n")) for name in names}
@@ -160,6 +170,7 @@ def test_the_certificates_of_git_and_package_managers_are_readable_but_nothing_b
     assert laptop.run(script, env=env).stdout.split() == names
 
 
+@pytest.mark.slow
 def test_links_to_granted_paths_work_and_a_linked_list_cannot_be_replaced(laptop):
     laptop.link(laptop.home / ".cache", laptop.folder(laptop.top / "disk/cache"))
     laptop.link(laptop.project / "allowed.txt", laptop.file(laptop.project / "lists/real.txt", "none"))
@@ -169,6 +180,7 @@ def test_links_to_granted_paths_work_and_a_linked_list_cannot_be_replaced(laptop
     assert (laptop.top / "disk/cache/made").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["launcher", "python"])
 def test_a_missing_or_odd_path_is_named(laptop, way):
     laptop.link(laptop.project / "loop", "loop")
@@ -186,12 +198,14 @@ def test_a_missing_or_odd_path_is_named(laptop, way):
         assert expected in laptop.refusal(*options, way=way)
 
 
+@pytest.mark.slow
 def test_unusual_names_work(laptop):
     odd = laptop.folder(laptop.home / os.fsdecode(b"caf\xe9 \n:,-"))
     laptop.run("touch made; cd ~/caf*; touch made", "--write", odd, cwd=laptop.folder(laptop.home / "a b:c"))
     assert (odd / "made").exists()
 
 
+@pytest.mark.slow
 def test_folders_that_would_open_too_much_are_refused(laptop):
     for folder, reason in (
         ("/", "cannot run in /,"),
@@ -203,6 +217,7 @@ def test_folders_that_would_open_too_much_are_refused(laptop):
         assert reason in laptop.refusal(cwd=folder)
 
 
+@pytest.mark.slow
 def test_options_that_do_not_fit_are_refused(laptop):
     done = laptop.switch.check(["true"], options=["--hide", ".env"], status=125)
     assert "--hide applies only to a sandbox: add --sandbox" in done.stderr
@@ -212,6 +227,7 @@ def test_options_that_do_not_fit_are_refused(laptop):
     assert "cannot be used with --sandbox" in laptop.refusal("--generator", "kernel")
 
 
+@pytest.mark.slow
 def test_root_must_give_a_user(switch):
     if modes.MYSELF.uid != 0:
         pytest.skip("this needs root")
@@ -227,6 +243,7 @@ def test_root_must_give_a_user(switch):
     )
 
 
+@pytest.mark.slow
 def test_the_launcher_starts_a_sandbox(laptop, appswitch_command):
     launcher_of(appswitch_command(modes.ORDINARY))
     before = laptop.switch.ask("status")["launched"]
@@ -234,6 +251,7 @@ def test_the_launcher_starts_a_sandbox(laptop, appswitch_command):
     assert laptop.switch.ask("status")["launched"] == before + 1
 
 
+@pytest.mark.slow
 def test_the_launcher_runs_nothing_if_its_builder_fails(laptop, appswitch_command):
     command = without_python(launcher_of(appswitch_command(modes.ORDINARY)), "--sandbox", "touch", "started")
     program = laptop.switch.start(command, "launcher", modes.ORDINARY, laptop.env, cwd=laptop.project)
@@ -242,6 +260,7 @@ def test_the_launcher_runs_nothing_if_its_builder_fails(laptop, appswitch_comman
     assert not (laptop.project / "started").exists()
 
 
+@pytest.mark.slow
 def test_the_launcher_can_leave_a_sandbox_to_python_after_starting_its_builder(laptop):
     """The resolver's address is refused only when the program registers."""
     assert "resolver" in laptop.refusal("--ip", "100.64.0.53")

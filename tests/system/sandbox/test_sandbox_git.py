@@ -7,6 +7,8 @@ import pytest
 from support.needs import need
 from support.program import wait_until
 
+pytestmark = pytest.mark.slow
+
 COMMIT = "echo $$ > file; git add file; git commit -qm inside; git checkout -qb topic; echo > file; git stash -q"
 
 

@@ -10,6 +10,8 @@ import pytest
 from support.modes import MODES, MYSELF, ORDINARY
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 
 def with_tool(laptop):
     tool = laptop.script(laptop.home / ".local/it's/bin/tool", "echo found")

@@ -9,6 +9,8 @@ from appswitch.features.sandbox.launch import pnpm
 from appswitch.model.sandbox.layout import SandboxLayout
 from support.needs import need
 
+pytestmark = pytest.mark.slow
+
 INSTALLATIONS = tomllib.loads(Path(__file__).with_name("installations.toml").read_text())
 
 

@@ -15,6 +15,8 @@ from support.modes import ORDINARY
 from support.program import wait_until
 from system.sandbox.laptop import WAYS
 
+pytestmark = pytest.mark.slow
+
 SOURCES = Path(__file__).with_name("src")
 KINDS = ("reader", "holder", "daemon", "polite", "nested", "hidden")
 

@@ -6,6 +6,8 @@ import pytest
 
 from support import modes, needs
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("mode", modes.MODES[1:2], ids=str)
 def test_a_limit_on_namespaces_is_named(new_switch):

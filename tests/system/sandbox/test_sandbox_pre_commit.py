@@ -7,6 +7,8 @@ import pytest
 
 from support.needs import need
 
+pytestmark = pytest.mark.slow
+
 CONFIGURATION = """
 repos:
 - repo: "https://git.test/lint"

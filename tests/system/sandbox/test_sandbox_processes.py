@@ -9,6 +9,8 @@ from support import needs
 from support.modes import ORDINARY
 from system.sandbox.laptop import WAYS
 
+pytestmark = pytest.mark.slow
+
 SOURCES = Path(__file__).with_name("src")
 #: Each changes the process `pid`.
 CHANGES = (

@@ -10,6 +10,8 @@ import pytest
 
 from support.modes import ORDINARY
 
+pytestmark = pytest.mark.slow
+
 PROFILES = ".config/appswitch/profiles"
 AGENT = ("--profile", "agent")
 

@@ -4,6 +4,8 @@ import pytest
 
 from support.needs import need
 
+pytestmark = pytest.mark.slow
+
 
 def test_tools_on_path_work_without_the_credentials_beside_them(laptop):
     home = laptop.home

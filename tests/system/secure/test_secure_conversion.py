@@ -4,6 +4,8 @@ import os
 import signal
 from contextlib import closing
 
+import pytest
+
 from appswitch.control import client as switch_client
 from appswitch.control.requests import ControlRequest
 from support.delay import slow_link
@@ -14,6 +16,8 @@ from system.gateway.edge import GATEWAY, OUTSIDE4, Edge
 from system.kernel.using import await_transport
 from system.secure import using
 from system.secure.using import LEAN, await_reached, client, has_marker, in_the_clear, refusal, server
+
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 _LOAD = """
 outcomes, running = {}, True
@@ -68,6 +72,7 @@ def test_no_connection_is_lost(appswitch_command, udp_on, kernel_on):
             actor.close()
 
 
+@pytest.mark.extended
 def test_upgrades_and_router_restarts_lose_no_connection(hosts, udp_on, kernel_on):
     one, two = lab = hosts(2)
     using.secure(lab)

@@ -5,6 +5,8 @@ import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from appswitch.features.secure.files import trust_file
 from appswitch.features.secure.trust import compaction, statements
 from appswitch.features.secure.trust.certificates import CertificateRequest, issuer_id
@@ -13,6 +15,8 @@ from support.hosts import PATIENCE
 from support.program import wait_until
 from system.secure import using
 from system.secure.using import join, refusal
+
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 ABSENCE = 8
 
@@ -62,6 +66,7 @@ def test_ephemeral_hosts_are_removed_only_by_an_admin_in_contact(hosts, udp_on):
     assert "run `appswitch leave`" in refusal(three, "up", "--join", token)
 
 
+@pytest.mark.extended
 def test_concurrent_removals_a_long_history_and_a_restored_admin(hosts):
     admin, two, other = hosts(3)
     using.found(admin)

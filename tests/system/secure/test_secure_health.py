@@ -8,6 +8,8 @@ import os
 import signal
 from pathlib import Path
 
+import pytest
+
 from appswitch.control.paths import RunDir
 from appswitch.features.kubernetes import monitor
 from support.hosts import PATIENCE
@@ -15,6 +17,8 @@ from support.program import wait_until
 from system.secure import using
 from system.secure.breakable import STATE_DISK, Member, ask_api
 from system.secure.using import refusal
+
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 
 def probe(host):

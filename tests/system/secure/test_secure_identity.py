@@ -16,6 +16,8 @@ from support.program import wait_until
 from system.secure import using
 from system.secure.using import LEAN, TUNNEL_PORT, await_reached, client, found, join, refusal, server
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 
 def files(host):
     return [Path(using.memory(host)), Path(trust_file.path_beside(using.memory(host)))]

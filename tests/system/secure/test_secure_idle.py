@@ -1,10 +1,14 @@
 """Idle tunnels are probed with small packets, which still show when one breaks."""
 
+import pytest
+
 from support.hosts import PATIENCE
 from support.program import wait_until
 from system.secure import using
 from system.secure.tunnels import await_tunnel, transfers
 from system.secure.using import TUNNEL_PORT, client, server
+
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 #: A sitecustomize.py with which a tunnel's MTU is measured only for a cause.
 NO_ROUTINE_MEASUREMENTS = """

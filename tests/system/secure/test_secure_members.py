@@ -42,6 +42,8 @@ from support.program import DEADLINE, wait_until
 from system.secure import using
 from system.secure.using import LEAN, TUNNEL_PORT, await_reached, client, found, join, refusal, server
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 
 def test_tokens(hosts):
     admin, new, other = hosts(3)

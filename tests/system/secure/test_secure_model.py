@@ -1,6 +1,10 @@
 """One short sequence of the model in cluster_model.py. long_secure_model.py has many longer ones."""
 
+import pytest
+
 from system.secure import cluster_model
+
+pytestmark = pytest.mark.extended
 
 SEED = 1
 

@@ -11,6 +11,8 @@ from system.gateway.edge import GATEWAY, Edge, exposed
 from system.secure import using
 from system.secure.using import LEAN, await_reached, client, refusal, server
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 
 @pytest.mark.parametrize("is_converted", [False, True], ids=["secure from the start", "older than the tunnel"])
 def test_every_kind_of_connection_is_reset(appswitch_command, udp_on, kernel_on, is_converted):

@@ -3,6 +3,8 @@
 import json
 from pathlib import Path
 
+import pytest
+
 from appswitch.model.address import unpack
 from appswitch.model.secure.reservation import NOWHERE
 from support.hosts import PATIENCE
@@ -11,6 +13,8 @@ from support.released import Versions, use
 from system.secure import using
 from system.secure.using import LEAN, MARKER, await_reached, client, found, has_marker, join, refusal, server
 from system.service.host_directory import HostWithDirectory
+
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 ADDRESS, SECOND = "10.1.0.2", "10.1.0.3"
 #: A DNS server across the bridge, so that any query for it shows in the capture.

@@ -24,6 +24,8 @@ from support.released import Versions, use
 from system.secure import using
 from system.secure.using import await_reached, client, join, refusal, server
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 
 def states(host):
     return {row["name"]: row["state"] for row in host.ask("trust-status")["hosts"]}

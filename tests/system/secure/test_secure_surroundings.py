@@ -16,6 +16,8 @@ from system.secure.using import MARKER, TUNNEL_PORT, await_reached, client, foun
 from unit.gossip.nodes import KEY
 from unit.gossip.serf import stopping
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 
 def reach_each_other(start, one, two):
     """By TCP and UDP, in both directions."""
@@ -44,6 +46,7 @@ def put_behind(router, host):
     router.namespace.do(need("nft"), "-f", "-", text=rules)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("hidden", ["admin", "member"])
 def test_a_host_behind_nat(hosts, udp_on, hidden):
     admin, member, router = lab = hosts(3)
@@ -63,6 +66,7 @@ def test_a_host_behind_nat(hosts, udp_on, hidden):
         wait_until(lambda host=host: not host.ask("status")["problems"], host.describe, PATIENCE)
 
 
+@pytest.mark.extended
 def test_a_link_that_loses_packets(hosts, udp_on):
     admin, member = lab = hosts(2)
     found(admin)
@@ -73,6 +77,7 @@ def test_a_link_that_loses_packets(hosts, udp_on):
         assert not has_marker(packets())
 
 
+@pytest.mark.extended
 def test_a_join_outlasts_two_lost_handshakes(hosts):
     admin, member = lab = hosts(2)
     found(admin)

@@ -23,6 +23,8 @@ from system.kernel.using import await_transport
 from system.secure import using
 from system.secure.using import LEAN, MARKER, await_reached, client, device, has_marker, in_the_clear, server
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 #: It begins like the addresses outside the tunnel.
 RANGE = IPv4Network("10.200.0.0/16")
 

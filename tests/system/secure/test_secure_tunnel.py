@@ -18,6 +18,8 @@ from system.secure import using
 from system.secure.tunnels import IN_KERNEL, await_tunnel, can_connect, inner, nft, transfers
 from system.secure.using import LEAN, TUNNEL_PORT, await_reached, client, device, refusal, server
 
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+
 
 def test_enforce_refuses_a_firewall_that_rejects_the_ports_of_services(hosts):
     using.need_wireguard()
@@ -60,6 +62,7 @@ async def ask_without_certificate(admin, op):
         return (await link.receive())["error"]
 
 
+@pytest.mark.extended
 def test_a_cluster_with_its_own_range_runs_over_a_vpn(hosts, udp_on, kernel_on):
     using.need_wireguard()
     one, two = lab = hosts(2)

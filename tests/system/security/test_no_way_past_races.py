@@ -17,6 +17,8 @@ from support.program import DEADLINE, Program
 from support.switch import Switch
 from system.security.outside import Canary, Pry, listening_on_host, prying
 
+pytestmark = pytest.mark.slow
+
 TRIES = "1000"
 TCP_CLOSE = 7
 

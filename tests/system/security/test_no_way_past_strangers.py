@@ -19,6 +19,8 @@ from support.program import Program, wait_until
 from support.switch import Switch
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 
 SOURCES = Path(__file__).with_name("src")

@@ -11,11 +11,12 @@ from support.internet import RESOLVER, Internet
 from support.modes import Person
 from system.service.acting import start_actor
 
+pytestmark = pytest.mark.slow
+
 FOUR, SIX = "192.0.2.7", "2001:db8::7"
 FIRST = "getaddrinfo('site.example', 443)[0][4][0]"
 
 
-@pytest.mark.slow
 def test_addresses_without_a_route_sort_last(
     appswitch_command: Callable[[Person], Path], actor_file: Path, python: str
 ) -> None:

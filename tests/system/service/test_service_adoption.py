@@ -69,6 +69,7 @@ def test_programs_idle_and_the_next_switch_adopts_them(switch: Switch, own_actor
     assert sorted((row["id"], row.get("problem")) for row in switch.ask("ps")) == [(1, None), (2, None), (3, None)]
 
 
+@pytest.mark.slow
 @one_mode
 def test_adopted_programs_get_the_new_settings_and_keep_policy_and_drain(switch: Switch, own_actor: Start) -> None:
     port = free_port()
@@ -97,6 +98,7 @@ def test_adopted_programs_get_the_new_settings_and_keep_policy_and_drain(switch:
     assert client(nobody) == "EHOSTUNREACH"
 
 
+@pytest.mark.slow
 @one_mode
 @pytest.mark.parametrize("adoptable", [True, False])
 def test_a_server_handles_signals_and_the_standby_exits_with_it(
@@ -117,6 +119,7 @@ def test_a_server_handles_signals_and_the_standby_exits_with_it(
     assert not list(switch.work.iterdir())
 
 
+@pytest.mark.slow
 @one_mode
 def test_only_a_switch_that_commits_takes_the_programs(switch: Switch, own_actor: Start) -> None:
     program = own_actor("web")

@@ -8,6 +8,8 @@ import pytest
 from system.service.acting import source, start_actor
 from system.service.killing import kill, status
 
+pytestmark = pytest.mark.slow
+
 
 def run_before_the_switch(switch, actor, other):
     """Put all on one processor. Where real-time priorities are allowed, `actor` then preempts the others every time."""

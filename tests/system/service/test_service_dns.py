@@ -146,6 +146,7 @@ def questions(cases: list[tuple[list[str], tuple[str, list[str]]]]) -> list[str]
     return [word for words, _ in cases for word in (*words, "+nocookie")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", [[], ["+tcp"]], ids=["udp", "tcp"])
 @pytest.mark.parametrize(
     "server", [None, "8.8.8.8", "127.0.0.1", "2001:4860:4860::8888", "::1"], ids=lambda server: server or "configured"
@@ -189,6 +190,7 @@ def test_glibc_finds_names_and_addresses(named: Switch, asker: Actor, asked: lis
     assert not {name for name, _ in asked} & {"web.", "six.", "web.appswitch.", "six.appswitch."}
 
 
+@pytest.mark.slow
 def test_busybox_finds_names(named: Switch, asked: list[tuple[str, str]]) -> None:
     def look(*words: str) -> str:
         return named.check([need("busybox"), "nslookup", *words]).stdout
@@ -203,6 +205,7 @@ def test_busybox_finds_names(named: Switch, asked: list[tuple[str, str]]) -> Non
     assert "web." not in {name for name, _ in asked}
 
 
+@pytest.mark.slow
 def test_go_finds_names(named: Switch, go_program: Callable[[Path], Path], asked: list[tuple[str, str]]) -> None:
     lookup = go_program(SOURCES / "lookup.go")
 
@@ -217,11 +220,13 @@ def test_go_finds_names(named: Switch, go_program: Callable[[Path], Path], asked
     assert "web." not in {name for name, _ in asked}
 
 
+@pytest.mark.slow
 def test_the_program_s_resolver_file_is_its_own_and_the_host_s_untouched(asker: Actor) -> None:
     assert "nameserver 100.64.0.53" in asker("open('/etc/resolv.conf').read()").splitlines()
     assert "100.64.0.53" not in Path("/etc/resolv.conf").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("target", "error"), [(WEB, "ECONNREFUSED"), (SIX, "ECONNREFUSED"), ("100.64.0.53", "EHOSTUNREACH")]
 )
@@ -235,6 +240,7 @@ def test_a_datagram_without_a_receiver_is_refused_immediately(
     assert named.cli("status", "-o", "json")["counters"]["refused"] == before + 1
 
 
+@pytest.mark.slow
 def test_datagrams_inside_a_program_are_its_own(asker: Actor) -> None:
     asker("a = socket(AF_INET, SOCK_DGRAM); a.bind(('127.0.0.1', 5000)); a.settimeout(TIMEOUT)")
     asker("socket(AF_INET, SOCK_DGRAM).sendto(b'self', ('127.0.0.1', 5000))")

@@ -121,6 +121,7 @@ def test_a_service_of_the_host_is_reached_directly(shared: Switch, actor: Start,
     assert host.peers == [host.address]
 
 
+@pytest.mark.slow
 def test_by_v4_mapped_addresses_too(actor: Start, host4: HostServer) -> None:
     client = actor()
     client(f"s = call('::ffff:{host4.address}', {host4.port}, AF_INET6)")
@@ -160,6 +161,7 @@ finally: os.close(w); os.waitpid(pid, 0)
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", list(_WAYS), ids=lambda way: way.replace(" ", "-"))
 def test_every_way_to_connect(actor: Start, host4: HostServer, way: str) -> None:
     client = actor()
@@ -171,6 +173,7 @@ def test_every_way_to_connect(actor: Start, host4: HostServer, way: str) -> None
     assert client("read_all(s)") == "bye"
 
 
+@pytest.mark.slow
 def test_the_next_worker_reports_the_result_of_a_connect(switch: Switch, own_actor: Start, host4: HostServer) -> None:
     client = own_actor()
     with socket.create_server((host4.address, 0), backlog=0) as full, socket.socket() as closed:
@@ -186,6 +189,7 @@ def test_the_next_worker_reports_the_result_of_a_connect(switch: Switch, own_act
 _NUMBERS = source("descriptor_numbers")
 
 
+@pytest.mark.slow
 def test_a_descriptor_in_an_epoll_may_have_any_number(shared: Switch, actor: Start, host4: HostServer) -> None:
     """The switch may have files of its own at the same number, whose locks must outlive the exchange."""
     client = actor("numbers")
@@ -200,6 +204,7 @@ def test_a_descriptor_in_an_epoll_may_have_any_number(shared: Switch, actor: Sta
     assert client("hear('after', 80)") == "after"
 
 
+@pytest.mark.slow
 def test_options_set_before_connect_hold(actor: Start, host: HostServer) -> None:
     client = actor()
     options = {
@@ -217,6 +222,7 @@ def test_options_set_before_connect_hold(actor: Start, host: HostServer) -> None
     client("s.close()")
 
 
+@pytest.mark.slow
 def test_a_refusal_outside_is_seen_as_natively(actor: Start, host_addresses: dict[str, str]) -> None:
     client, service = actor(), actor("near")
     service("greet(listen(80), 'near')")
@@ -241,6 +247,7 @@ def refused_outside(client: Actor, near: str, target: str) -> None:
         assert client("code") == "ECONNREFUSED"
 
 
+@pytest.mark.slow
 def test_egress_may_be_denied(shared: Switch, actor: Start, host4: HostServer) -> None:
     before = shared.cli("status", "-o", "json")
     actor("near")("greet(listen(80), 'near')")
@@ -257,6 +264,7 @@ def test_egress_may_be_denied(shared: Switch, actor: Start, host4: HostServer) -
     assert after["counters"]["egress"] == before["counters"]["egress"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loopback", ["127.0.0.1", "::1"])
 def test_the_host_s_loopback_is_not_the_program_s(actor: Start, serve: Serve, loopback: str) -> None:
     server = serve(loopback)
@@ -268,6 +276,7 @@ def test_the_host_s_loopback_is_not_the_program_s(actor: Start, serve: Serve, lo
     assert server.peers == []
 
 
+@pytest.mark.slow
 def test_curl_of_the_host_s_loopback_is_refused(shared: Switch, serve: Serve) -> None:
     server = serve("127.0.0.1")
     # 7: failed to connect (curl(1)).
@@ -275,6 +284,7 @@ def test_curl_of_the_host_s_loopback_is_refused(shared: Switch, serve: Serve) ->
     assert server.peers == []
 
 
+@pytest.mark.slow
 def test_an_unknown_virtual_address_is_never_asked_of_the_host(actor: Start) -> None:
     client = actor()
     for address in ("100.64.99.99", "100.127.1.1", "169.254.99.99"):
@@ -295,6 +305,7 @@ def host_udp(request: pytest.FixtureRequest, host_addresses: dict[str, str]) -> 
         yield sock
 
 
+@pytest.mark.slow
 def test_datagrams_leave_and_their_replies_return(actor: Start, host_udp: socket.socket) -> None:
     host, port = host_udp.getsockname()[:2]
     client = actor(ip="10.20.40.2")
@@ -359,6 +370,7 @@ def test_waiting_datagrams_keep_their_boundaries(
     assert client(f"[c.recv(70000).decode() for _ in range({len(texts)})]") == texts
 
 
+@pytest.mark.slow
 def test_datagrams_that_may_not_leave(shared: Switch, actor: Start, host_udp: socket.socket) -> None:
     host, port = host_udp.getsockname()[:2]
     client = actor(f"udp-confined-{host_udp.family:d}", options=["--egress", "deny"])
@@ -372,6 +384,7 @@ def test_datagrams_that_may_not_leave(shared: Switch, actor: Start, host_udp: so
         host_udp.recv(10)
 
 
+@pytest.mark.slow
 def test_datagrams_never_reach_the_hosts_loopback_or_an_unowned_address(actor: Start) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.bind(("127.0.0.1", 0))

@@ -10,6 +10,8 @@ from support.needs import need
 from system.service.acting import source, start_actor
 from system.service.killing import kill
 
+pytestmark = pytest.mark.slow
+
 EXCLUSIVE = "--exclusive-ports"
 TAKEN = "bind EADDRINUSE"
 HOSTS = ("0.0.0.0", "127.0.0.1", "127.0.0.2", "::", "::/only", "::1", "::ffff:127.0.0.1")

@@ -85,6 +85,7 @@ def test_the_accepted_socket_itself_comes_to_the_program(shared: Switch, actor: 
     until_free(port)
 
 
+@pytest.mark.slow
 def test_a_polling_server_sleeps_until_a_client_connects(shared: Switch, actor: Start, port: int) -> None:
     server = actor("poller", options=["--expose", f"127.0.0.1:{port}:80"])
     server("l = listen(80); l.setblocking(False)")
@@ -95,6 +96,7 @@ def test_a_polling_server_sleeps_until_a_client_connects(shared: Switch, actor: 
         assert server("l.accept()[1]") == list(client.getsockname())
 
 
+@pytest.mark.slow
 def test_only_what_was_published_is_open(shared: Switch, actor: Start, port: int) -> None:
     """Another port of the same program, another address of the host, and the service's real port stay shut."""
     server, client = actor("half", options=["--expose", f"127.0.0.1:{port}:80"]), actor()
@@ -111,6 +113,7 @@ def test_only_what_was_published_is_open(shared: Switch, actor: Start, port: int
     assert (client("hear('half', 80)"), client("hear('half', 81)")) == ("open", "inner")
 
 
+@pytest.mark.slow
 def test_families(shared: Switch, actor: Start, port: int) -> None:
     """A port is open for the families that its listener takes; what is bound to loopback is not published."""
     server = actor("six", options=["--expose", str(port)])
@@ -139,6 +142,7 @@ def test_families(shared: Switch, actor: Start, port: int) -> None:
         assert server("take(l)[0].getsockname()") == [row["vip"], port]
 
 
+@pytest.mark.slow
 def test_instances_share_a_port(shared: Switch, actor: Start, port: int) -> None:
     """Balanced as the service is; one that goes is passed over; the last takes the port with it."""
     servers = [actor("pair", options=["--expose", f"{port}:80"]) for _ in range(2)]
@@ -161,6 +165,7 @@ def test_instances_share_a_port(shared: Switch, actor: Start, port: int) -> None
     until_free(port)
 
 
+@pytest.mark.slow
 def test_a_full_queue_is_the_kernel_s_to_fill(shared: Switch, actor: Start, port: int) -> None:
     server = actor("slow", options=["--expose", f"{port}:80"])
     server("l = listen(80, backlog=0)")
@@ -180,6 +185,7 @@ def test_a_full_queue_is_the_kernel_s_to_fill(shared: Switch, actor: Start, port
         client.close()
 
 
+@pytest.mark.slow
 @one_mode
 def test_an_unavailable_port_is_reported_at_the_start(switch: Switch, own_actor: Start, port: int) -> None:
     def wanted(text: str) -> tuple[str, str]:
@@ -206,6 +212,7 @@ def test_an_unavailable_port_is_reported_at_the_start(switch: Switch, own_actor:
         switch.check(["true"], name=name, options=wanted(f"{port}:80"), status=0)
 
 
+@pytest.mark.slow
 @user_modes
 def test_low_ports_are_roots(switch: Switch) -> None:
     with open("/proc/sys/net/ipv4/ip_unprivileged_port_start", encoding="ascii") as file:
@@ -216,6 +223,7 @@ def test_low_ports_are_roots(switch: Switch) -> None:
         assert "8443:443" in refused(switch, "--expose", "443")
 
 
+@pytest.mark.slow
 @one_mode
 @pytest.mark.parametrize("role", ["worker-0", "supervisor"])
 def test_a_death_loses_no_waiting_client(switch: Switch, own_actor: Start, port: int, role: str) -> None:
@@ -248,6 +256,7 @@ def test_a_death_loses_no_waiting_client(switch: Switch, own_actor: Start, port:
     until_shut(port)
 
 
+@pytest.mark.slow
 @one_mode
 def test_instances_of_several_workers_share_a_port(
     new_switch: Callable[..., Switch], actor_file: Path, python: str, port: int

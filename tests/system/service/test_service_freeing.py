@@ -22,6 +22,8 @@ from system.service.killing import kill, status
 from system.service.passing import await_owner, hand, number_of
 from system.service.port_tools import named_inside, named_on_host
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["port"]
 
 IS_LISTED = "':0BB8 ' in open('/proc/net/tcp').read()"  # port 3000
@@ -87,7 +89,9 @@ def test_the_advice_frees_the_port_of_an_application(switch, python, port, is_op
 
 
 @one_mode
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize(
+    "release", [pytest.param(release, marks=[] if release == "0.5.0" else pytest.mark.extended) for release in RELEASES]
+)
 def test_an_upgrade_protects_the_ports_of_a_release(mode, appswitch_command, public, actor_file, python, port, release):
     versions = Versions(appswitch_command, public, release)
     with closing(Switch(mode, versions.released)) as switch:

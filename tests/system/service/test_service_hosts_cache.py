@@ -9,6 +9,8 @@ from appswitch.launch.hosts_writer import next_text
 from appswitch.relay.dns.hosts_cache import FREQUENT_AFTER, MAX_FREQUENT
 from support.program import wait_until
 
+pytestmark = pytest.mark.slow
+
 OPTION = "--hosts-cache"
 
 

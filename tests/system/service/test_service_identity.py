@@ -64,6 +64,7 @@ def test_both_sides_see_consistent_addresses(
     assert server("c.recv(5).decode()") == client("s.recv(5).decode()") == "hello"
 
 
+@pytest.mark.slow
 def test_interfaces_show_the_virtual_address_and_nothing_of_the_host(actor: Start) -> None:
     for vip, family in (("10.20.30.50", "AF_INET"), ("2001:db8::50", "AF_INET6")):
         program = actor(ip=vip)
@@ -79,6 +80,7 @@ def test_interfaces_show_the_virtual_address_and_nothing_of_the_host(actor: Star
         assert program(f"getaddrinfo(gethostname(), 80, {family}, SOCK_STREAM)[0][4][0]") == vip
 
 
+@pytest.mark.slow
 def test_an_ipv6_program_finds_ipv4_services_by_name(actor: Start) -> None:
     """As browsers, Java and curl ask: with AI_ADDRCONFIG, for either family."""
     server, client = actor("four-only"), actor(ip="2001:db8::51")
@@ -88,6 +90,7 @@ def test_an_ipv6_program_finds_ipv4_services_by_name(actor: Start) -> None:
     assert client(f"hear('{found}', 80)") == "found"
 
 
+@pytest.mark.slow
 def test_an_ipv6_program_can_send_from_its_ipv4_address(actor: Start) -> None:
     server, client = actor("four-udp"), actor(ip="2001:db8::52")
     server("u = socket(AF_INET, SOCK_DGRAM); u.bind(('', 7000)); u.settimeout(30)")
@@ -114,6 +117,7 @@ def test_a_hostname_of_its_own_is_known_to_all(shared: Switch, actor: Start) -> 
     assert "64 characters" in shared.check(["true"], options=["--hostname=" + "a.b" * 22], status=125).stderr
 
 
+@pytest.mark.slow
 def test_every_tool_shows_the_same_interfaces(shared: Switch) -> None:
     found = json.loads(shared.check([need("ip"), "-j", "addr"], ip="10.20.30.51", status=0).stdout)
     by_netlink = {(link["ifname"], info["local"]) for link in found for info in link["addr_info"]}
@@ -126,6 +130,7 @@ def test_every_tool_shows_the_same_interfaces(shared: Switch) -> None:
     assert {name.rstrip(":") for name in interfaces} <= {"lo", "lo:", "as0"}
 
 
+@pytest.mark.slow
 def test_without_name_and_address_a_program_serves_only_itself(shared: Switch, actor: Start) -> None:
     alone, other = actor(), actor("delta")
     vip = alone("[a for i, a in getifaddrs() if i == 'lo' and a.startswith('169.254.')]")
@@ -146,6 +151,7 @@ def test_without_name_and_address_a_program_serves_only_itself(shared: Switch, a
     assert tell_the_same(other, alone)[1][0] == vip[0]
 
 
+@pytest.mark.slow
 def test_a_dual_stack_server_sees_mapped_addresses(actor: Start) -> None:
     server, client = actor("dual", ip="10.20.30.60"), actor(ip="10.20.30.61")
     server("l = listen(80, '::', only6=0)")
@@ -162,6 +168,7 @@ def test_a_dual_stack_server_sees_mapped_addresses(actor: Start) -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_v6_only_server_is_not_reached_by_v4(actor: Start) -> None:
     server, client = actor("six", ip="10.20.30.62"), actor(ip="10.20.30.63")
     server("l = listen(80, '::', only6=1)")
@@ -172,6 +179,7 @@ def test_a_v6_only_server_is_not_reached_by_v4(actor: Start) -> None:
     assert client("hear('10.20.30.62', 80)") == "four"
 
 
+@pytest.mark.slow
 def test_peers_of_different_families_see_consistent_addresses(actor: Start) -> None:
     four, six = actor("four", ip="10.20.30.64"), actor("sixth", ip="2001:db8::64")
     six("l = listen(80, '::')")
@@ -191,6 +199,7 @@ def test_peers_of_different_families_see_consistent_addresses(actor: Start) -> N
     assert tell_the_same(four, six)[0] == ["10.20.30.64", 80]
 
 
+@pytest.mark.slow
 def test_port_0_gives_ports_that_no_other_program_of_the_address_has(actor: Start) -> None:
     # So many that they would meet, were they drawn blindly from the same 28,232 (in 29 of 30 runs).
     count = 80
@@ -206,6 +215,7 @@ def test_port_0_gives_ports_that_no_other_program_of_the_address_has(actor: Star
     assert client(f"hear('epsilon', {programs[1]('ls[7].getsockname()[1]')})") == "seven"
 
 
+@pytest.mark.slow
 def test_listen_without_bind_gives_a_port(actor: Start) -> None:
     server, client = actor("zeta"), actor()
     server("l = socket(); l.listen(); greet(l, 'unbound')")
@@ -214,6 +224,7 @@ def test_listen_without_bind_gives_a_port(actor: Start) -> None:
     assert client(f"hear('zeta', {port})") == "unbound"
 
 
+@pytest.mark.slow
 def test_two_identities_serve_the_same_port(actor: Start) -> None:
     for name in ("eta", "theta"):
         actor(name)(f"greet(listen(80), '{name}')")
@@ -222,6 +233,7 @@ def test_two_identities_serve_the_same_port(actor: Start) -> None:
         assert client(f"hear('{name}', 80)") == name
 
 
+@pytest.mark.slow
 def test_one_program_serves_several_ports(shared: Switch, actor: Start) -> None:
     server, client = actor("iota"), actor()
     ports = (80, 443, 8080, 49999)
@@ -233,6 +245,7 @@ def test_one_program_serves_several_ports(shared: Switch, actor: Start) -> None:
     assert client("outcome('iota', 81)") == "ECONNREFUSED"
 
 
+@pytest.mark.slow
 def test_a_client_may_choose_its_port(actor: Start) -> None:
     server, client = actor("kappa"), actor(ip="10.20.30.70")
     server("l = listen(80)")
@@ -268,6 +281,7 @@ def two_switches(new_switch: Callable[..., Switch]) -> list[Switch]:
     return switches
 
 
+@pytest.mark.slow
 def test_names_mean_the_same_address_everywhere_also_when_they_collide(
     two_switches: list[Switch], actor_file: Path, python: str
 ) -> None:
@@ -285,6 +299,7 @@ def test_names_mean_the_same_address_everywhere_also_when_they_collide(
             assert client(f"hear('{vips[name]}', 80)") == name
 
 
+@pytest.mark.slow
 def test_an_ephemeral_port_is_not_given_again_soon(actor: Start) -> None:
     one = actor("client")
     one("import socket")

@@ -54,7 +54,7 @@ def counter(switch: Switch, name: str) -> int:
     return int(switch.ask("status")["counters"].get(name, 0))
 
 
-@pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
+@pytest.mark.parametrize("generator", ["seccomp", pytest.param("ptrace", marks=pytest.mark.slow)])
 def test_a_link_leads_to_its_program_and_any_other_host_to_the_own(actor: Start, port: int, generator: str) -> None:
     front = site(actor, "front", port, f"--generator={generator}")
     assert front(f"visit('back.localhost', {port})") == "front"  # this route is now cached
@@ -80,6 +80,7 @@ def test_a_link_leads_to_its_program_and_any_other_host_to_the_own(actor: Start,
     assert back("request(spare, 'front.localhost')") == f"front {address}"
 
 
+@pytest.mark.slow
 def test_a_port_without_an_own_server_is_refused_unless_a_link_is_meant(actor: Start, port: int) -> None:
     mapped = site(actor, "mapped", port, inner=3000)
     plain = client(actor)
@@ -96,6 +97,7 @@ def test_a_port_without_an_own_server_is_refused_unless_a_link_is_meant(actor: S
     assert closing.errno(f"l.close(); call('127.0.0.1', {port})") == "ECONNREFUSED"
 
 
+@pytest.mark.slow
 def test_other_protocols_reach_the_own_server_once_each(shared: Switch, actor: Start, port: int) -> None:
     back = client(actor, "back", f"--open={port}")
     back(f"l = listen({port})")
@@ -113,6 +115,7 @@ def test_other_protocols_reach_the_own_server_once_each(shared: Switch, actor: S
     assert counter(shared, "spliced") == spliced + 1  # later connects are not held
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-root"], ids=str)
 def test_the_caller_is_judged_as_itself(switch: Switch, own_actor: Start, port: int, tmp_path: Path) -> None:
     switch.up()

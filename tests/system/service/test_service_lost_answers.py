@@ -8,6 +8,8 @@ import pytest
 from support.switch import Switch
 from system.service.acting import source, start_actor
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def disturbed(shared_mode, appswitch_command, c_program, public):

@@ -14,7 +14,7 @@ from system.service.loads import roles, status
 
 Start = Callable[..., Actor]
 
-pytestmark = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
 
 #: Workers whose control group is a folder of the test's, and which soon look what has been closed.
 OURS = """

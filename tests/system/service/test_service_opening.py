@@ -143,6 +143,7 @@ def test_the_host_header_chooses_the_program(shared: Switch, actor: Start, port:
     until_free(port)
 
 
+@pytest.mark.slow
 def test_the_socket_itself_arrives_unread_in_any_family(shared: Switch, actor: Start, port: int) -> None:
     server = actor("vite", options=["--open", f"{port}:80"])
     upgrade = b"GET /ws HTTP/1.1\r\nUpgrade: websocket\r\nHost: vite.localhost\r\n\r\n"
@@ -177,6 +178,7 @@ def test_the_socket_itself_arrives_unread_in_any_family(shared: Switch, actor: S
         assert server.end() == len(data)
 
 
+@pytest.mark.slow
 def test_errors_are_readable_and_a_full_queue_waits(shared: Switch, actor: Start, port: int) -> None:
     server = actor("busy", options=["--open", f"{port}:80"])
     server("l = listen(80, backlog=0)")
@@ -214,6 +216,7 @@ def test_errors_are_readable_and_a_full_queue_waits(shared: Switch, actor: Start
             assert time.monotonic() - began < TIMEOUT
 
 
+@pytest.mark.slow
 def test_clients_that_wait_cost_nothing_and_time_out(shared: Switch, actor: Start, port: int) -> None:
     server = actor("idle", options=["--open", f"{port}:80"])
     server("l = listen(80, backlog=0)")
@@ -235,6 +238,7 @@ def test_clients_that_wait_cost_nothing_and_time_out(shared: Switch, actor: Star
         assert worker_ticks(shared) - ticks < 100
 
 
+@pytest.mark.slow
 def test_clashes_are_refused_at_the_start(shared: Switch, actor: Start, port: int) -> None:
     with socket.create_server(("::1", port), family=socket.AF_INET6):
         assert "--open" in refused(shared, "--open", str(port))
@@ -249,6 +253,7 @@ def test_clashes_are_refused_at_the_start(shared: Switch, actor: Start, port: in
         assert "--open 8080:80" in refused(shared, "--open", "80")
 
 
+@pytest.mark.slow
 def test_a_running_program_opens_a_port(shared: Switch, actor: Start, port: int) -> None:
     server, nameless = serving(actor("late"), "late", port), actor()
     wanted = {"op": "open", "program": number_of(shared, server), "port": port}
@@ -268,6 +273,7 @@ def test_a_running_program_opens_a_port(shared: Switch, actor: Start, port: int)
     until_free(port)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-root"], ids=str)
 def test_users_share_a_port_but_open_only_their_own(switch: Switch, own_actor: Start, python: str, port: int) -> None:
     switch.up()
@@ -288,6 +294,7 @@ def test_users_share_a_port_but_open_only_their_own(switch: Switch, own_actor: S
     assert (get(port, "roots"), get(port, "users")) == ("root's", "user's")
 
 
+@pytest.mark.slow
 @one_mode
 def test_ports_survive_the_switch_and_follow_policy(
     new_switch: Callable[..., Switch], actor_file: Path, python: str, port: int
@@ -330,6 +337,7 @@ def test_ports_survive_the_switch_and_follow_policy(
     until_free(port)
 
 
+@pytest.mark.slow
 def test_a_port_exposed_on_loopback_reaches_loopback(shared: Switch, actor: Start, port: int) -> None:
     server = actor("dev", options=["--expose", f"127.0.0.1:{port}:80", "--expose", f"[::1]:{port}:80"])
     serving(server, "four")

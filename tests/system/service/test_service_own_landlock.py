@@ -7,7 +7,10 @@ from support.needs import need
 from system.service.acting import source
 from system.service.killing import kill, status
 
-pytestmark = pytest.mark.skipif(landlock.abi() < landlock.NETWORK_ABI, reason="this kernel has no Landlock for TCP")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(landlock.abi() < landlock.NETWORK_ABI, reason="this kernel has no Landlock for TCP"),
+]
 
 ALL = [81, 82, 83]
 

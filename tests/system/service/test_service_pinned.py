@@ -18,6 +18,8 @@ from system.kernel.conftest import actor_file, actor_on, hosts, kernel_on, udp_o
 from system.secure import using
 from system.service.loads import cluster_of_one, roles, status
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["actor_file", "actor_on", "folder_on", "hosts", "kernel_on", "udp_on"]
 
 VERSION = "91"
@@ -221,7 +223,9 @@ def test_a_moved_installation_serves_the_api_and_restarts_parts(
 
 
 @pytest.mark.parametrize(
-    ("mode", "options"), [(modes.possible()[0], []), (modes.MODES[1], ["--sandbox"])], ids=["plain", "sandboxed"]
+    ("mode", "options"),
+    [(modes.possible()[0], []), pytest.param(modes.MODES[1], ["--sandbox"], marks=pytest.mark.extended)],
+    ids=["plain", "sandboxed"],
 )
 def test_a_crashed_part_restarts_after_a_move(switch, installation, appswitch_command, folder_on, options):
     shop = folder_on(switch, "shop", '[job]\nrun = "sleep 999"\nready = "start"\nrestart = "on-failure"')
@@ -238,7 +242,14 @@ def test_a_crashed_part_restarts_after_a_move(switch, installation, appswitch_co
 
 @one_mode
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root's runner has this fault")
-@pytest.mark.parametrize("command", ["restart", "restart job", "up -d"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        pytest.param("restart", marks=pytest.mark.extended),
+        "restart job",
+        pytest.param("up -d", marks=pytest.mark.extended),
+    ],
+)
 def test_a_released_runner_without_its_installation_is_replaced(
     switch, installation, appswitch_command, folder_on, tmp_path, command
 ):

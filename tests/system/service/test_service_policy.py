@@ -64,6 +64,7 @@ def test_every_pair_is_let_in_or_refused_and_accounted_for(shared: Switch, actor
     assert rules["one", "two"] == "client group 1 and service group 2 share no value"
 
 
+@pytest.mark.slow
 def test_figure_1_two_groups_inside_one_address(shared: Switch, actor: Start) -> None:
     tiers = {"web": ("group=1",), "app": ("group=1", "group=2"), "db": ("group=2",)}
     ports = {"web": 80, "app": 8080, "db": 5432}
@@ -79,6 +80,7 @@ def test_figure_1_two_groups_inside_one_address(shared: Switch, actor: Start) ->
     assert counted(shared) - count == 4
 
 
+@pytest.mark.slow
 def test_only_instances_that_may_be_reached_are_picked(actor: Start) -> None:
     for group in "12":
         actor("mixed", tags=[f"group={group}"])(f"greet(listen(80), '{group}')")
@@ -87,6 +89,7 @@ def test_only_instances_that_may_be_reached_are_picked(actor: Start) -> None:
     assert actor()("outcome('mixed', 80)") == "EACCES"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--transport", "tcp")], ids=["auto", "tcp"])
 def test_a_refused_socket_fails_immediately_and_can_be_reused(actor: Start, options: tuple[str, ...]) -> None:
     server = actor("guarded", tags=["group=1"])

@@ -26,6 +26,7 @@ def table(switch: Switch) -> list[dict[str, Any]]:
     return [{key: row[key] for key in keys} for row in switch.services()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["worker-0", "supervisor"])
 def test_programs_do_not_notice_the_death_of_a_switch_process(switch: Switch, own_actor: Start, role: str) -> None:
     server, client, parked = own_actor("web", tags=["group=1"]), own_actor(tags=["group=1"]), own_actor("parked")
@@ -76,6 +77,7 @@ def test_programs_do_not_notice_the_death_of_a_switch_process(switch: Switch, ow
     assert server("events(six, select.POLLIN, 0)") == 0
 
 
+@pytest.mark.slow
 def test_an_older_epoll_follows_a_socket_that_connects(switch: Switch, own_actor: Start) -> None:
     """nginx registers a socket before it connects to an upstream."""
     own_actor("web")("greet(listen(80), 'hello')")
@@ -104,6 +106,7 @@ for key, value in LATER.items():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["unix", "tcp"])
 def test_a_listener_keeps_its_options(switch: Switch, own_actor: Start, transport: str) -> None:
     """HAProxy compares them before it takes a listener over at a reload."""
@@ -144,7 +147,8 @@ def test_waiting_calls_survive_the_worker(switch: Switch, own_actor: Start) -> N
     assert polling.end() == client("s.getsockname()[0]")
 
 
-@pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", [pytest.param(signal.SIGTERM, marks=pytest.mark.extended), signal.SIGKILL])
 def test_workers_end_while_many_connect(switch: Switch, own_actor: Start, ending: signal.Signals) -> None:
     server, clients = own_actor("busy"), [own_actor(options=["--transport", kind]) for kind in ("unix", "tcp")]
     server("accepting = Accepting(listen(80))")
@@ -168,6 +172,7 @@ def test_workers_end_while_many_connect(switch: Switch, own_actor: Start, ending
         assert set(wrong) <= {0}
 
 
+@pytest.mark.slow
 def test_dns_works_again_when_the_relay_was_killed(switch: Switch, own_actor: Start) -> None:
     server, client = own_actor("web"), own_actor()
     server("greet(listen(80), 'web')")
@@ -184,6 +189,7 @@ def test_dns_works_again_when_the_relay_was_killed(switch: Switch, own_actor: St
     assert own_actor("later")("hear('web.appswitch', 80)") == "web"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 def test_a_stalled_supervisor_blocks_no_program(switch: Switch, own_actor: Start) -> None:
     """Workers tell it of each listener: here of more than the line to it has room for."""

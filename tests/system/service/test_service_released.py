@@ -19,6 +19,8 @@ from support.switch import Switch
 from system.service.acting import Actor, start_actor
 from system.service.loads import Loads, cluster_of_one, roles
 
+pytestmark = pytest.mark.slow
+
 #: Words that commands with JSON need, besides `-o json`.
 _WORDS = {"config": ("show",), "inspect": ("shop",), "key": ("list",), "resolve": ("shop:80", "--tag", "group=1")}
 #: Values of each setting that has no list of them.
@@ -144,7 +146,10 @@ def _call_of(pid: int) -> str:
 @pytest.mark.parametrize(
     ("mode", "versions", "workers"),
     # With several workers, 0.2.0 itself loses the addresses of open connections under load.
-    [*((mode, "0.1.0", "2") for mode in modes.possible()[:2]), (modes.possible()[0], "0.2.0", "1")],
+    [
+        *((mode, "0.1.0", "2") for mode in modes.possible()[:2]),
+        pytest.param(modes.possible()[0], "0.2.0", "1", marks=pytest.mark.extended),
+    ],
     indirect=["versions"],
     ids=str,
 )

@@ -16,6 +16,8 @@ from system.kernel.using import KERNEL
 from system.secure import using
 from system.service.loads import cluster_of_one, roles, status
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["actor_file", "actor_on", "hosts", "kernel_on", "udp_on"]
 
 NEW = "91"

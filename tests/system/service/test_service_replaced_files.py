@@ -15,6 +15,8 @@ from system.service.acting import start_actor
 from system.service.host_directory import HostWithDirectory
 from system.service.lookups import addresses
 
+pytestmark = pytest.mark.slow
+
 VIP, OTHER = "10.20.50.1", "10.20.50.2"
 
 

@@ -40,6 +40,7 @@ def test_loopback_reaches_the_other_programs_of_the_address(actor: Start) -> Non
         assert outsider(f"outcome('{target}', 5434)") == "ECONNREFUSED"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("bound", "wrong"), [("127.0.0.1", "::1"), ("::1", "127.0.0.1")], ids=["v4", "v6"])
 def test_a_listener_on_loopback_is_for_its_own_address_alone(actor: Start, bound: str, wrong: str) -> None:
     server, sibling, outsider = actor("bank"), actor("bank"), actor()
@@ -53,6 +54,7 @@ def test_a_listener_on_loopback_is_for_its_own_address_alone(actor: Start, bound
     assert outsider(f"outcome('{bound}', 9000)") == "ECONNREFUSED"
 
 
+@pytest.mark.slow
 def test_a_listener_on_the_virtual_address_is_not_on_loopback(actor: Start) -> None:
     server, outsider = actor("fort", ip="10.20.31.1"), actor()
     server("greet(listen(9000, '10.20.31.1'), 'public')")
@@ -75,12 +77,14 @@ def heard(client: Actor, name: str, times: int) -> str:
     return "".join(client(f"[hear('{name}', 80) for _ in range({times})]"))
 
 
+@pytest.mark.slow
 def test_round_robin_takes_the_instances_in_turn(shared: Switch, actor: Start) -> None:
     instances(actor, "pool", None, None, None)
     assert heard(actor(), "pool", 9) in ("012" * 3, "120" * 3, "201" * 3)
     assert {row["balance"] for row in shared.services("pool")} == {"round-robin"}
 
 
+@pytest.mark.slow
 def test_random_takes_them_at_random(shared: Switch, actor: Start) -> None:
     instances(actor, "dice", "random", "random")
     order = heard(actor(), "dice", 64)
@@ -89,6 +93,7 @@ def test_random_takes_them_at_random(shared: Switch, actor: Start) -> None:
     assert order not in ("01" * 32, "10" * 32)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["round-robin", "random"])
 def test_the_first_instance_sets_the_method_and_a_conflict_is_logged(shared: Switch, actor: Start, first: str) -> None:
     name = f"dispute-{first}"
@@ -100,6 +105,7 @@ def test_the_first_instance_sets_the_method_and_a_conflict_is_logged(shared: Swi
     assert f"{name}:80 is balanced by {first}, as its first instance asked; --balance {second}" in log
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["close()", "l.shutdown(SHUT_RDWR)"], ids=["closed", "shut"])
 def test_an_instance_that_refuses_is_passed_over(shared: Switch, actor: Start, how: str) -> None:
     name = f"team-{how[2]}"
@@ -115,6 +121,7 @@ def test_an_instance_that_refuses_is_passed_over(shared: Switch, actor: Start, h
     assert shared.services(name, 80) == []
 
 
+@pytest.mark.slow
 def test_a_second_bind_in_one_program_fails_as_natively(actor: Start) -> None:
     server, client = actor("single"), actor()
     server("l = listen(80); greet(l, 'one')")
@@ -129,6 +136,7 @@ def test_a_second_bind_in_one_program_fails_as_natively(actor: Start) -> None:
     assert client("hear('single', 80)") == "one"
 
 
+@pytest.mark.slow
 def test_listeners_of_one_program_share_a_port_by_so_reuseport(shared: Switch, actor: Start) -> None:
     server, client = actor("twin"), actor()
     for number in range(2):
@@ -139,6 +147,7 @@ def test_listeners_of_one_program_share_a_port_by_so_reuseport(shared: Switch, a
     assert heard(client, "twin", 4) == "1111"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["l.close()", "l.shutdown(SHUT_RDWR)", "l.shutdown(SHUT_RD)"])
 def test_a_listener_that_is_gone_refuses_at_once(shared: Switch, actor: Start, how: str) -> None:
     name = f"gone-{how[2]}{len(how)}"
@@ -167,6 +176,7 @@ def test_a_listener_that_is_gone_refuses_at_once(shared: Switch, actor: Start, h
         assert [row["port"] for row in shared.services(name)] == [80]
 
 
+@pytest.mark.slow
 def test_a_thread_in_accept_is_woken_by_shutdown_and_keeps_the_listener_from_close(
     shared: Switch, actor: Start, python: str
 ) -> None:
@@ -186,6 +196,7 @@ def test_a_thread_in_accept_is_woken_by_shutdown_and_keeps_the_listener_from_clo
     assert shared.services("mate") == []
 
 
+@pytest.mark.slow
 def test_a_process_that_is_killed_in_accept_leaves_no_listener(shared: Switch, actor: Start) -> None:
     server, client = actor("widow"), actor()
     server("pid = os.fork()\nif pid == 0: listen(80).accept(); os._exit(0)")
@@ -197,6 +208,7 @@ def test_a_process_that_is_killed_in_accept_leaves_no_listener(shared: Switch, a
     assert client("hear('widow', 80)") == "next"
 
 
+@pytest.mark.slow
 def test_a_port_can_be_bound_again_at_once(actor: Start) -> None:
     server, client = actor("again"), actor()
     assert server("""[listen(80).close() for _ in range(30)] and None""") is None
@@ -206,6 +218,7 @@ def test_a_port_can_be_bound_again_at_once(actor: Start) -> None:
     assert client("hear('again', 80)") == "second"
 
 
+@pytest.mark.slow
 def test_a_listener_lives_until_its_last_process_closes_it(shared: Switch, actor: Start) -> None:
     server, client = actor("heir"), actor()
     server("l = listen(80); r, w = os.pipe(); pid = os.fork()\nif pid == 0: os.close(w); os.read(r, 1); os._exit(0)")

@@ -9,6 +9,8 @@ from appswitch.linux.arch import NR
 from support.program import wait_until
 from system.service.killing import kill, status
 
+pytestmark = pytest.mark.slow
+
 _OPTIONS = """
 import socket as S
 COMMON = {(IPPROTO_TCP, TCP_NODELAY): 1, (IPPROTO_TCP, TCP_KEEPIDLE): 77}

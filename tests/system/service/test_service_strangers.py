@@ -5,10 +5,14 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from support.modes import Person
 from support.program import DEADLINE, wait_until
 from support.switch import Switch
 from system.service.acting import Actor, source
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Actor]
 

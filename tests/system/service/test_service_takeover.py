@@ -12,6 +12,8 @@ from system.service.acting import start_actor
 from system.service.exposing import come, one_mode, port, until_free
 from system.service.passing import await_owner, end, hand, number_of, receive, send
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["port"]
 
 

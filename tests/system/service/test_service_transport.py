@@ -9,7 +9,7 @@ from support.program import wait_until
 from support.switch import Switch
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
 
 Start = Callable[..., Actor]
 KILLS = "import signal; signal.signal(signal.SIGPIPE, signal.SIG_DFL)"

@@ -60,6 +60,7 @@ def test_both_see_virtual_addresses(udp_actor: Start, server_ip: str, client_ip:
         assert client("[a.decode(), *who[:2]]") == ["answer", server_ip, 4000]
 
 
+@pytest.mark.slow
 def test_either_side_may_send_first_and_another_socket_may_answer(udp_actor: Start) -> None:
     one, two = udp_actor("udp-one"), udp_actor("udp-two")
     one("s = udp(4000)")
@@ -79,6 +80,7 @@ def test_either_side_may_send_first_and_another_socket_may_answer(udp_actor: Sta
     assert one("peer[1]") != 4000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("server_ip", "client_ip"),
     [("10.30.5.1", "10.30.5.2"), ("10.30.5.1", None), ("2001:db8:30:5::1", None), ("10.30.5.1", "2001:db8:30:5::2")],
@@ -102,6 +104,7 @@ def test_a_server_may_answer_from_another_port(udp_actor: Start, server_ip: str,
         assert server("[d.decode(), again == peer]") == [f"ack data {number}", True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ip", ["10.30.2.1", "2001:db8:30:2::1"], ids=["v4", "v6"])
 def test_a_missing_receiver_is_reported_immediately(udp_actor: Start, ip: str) -> None:
     server = udp_actor(ip=ip)
@@ -117,6 +120,7 @@ def test_a_missing_receiver_is_reported_immediately(udp_actor: Start, ip: str) -
     assert client("talk(c, b'?')") == "?"
 
 
+@pytest.mark.slow
 def test_policy_holds_for_each_conversation(shared: Switch, udp_actor: Start) -> None:
     server = udp_actor("udp-guarded", tags=["group=1"])
     server("echo(udp(4000, '::'))")
@@ -153,6 +157,7 @@ def _halves(vip: str) -> list[int]:
     return [octets[0] << 8 | octets[1], octets[2] << 8 | octets[3]]
 
 
+@pytest.mark.slow
 def test_a_conversation_sticks_to_one_instance_until_that_is_gone(udp_actor: Start) -> None:
     servers = {str(number): udp_actor("udp-many") for number in range(3)}
     for number, server in servers.items():
@@ -179,6 +184,7 @@ def test_a_conversation_sticks_to_one_instance_until_that_is_gone(udp_actor: Sta
     wait_until(all_left, lambda: "all conversations at the last instance")
 
 
+@pytest.mark.slow
 def test_programs_of_one_address_may_use_one_port(udp_actor: Start) -> None:
     """As in a translator: the second is shown with another port, and each hears its own answers."""
     server = udp_actor("udp-hub")
@@ -191,6 +197,7 @@ def test_programs_of_one_address_may_use_one_port(udp_actor: Start) -> None:
         assert twin(f"talk(c, b'again {number}')") in (str(number), f"again {number}")
 
 
+@pytest.mark.slow
 def test_bound_ports_are_services(shared: Switch, udp_actor: Start) -> None:
     server = udp_actor("udp-listed")
     server("s = [udp(4000), udp(4000, '::1'), udp(40001), udp(0)]; c = udp(); c.sendto(b'?', ('udp-listed', 9))")
@@ -208,12 +215,14 @@ def test_bound_ports_are_services(shared: Switch, udp_actor: Start) -> None:
     wait_until(lambda: not rows(), lambda: "no row")
 
 
+@pytest.mark.slow
 def test_broadcast_is_unreachable(udp_actor: Start) -> None:
     client = udp_actor("udp-broadcast")
     client("s = udp(); s.setsockopt(SOL_SOCKET, SO_BROADCAST, 1)")
     assert client.errno("s.sendto(b'x', ('255.255.255.255', 4000))") == "ENETUNREACH"
 
 
+@pytest.mark.slow
 def test_a_flood_leaves_others_their_turns(udp_actor: Start) -> None:
     udp_actor("udp-sink")("s = udp(4000)")
     udp_actor("udp-quiet-server")("echo(udp(4000))")
@@ -241,6 +250,7 @@ def test_a_flood_leaves_others_their_turns(udp_actor: Start) -> None:
     assert came[50] < 0.1, came
 
 
+@pytest.mark.slow
 def test_no_data_call_is_trapped(shared: Switch, udp_actor: Start) -> None:
     udp_actor("udp-count-server")("echo(udp(4000))")
     client = udp_actor("udp-count")
@@ -256,6 +266,7 @@ def test_no_data_call_is_trapped(shared: Switch, udp_actor: Start) -> None:
     assert traps() - before < 20  # what the command that asks costs, nothing for each of 2000 calls
 
 
+@pytest.mark.slow
 def test_sockets_survive_the_relay(shared: Switch, udp_actor: Start) -> None:
     server = udp_actor("udp-survivor")
     server("s = udp(4000); echo(s)")

@@ -13,6 +13,8 @@ from system.service.loads import status
 from system.service.udp import HELP
 from system.service.udp_batches import BATCHES, KINDS
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 
 

@@ -86,7 +86,11 @@ def scene(new_scene: Callable[..., Scene]) -> Scene:
 
 
 @pytest.mark.parametrize("left_out", ["", features.TUN], ids=["tun", "veth"])
-@pytest.mark.parametrize("ips", [("10.31.1.1", "10.31.1.2"), ("fd00:31::1", "fd00:31::2")], ids=["v4", "v6"])
+@pytest.mark.parametrize(
+    "ips",
+    [("10.31.1.1", "10.31.1.2"), pytest.param(("fd00:31::1", "fd00:31::2"), marks=pytest.mark.slow)],
+    ids=["v4", "v6"],
+)
 def test_established_conversations_bypass_the_relay(
     new_scene: Callable[..., Scene], ips: tuple[str, str], left_out: str
 ) -> None:
@@ -118,6 +122,7 @@ def test_established_conversations_bypass_the_relay(
     assert kinds == [[server("if_nametoindex('as0')"), port]] * 30
 
 
+@pytest.mark.slow
 def test_replies_from_another_port_bypass_the_relay_too(scene: Scene) -> None:
     server, client = scene.actor("server"), scene.actor()
     server("s = udp(69)")
@@ -127,6 +132,7 @@ def test_replies_from_another_port_bypass_the_relay_too(scene: Scene) -> None:
     assert scene.count("offloaded") == 1
 
 
+@pytest.mark.slow
 def test_conversations_within_a_virtual_ip_stay_with_the_relay(scene: Scene) -> None:
     one, two = scene.actor(ip="10.31.2.1"), scene.actor(ip="10.31.2.1")
     one("echo(udp(4000))")
@@ -143,6 +149,7 @@ def test_conversations_within_a_virtual_ip_stay_with_the_relay(scene: Scene) -> 
     assert scene.count("offloaded") == 1
 
 
+@pytest.mark.slow
 def test_without_offload_the_relay_sees_everything(new_scene: Callable[..., Scene]) -> None:
     """The negative control of the others."""
     scene = new_scene(features.UDP_OFFLOAD)
@@ -159,6 +166,7 @@ def test_without_offload_the_relay_sees_everything(new_scene: Callable[..., Scen
     assert row["without"] == features.FEATURES[features.UDP_OFFLOAD].without
 
 
+@pytest.mark.slow
 def test_big_sends_arrive(scene: Scene) -> None:
     """UDP_SEGMENT, in both directions; and what is too long for this way takes the relay's, in order."""
     server, client = scene.actor("server"), scene.actor("client")
@@ -196,6 +204,7 @@ def _none_seen(scene: Scene, client: Actor, server: Actor) -> bool:
     return scene.count("datagrams") == before
 
 
+@pytest.mark.slow
 def test_datagrams_stay_in_order_when_the_kernel_takes_over(scene: Scene) -> None:
     server, client = scene.actor("server"), scene.actor("client")
     server("s = udp(4000); s.setsockopt(SOL_SOCKET, 33, 1 << 23)")  # SO_RCVBUFFORCE
@@ -216,6 +225,7 @@ def test_datagrams_stay_in_order_when_the_kernel_takes_over(scene: Scene) -> Non
     assert server("came") == list(range(1, last + 1))
 
 
+@pytest.mark.slow
 def test_each_conversation_keeps_its_instance_until_that_goes(scene: Scene) -> None:
     servers = {str(number): scene.actor("many") for number in range(3)}
     for number, server in servers.items():
@@ -246,6 +256,7 @@ def test_each_conversation_keeps_its_instance_until_that_goes(scene: Scene) -> N
     assert scene.count("datagrams_offloaded") > 0
 
 
+@pytest.mark.slow
 def test_policy_applies_to_a_later_program_with_the_same_ports(scene: Scene) -> None:
     """The same addresses and ports, other tags: nothing of the old conversation lets anybody through."""
     server = scene.actor("guarded", ip="10.31.3.1", tags=["group=1"])
@@ -269,6 +280,7 @@ def test_policy_applies_to_a_later_program_with_the_same_ports(scene: Scene) -> 
     assert friend("outcome_of(lambda: talk(c, b'?'))") == "EHOSTUNREACH"
 
 
+@pytest.mark.slow
 def test_a_closed_socket_is_reported_to_the_sender(scene: Scene) -> None:
     server, client = scene.actor(ip="10.31.4.1"), scene.actor(ip="10.31.4.2")
     server("s = udp(4000); echo(s)")
@@ -281,6 +293,7 @@ def test_a_closed_socket_is_reported_to_the_sender(scene: Scene) -> None:
     assert client("talk(c, b'?')") == "?"
 
 
+@pytest.mark.slow
 def test_a_forged_source_is_detected(scene: Scene) -> None:
     """Another program's address, by the device and by the way past the relay, with the ports of what is established."""
     server, client, liar = (scene.actor(ip=f"10.31.5.{number}") for number in (1, 2, 3))
@@ -307,6 +320,7 @@ def test_a_forged_source_is_detected(scene: Scene) -> None:
     assert liar("any(talk(c, b'lie') == 'believed' for _ in range(60))")
 
 
+@pytest.mark.slow
 def test_a_restarted_relay_takes_over_the_conversations(scene: Scene) -> None:
     server, client = scene.actor("server"), scene.actor("client")
     server("s = udp(4000); echo(s)")
@@ -322,6 +336,7 @@ def test_a_restarted_relay_takes_over_the_conversations(scene: Scene) -> None:
     assert client("[name for _, name in if_nameindex()]").count("as1") == 1
 
 
+@pytest.mark.slow
 def test_devices_end_with_their_program(scene: Scene) -> None:
     """Nothing of the way past the relay stays: neither a device, nor a descriptor."""
 

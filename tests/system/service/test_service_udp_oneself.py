@@ -18,6 +18,8 @@ from system.service.loads import roles, status
 from system.service.udp import HELP
 from system.service.udp_batches import BATCHES, KINDS
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 
 MORE = source("udp_server")

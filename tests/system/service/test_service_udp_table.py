@@ -18,6 +18,8 @@ from support.switch import PATH
 from system.service.acting import Actor, source
 from system.service.udp import HELP
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Actor]
 Steps = list[tuple[str, str]]
 

@@ -20,6 +20,7 @@ from system.service.loads import Loads, cluster_of_one, roles, status
 _HERE = modes.possible()[:2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", _HERE, ids=str)
 def test_programs_do_not_notice(new_switch: Callable[..., Switch], python: str, public: Path) -> None:
     switch = new_switch()
@@ -43,6 +44,7 @@ def test_programs_do_not_notice(new_switch: Callable[..., Switch], python: str, 
         loads.finish()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", _HERE[:1], ids=str)
 def test_a_version_that_does_not_work_leaves_the_switch_as_it_is(switch: Switch, python: str, public: Path) -> None:
     with closing(Loads(switch, python, public)) as loads:
@@ -77,6 +79,7 @@ def test_a_keeper_that_dies_after_taking_over_is_replaced(switch: Switch, python
     assert server.returncode is None
 
 
+@pytest.mark.slow
 def test_a_new_keeper_answers_what_is_pending_before_it_takes_over() -> None:
     """Released supervisors kill a keeper whose answer is overdue as soon as it has taken over."""
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -92,6 +95,7 @@ def test_a_new_keeper_answers_what_is_pending_before_it_takes_over() -> None:
         assert [type(codec.receive(ours)) for _ in range(2)] == [messages.Dropped, messages.Upgraded]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", _HERE[:1], ids=str)
 def test_in_the_foreground_and_without_a_switch(new_switch: Callable[..., Switch], public: Path) -> None:
     switch = new_switch()

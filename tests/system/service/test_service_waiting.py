@@ -48,6 +48,7 @@ def test_a_client_may_be_started_before_its_server(shared: Switch, actor: Start,
     assert client(f"hear({name!r}, 80)") == "at last"
 
 
+@pytest.mark.slow
 def test_the_address_is_the_same_before_and_after(shared: Switch, actor: Start) -> None:
     client = actor(options=["--wait-for", "soon"])
     before = client("gethostbyname('soon.appswitch')")
@@ -60,6 +61,7 @@ def test_the_address_is_the_same_before_and_after(shared: Switch, actor: Start) 
     assert "soon2" not in str(actor()("outcome_of(lambda: gethostbyname('soon2'))"))
 
 
+@pytest.mark.slow
 def test_any_port_of_a_name_may_be_waited_for(shared: Switch, actor: Start) -> None:
     client = actor(options=["--wait-for", "any-port"])
     client.begin("[hear('any-port', port) for port in (5001, 5002)]")
@@ -71,6 +73,7 @@ def test_any_port_of_a_name_may_be_waited_for(shared: Switch, actor: Start) -> N
     assert client.end() == ["one", "two"]
 
 
+@pytest.mark.slow
 def test_a_nonblocking_connect_is_held_too(shared: Switch, actor: Start) -> None:
     client = actor(options=["--wait-for", "held"])
     client.begin("s, code = begin_call(gethostbyname('held'), 80)")
@@ -83,6 +86,7 @@ def test_a_nonblocking_connect_is_held_too(shared: Switch, actor: Start) -> None
     assert client("select.select([s], [], [], TIMEOUT)[0] and s.recv(1).decode()") == "x"
 
 
+@pytest.mark.slow
 def test_the_time_is_limited(shared: Switch, actor: Start) -> None:
     server = actor("half")
     server("l = listen(81)")
@@ -96,6 +100,7 @@ def test_the_time_is_limited(shared: Switch, actor: Start) -> None:
     assert client.errno("s.connect((gethostbyname('nobody-at-all'), 80))") in ("EINPROGRESS", "EAGAIN")
 
 
+@pytest.mark.slow
 def test_only_what_is_named_is_waited_for(shared: Switch, actor: Start) -> None:
     server = actor("there")
     server("l = listen(81)")
@@ -104,6 +109,7 @@ def test_only_what_is_named_is_waited_for(shared: Switch, actor: Start) -> None:
     assert client("outcome('100.64.99.99', 80)") == "EHOSTUNREACH"
 
 
+@pytest.mark.slow
 def test_policy_is_not_waited_for(shared: Switch, actor: Start) -> None:
     server = actor("grouped", tags=["group=1"])
     server("l = listen(80)")
@@ -111,6 +117,7 @@ def test_policy_is_not_waited_for(shared: Switch, actor: Start) -> None:
     assert client("outcome('grouped', 80)") == "EACCES"
 
 
+@pytest.mark.slow
 def test_one_may_wait_for_one_s_own_address(shared: Switch, actor: Start) -> None:
     """Programs of one virtual IP reach each other over loopback; so does the wait."""
     client = actor("front", ip="10.81.9.9", options=["--wait-for", "back:5432"])
@@ -121,6 +128,7 @@ def test_one_may_wait_for_one_s_own_address(shared: Switch, actor: Start) -> Non
     assert client.end() == "own"
 
 
+@pytest.mark.slow
 def test_a_signal_interrupts_the_call_but_not_the_connection_attempt(shared: Switch, actor: Start) -> None:
     """As natively: connect() gives EINTR, the socket goes on, and SO_ERROR tells what became of it. So Python does."""
     client = actor(options=["--wait-for", "struck", "--wait-for", "nobody", "--wait-timeout", "60"])
@@ -136,6 +144,7 @@ def test_a_signal_interrupts_the_call_but_not_the_connection_attempt(shared: Swi
     assert client.end() == "after all"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", [signal.SIGKILL, signal.SIGINT], ids=["alone", "as by Ctrl-C"])
 def test_the_exit_of_a_child_is_no_request_to_exit(actor: Start, ending: int) -> None:
     """Like Node, the client handles both SIGTERM and SIGCHLD with SA_RESTART."""
@@ -156,6 +165,7 @@ def test_the_exit_of_a_child_is_no_request_to_exit(actor: Start, ending: int) ->
     assert client("code, pending_error(s)") == ["EINPROGRESS", None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["unix", "tcp"])
 def test_a_connect_with_a_timeout_succeeds_after_a_signal(actor: Start, transport: str) -> None:
     """Python makes such a socket non-blocking, and reads SO_ERROR after EINTR."""
@@ -171,6 +181,7 @@ def test_a_connect_with_a_timeout_succeeds_after_a_signal(actor: Start, transpor
     assert client.end() == "hello"
 
 
+@pytest.mark.slow
 def test_a_call_that_a_signal_ended_may_be_made_again(shared: Switch, actor: Start) -> None:
     client = actor(options=["--wait-for", "again"])
     client("libc = ctypes.CDLL(None, use_errno=True); address = inet_aton(gethostbyname('again'))")
@@ -189,6 +200,7 @@ def test_a_call_that_a_signal_ended_may_be_made_again(shared: Switch, actor: Sta
     assert server("take(l)[0].getpeername()[1] > 0") is True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("loop", "option"),
     [
@@ -212,6 +224,7 @@ def test_sigterm_ends_an_event_loop_that_is_held(
     assert program.wait() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("generator", "server"), [("seccomp", {"ip": "10.81.2.4"}), ("ptrace", {})])
 def test_connects_wait_in_the_background(shared: Switch, actor: Start, generator: str, server: dict[str, str]) -> None:
     name = f"behind-{generator}"
@@ -230,6 +243,7 @@ def test_connects_wait_in_the_background(shared: Switch, actor: Start, generator
     assert started("events(l, select.POLLIN, timeout=0.1)") == 0  # the two that gave up do not arrive
 
 
+@pytest.mark.slow
 def test_a_wait_in_the_background_ends_at_the_timeout_or_by_the_policy(shared: Switch, actor: Start) -> None:
     hurried = actor(options=["--wait-for=absent", "--wait-in-background", "--wait-timeout=0.2"])
     hurried("s, code = begin_call(gethostbyname('absent'), 80)")
@@ -240,6 +254,7 @@ def test_a_wait_in_the_background_ends_at_the_timeout_or_by_the_policy(shared: S
     assert denied("code, events(s) and pending_error(s)") == ["EINPROGRESS", "EACCES"]
 
 
+@pytest.mark.slow
 def test_a_program_may_be_killed_while_it_waits(shared: Switch, actor: Start) -> None:
     client = actor(options=["--wait-for", "killed"])
     client.begin("hear('killed', 80)")
@@ -251,6 +266,7 @@ def test_a_program_may_be_killed_while_it_waits(shared: Switch, actor: Start) ->
     assert shared.cli("status", "-o", "json")["counters"]["faults"] == 0
 
 
+@pytest.mark.slow
 def test_invalid_options_get_an_error_message(shared: Switch) -> None:
     for words, said in (
         (("--wait-for", "db:0"), "--wait-for takes NAME or NAME:PORT"),

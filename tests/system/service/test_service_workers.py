@@ -13,7 +13,7 @@ from system.service.acting import Actor
 
 Start = Callable[..., Actor]
 
-pytestmark = pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str, indirect=True)
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str, indirect=True)]
 
 TCP = ["--transport", "tcp"]
 #: The address by SO_PEERNAME.

@@ -23,6 +23,8 @@ from support.program import DEADLINE, wait_until
 from support.switch import Switch
 from system.generators.signalling import stopped
 
+pytestmark = pytest.mark.slow
+
 one_mode = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
 
 #: All but those that end the switch.

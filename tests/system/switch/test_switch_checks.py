@@ -6,6 +6,8 @@ import signal
 import sys
 from pathlib import Path
 
+import pytest
+
 from appswitch.control import wire
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.events import timerfd
@@ -14,7 +16,7 @@ from support.program import wait_until
 from support.switch import Switch
 from system.switch.lifecycle import NewSwitch, asked_directly, connect, ends, one_mode
 
-pytestmark = one_mode
+pytestmark = [pytest.mark.slow, one_mode]
 
 _FORK_FAILS_ONCE = """
 import errno, os

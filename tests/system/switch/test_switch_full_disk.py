@@ -11,6 +11,8 @@ from support.needs import need
 from support.program import Program
 from support.switch import PATH
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.skipif(MYSELF.uid != 0, reason="only root can mount a disk of its own")
 def test_a_full_disk(tmp_path: Path, appswitch_command: Callable[[Person], Path]) -> None:

@@ -18,6 +18,8 @@ from support.program import wait_until
 from support.switch import Switch
 from system.switch.lifecycle import NewSwitch, asked_directly, connect, ends, one_mode, only
 
+pytestmark = pytest.mark.slow
+
 
 def roles(switch: Switch) -> dict[str, int]:
     return {process["role"]: process["pid"] for process in switch.cli("status", "-o", "json")["processes"]}

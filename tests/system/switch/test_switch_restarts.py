@@ -19,7 +19,7 @@ from support.switch import Switch
 from support.upgrading import install, up
 from system.service.loads import footprint, roles, status
 
-pytestmark = pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)]
 
 NewSwitch = Callable[..., Switch]
 

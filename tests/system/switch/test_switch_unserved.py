@@ -18,6 +18,8 @@ from support import modes
 from support.program import DEADLINE, wait_until
 from support.switch import Switch, watch
 
+pytestmark = pytest.mark.slow
+
 
 def record(pid: int, vip: str = "100.64.0.1") -> dict[str, Any]:
     return {"pid": pid, "uid": 0, "name": "web", "vip": vip, "tags": [], "argv": ["web"], "since": 1.0}

@@ -98,6 +98,7 @@ def test_workers_come_and_go_with_programs(start, actor_on):
     await_workers(switch, 1)
 
 
+@pytest.mark.slow
 def test_a_worker_stays_until_it_has_delivered_the_connections_of_its_last_program(start, actor_on):
     switch = start(cpus=3)
     server = actor_on(switch, "web")
@@ -115,6 +116,7 @@ def test_a_worker_stays_until_it_has_delivered_the_connections_of_its_last_progr
     await_workers(switch, 1)
 
 
+@pytest.mark.slow
 def test_a_client_avoids_its_server_beside_a_sleeper(start, actor_on):
     switch = start()
     server = actor_on(switch, "web")
@@ -123,6 +125,7 @@ def test_a_client_avoids_its_server_beside_a_sleeper(start, actor_on):
     assert [worker_of(switch, actor_on(switch)) for _ in range(2)] == [1, 1]
 
 
+@pytest.mark.slow
 def test_a_client_avoids_the_server_in_its_command_line(start, actor_on):
     switch = start()
     for name in ("web", "db"):
@@ -133,6 +136,7 @@ def test_a_client_avoids_the_server_in_its_command_line(start, actor_on):
         assert worker_of_process(switch, client.pid) == worker
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("without", ["", "launcher"])
 def test_a_client_avoids_the_server_in_its_variables(start, actor_on, without):
     switch = start()
@@ -158,6 +162,7 @@ def test_a_client_avoids_the_server_in_its_variables(start, actor_on, without):
     assert "my-web" not in requests
 
 
+@pytest.mark.slow
 def test_a_part_avoids_the_part_that_it_needs(start, actor_on):
     switch = start()
     assert [worker_of(switch, actor_on(switch)) for _ in range(2)] == [0, 1], "a worker that is starting gets no part"
@@ -173,6 +178,7 @@ def test_a_part_avoids_the_part_that_it_needs(start, actor_on):
     assert worker["api"] == worker["jobs"] == worker["mail"] != worker["db"]
 
 
+@pytest.mark.slow
 def test_a_server_avoids_a_client_that_waits_for_it(start, actor_on):
     switch = start()
     assert worker_of(switch, actor_on(switch, options=["--wait-for", "web"])) == 0
@@ -180,6 +186,7 @@ def test_a_server_avoids_a_client_that_waits_for_it(start, actor_on):
     assert worker_of(switch, actor_on(switch, "web")) == 1
 
 
+@pytest.mark.slow
 def test_a_program_avoids_a_busy_worker(start, actor_on):
     switch = start(busy_rate=1e-9)
     busy = actor_on(switch)

@@ -44,11 +44,13 @@ def greeting(network: Network, name: str, port: int) -> str:
     return network.run(["busybox", "nc", name, str(port)], input="", capture_output=True, text=True).stdout
 
 
+@pytest.mark.slow
 def test_the_options_are_those_of_run() -> None:
     flags = {option.name for option in run.COMMAND.options} - {"--run-dir"}
     assert {"--" + key.replace("_", "-") for key in RunOptions.__annotations__} == flags
 
 
+@pytest.mark.slow
 def test_start_returns_when_the_program_listens(network: Network) -> None:
     server = network.start([*SERVER, "6379", "hello", "0.3"], name="DB", ready=6379, tag=["tier=data"])
     assert [(row["name"], row["tags"]) for row in Client(network.run_dir).services()] == [("db", ["tier=data"])]
@@ -59,12 +61,14 @@ def test_start_returns_when_the_program_listens(network: Network) -> None:
         assert later.flows() == []
 
 
+@pytest.mark.slow
 def test_start_waits_for_a_health_check(network: Network, tmp_path: Path) -> None:
     script = "sleep 0.3; touch ready; exec sleep 600"
     network.start(["sh", "-c", script], ip="10.1.2.3", health="cmd:test -e ready", cwd=tmp_path)
     assert (tmp_path / "ready").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("args", "options", "message"),
     [
@@ -79,6 +83,7 @@ def test_an_error_has_the_last_output(network: Network, args: list[str], options
         network.start(args, **options)
 
 
+@pytest.mark.slow
 def test_mistakes_in_a_call_are_explained(network: Network) -> None:
     with pytest.raises(TypeError, match="did you mean 'tag'"):
         network.run(["true"], tags=["a=b"])
@@ -92,6 +97,7 @@ def test_mistakes_in_a_call_are_explained(network: Network) -> None:
         Network().run(["true"])
 
 
+@pytest.mark.slow
 def test_a_wrong_value_is_refused_before_anything_starts(network: Network) -> None:
     for value in ("INTERRUPT", 999, None):
         with pytest.raises(ValueError, match="stop_signal takes a signal's number or one of TERM, INT"):
@@ -103,6 +109,7 @@ def test_a_wrong_value_is_refused_before_anything_starts(network: Network) -> No
         network.address("db", "redis")
 
 
+@pytest.mark.slow
 def test_signals_have_the_names_of_app_toml(network: Network) -> None:
     stopped = network.start(["sleep", "600"], ready="start", stop_signal="sigusr1")
     stopped.stop()
@@ -111,6 +118,7 @@ def test_signals_have_the_names_of_app_toml(network: Network) -> None:
     assert (stopped.returncode, killed.wait()) == (-signal.SIGUSR1, -signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_the_handle_works_like_popen(network: Network) -> None:
     pipe = subprocess.PIPE
     cat = network.start(["cat"], ready="start", stdin=pipe, stdout=pipe, text=True)
@@ -124,6 +132,7 @@ def test_the_handle_works_like_popen(network: Network) -> None:
     assert sleeper.wait() == -signal.SIGKILL
 
 
+@pytest.mark.slow
 def test_run_works_like_subprocess_run(network: Network, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     script = ["/bin/sh", "-c", "echo $WORD $PWD; echo bad >&2; exit 4"]
     result = network.run(script, env={"WORD": "good"}, cwd=tmp_path, capture_output=True)
@@ -135,6 +144,7 @@ def test_run_works_like_subprocess_run(network: Network, tmp_path: Path, capfd: 
         network.run(["sleep", "600"], timeout=0.05, capture_output=True)
 
 
+@pytest.mark.slow
 def test_the_end_of_a_scope_stops_its_daemons_only(network: Network) -> None:
     kept = network.start(["sleep", "600"], ready="start")
     with network.scope() as inner:
@@ -144,6 +154,7 @@ def test_the_end_of_a_scope_stops_its_daemons_only(network: Network) -> None:
     assert kept.poll() is None
 
 
+@pytest.mark.slow
 def test_an_address_leads_from_outside_to_an_application(network: Network, tmp_path: Path) -> None:
     (tmp_path / "app.toml").write_text(f"name = 'shop'\n[api]\nrun = {[*SERVER, '80', 'api']}\nready = 80\n")
     app = network.up(tmp_path)
@@ -159,6 +170,7 @@ def test_an_address_leads_from_outside_to_an_application(network: Network, tmp_p
         sock.recv(1)
 
 
+@pytest.mark.slow
 def test_a_policy_ends_with_its_scope(network: Network) -> None:
     network.start([*SERVER, "80", "hello"], name="web")
     with network.scope() as outer:
@@ -186,6 +198,7 @@ def test_a_fault_counts_its_hits_and_ends_with_its_scope(network: Network) -> No
     assert (greeting(network, "web", 80), fault.hits) == ("hello", 1)
 
 
+@pytest.mark.slow
 def test_a_program_cannot_use_the_manager(network: Network) -> None:
     """It could else start a program without its allow list or sandbox."""
     environment = f"PYTEST_APPSWITCH={Path(network.run_dir).parent}"
@@ -194,12 +207,14 @@ def test_a_program_cannot_use_the_manager(network: Network) -> None:
     assert b"cannot control that network" in result.stderr
 
 
+@pytest.mark.slow
 def test_an_error_says_why_the_switch_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("APPSWITCH_RANGE", "nonsense")
     with pytest.raises(SwitchError, match=r"the private switch cannot start: .*nonsense"), Network():
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [mode for mode in possible() if mode == MODES[1]], ids=str, indirect=True)
 def test_nothing_stays_after_the_owner_is_killed(new_switch: Callable[..., Switch], appswitch_command) -> None:
     need("busybox")

@@ -92,6 +92,7 @@ def test_other_plugins_may_serve_the_workers_and_fork(project: Project) -> None:
         assert " 2 passed in " in project.run("-p", "xdist", "-n", "1", "--appswitch", status=0)
 
 
+@pytest.mark.extended
 def test_applications_are_in_the_closed_network_too(project: Project) -> None:
     shutil.copy(SOURCES / "inner_app_suite.py", project.path / "test_inner.py")
     shutil.copy(SOURCES / "echo_server.py", project.path)
@@ -107,6 +108,7 @@ def test_pdb_runs_under_the_switch(project: Project) -> None:
     assert "('address', '100." in program.output()
 
 
+@pytest.mark.extended
 def test_ctrl_c_interrupts_a_program(project: Project) -> None:
     (project.path / "test_it.py").write_text(
         "def test_it(appswitch): appswitch.run(['sh', '-c', 'echo is running; sleep 600'])\n"
@@ -131,6 +133,7 @@ def test_unused_it_imports_and_starts_nothing(project: Project) -> None:
     assert "appswitch:" not in project.run(status=0)
 
 
+@pytest.mark.extended
 def test_without_the_option_the_fixture_works_from_outside(project: Project) -> None:
     (project.path / "test_it.py").write_text(
         "def test_it(appswitch): appswitch.start(['sh', '-c', 'echo hi; sleep 600'], ready='start'); assert False\n"
@@ -147,7 +150,9 @@ def test_without_the_option_the_fixture_works_from_outside(project: Project) -> 
         (["-o", "appswitch_allow='a"], {}, "has an unclosed quote"),
         ([], {"APPSWITCH_RANGE": "x"}, "the private switch cannot start"),
         ([], {"APPSWITCH_WITHOUT": "landlock"}, "Landlock"),
-        (["-p", "xdist", "-n", "1"], {"APPSWITCH_RANGE": "x"}, "a worker could not start"),
+        pytest.param(
+            ["-p", "xdist", "-n", "1"], {"APPSWITCH_RANGE": "x"}, "a worker could not start", marks=pytest.mark.extended
+        ),
     ],
 )
 def test_a_run_that_cannot_be_isolated_is_refused(
@@ -184,6 +189,7 @@ def test_an_editors_runner_runs_once_and_its_test_is_inside(project: Project) ->
     assert runner.output().count("conftest.py is loaded") == 1
 
 
+@pytest.mark.extended
 def test_killing_an_editors_runner_ends_its_tests(project: Project) -> None:
     runner = start_editor(project, "test_endless")
     runner.wait_output("is running")
@@ -233,6 +239,7 @@ def test_another_system_is_told_in_one_sentence_and_can_turn_it_off(project: Pro
         assert text in program.output() + program.errors()
 
 
+@pytest.mark.extended
 def test_another_system_builds_a_wheel_without_compiled_parts(project: Project) -> None:
     for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE", "LICENSE-MIT"):
         shutil.copy(ROOT / name, project.path)
@@ -306,6 +313,7 @@ def test_the_tests_of_the_guide_pass(project: Project) -> None:
     assert f" {count} passed in " in project.run("--appswitch", "--strict-markers", "-W", "error", status=0)
 
 
+@pytest.mark.extended
 def test_the_scripts_of_the_guide_work(project: Project) -> None:
     save_guide(project)
     run_dir = f"/tmp/as-guide-{os.getpid()}"

@@ -4,10 +4,13 @@ import os
 import subprocess
 import sys
 
+import pytest
 from bare import settings, system
 
 from support import filtered
 from support.needs import need
+
+pytestmark = pytest.mark.slow
 
 PIP = """\
 :env:.index-url='https://mirror.example/simple'

@@ -39,11 +39,13 @@ def broken(page: Path) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", [*sorted(ROOT.glob("*.md")), *DOCS], ids=lambda page: str(page.relative_to(ROOT)))
 def test_all_links_resolve(page: Path) -> None:
     assert broken(page) == []
 
 
+@pytest.mark.slow
 def test_a_missing_page_or_heading_is_noticed(tmp_path: Path) -> None:
     page = tmp_path / "a.md"
     page.write_text("# The `top`\n[fine](a.md#the-top) [page](b.md) [heading](#bottom)\n")
@@ -65,6 +67,7 @@ def test_pages_that_the_code_names_exist() -> None:
     assert stale == []
 
 
+@pytest.mark.slow
 def test_the_index_or_the_performance_summary_has_every_page() -> None:
     index, summary = ROOT / "docs/README.md", ROOT / "docs/results/performance.md"
     listed = {page.parent / link.partition("#")[0] for page in (index, summary) for link in links(page)}
@@ -79,19 +82,23 @@ def pages_in(navigation: str | list | dict) -> Iterator[str]:
             yield from pages_in(entry)
 
 
+@pytest.mark.slow
 def test_the_navigation_has_every_page_once() -> None:
     navigation = tomllib.loads((ROOT / "zensical.toml").read_text())["project"]["nav"]
     assert sorted(ROOT / "docs" / page for page in pages_in(navigation)) == DOCS
 
 
+@pytest.mark.slow
 def test_the_python_reference_is_current() -> None:
     assert python_reference.PAGE.read_text() == python_reference.text(), "run `make python-reference`"
 
 
+@pytest.mark.slow
 def test_the_command_reference_is_current() -> None:
     assert cli_reference.PAGE.read_text() == cli_reference.text(), "run `make cli-reference`"
 
 
+@pytest.mark.slow
 def test_make_help_fits_one_screen_and_every_named_target_exists() -> None:
     text = subprocess.check_output(["make", "--no-print-directory", "help"], cwd=ROOT, text=True)
     assert len(text.splitlines()) < 24

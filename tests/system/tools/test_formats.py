@@ -3,7 +3,11 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from appswitch import formats
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
 SOURCE = ROOT / "src/appswitch"

@@ -3,11 +3,14 @@
 import re
 import subprocess
 
+import pytest
 from packages import manual
 
 from appswitch.cli import help
 from appswitch.cli.main import COMMANDS
 from support.needs import need
+
+pytestmark = pytest.mark.slow
 
 
 def plain(text: str) -> str:

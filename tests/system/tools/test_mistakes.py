@@ -3,6 +3,9 @@
 import tomllib
 
 import mistakes
+import pytest
+
+pytestmark = pytest.mark.slow
 
 
 def test_every_listed_mistake_still_matches_the_source_and_has_tests() -> None:

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 SOURCE = Path(__file__).parents[3] / "src/appswitch"
 _NUMBERS = "linux/sockets/sockopt.py"
 #: The file that defines each constant.

@@ -5,6 +5,8 @@ from pathlib import Path
 import pytest
 from website import check
 
+pytestmark = pytest.mark.slow
+
 _HEAD = f'<meta http-equiv="Content-Security-Policy" content="{check.POLICY}">'
 
 

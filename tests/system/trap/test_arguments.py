@@ -8,6 +8,8 @@ import pytest
 from support import modes
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 def test_errors_are_the_kernels(switch: Switch, native: Callable[..., Any], play: Callable[..., Any]) -> None:

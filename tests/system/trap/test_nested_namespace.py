@@ -12,6 +12,8 @@ from support import modes
 from support.program import wait_until
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 FILES = ("listeners.py", "connecting.py", "interrupted.py", "settings.py", "streams.py", "differences.py")
 OF_TRAPS = ("accept_with_timeout_and_restart", "other_calls_are_interrupted", "a_program_that_shares_out")
 """What differs wherever a call is trapped (docs/reference/differences.md)."""

@@ -8,6 +8,8 @@ import pytest
 from support import modes
 from support.switch import Switch
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 @pytest.mark.parametrize("transport", ["unix", "tcp"])

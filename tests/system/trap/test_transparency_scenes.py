@@ -30,7 +30,9 @@ OVER_TCP = (
 """Scenes with a connection that waits for room in the accept queue, and over TCP stands at once (tcp.py)."""
 
 
-@pytest.mark.parametrize("file", FILES)
+@pytest.mark.parametrize(
+    "file", [pytest.param(file, marks=pytest.mark.slow if file == "interrupted.py" else []) for file in FILES]
+)
 def test_scenes_are_as_natively(switch: Switch, compare: Callable[..., None], file: str) -> None:
     def descriptors() -> int:
         return sum(len(os.listdir(f"/proc/{pid}/fd")) for pid in switch.processes())
@@ -50,6 +52,7 @@ FOR_GOOD = 16
 """Descriptors that the workers may open at need and keep: the sockets they ask the kernel with."""
 
 
+@pytest.mark.slow
 def test_scenes_over_tcp_are_as_natively(switch: Switch, compare: Callable[..., None]) -> None:
     for file in FILES:
         compare(switch, file, options=("--transport", "tcp"), differing=OVER_TCP)
@@ -83,6 +86,7 @@ DIFFERENCES = {
 """What docs/reference/differences.md owns up to. Who cures one moves its scene to the others."""
 
 
+@pytest.mark.slow
 def test_known_differences_are_those_and_no_others(
     switch: Switch, native: Callable[..., dict[str, object]], play: Callable[..., dict[str, object]]
 ) -> None:

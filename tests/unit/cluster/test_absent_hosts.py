@@ -15,6 +15,8 @@ from appswitch.router.membership import Membership
 from appswitch.router.retries import HOSTS_PER_ROUND, RetryOrder
 from appswitch.table.cluster.records import FORGOTTEN, HostRecord
 
+pytestmark = pytest.mark.slow
+
 
 def member(name, state=MemberState.DEAD, address=None):
     return Member(name, address or f"address of {name}", 1, state, 1)

@@ -16,6 +16,8 @@ from appswitch.cluster.replica import Effects, MalformedUpdate, Replica, first_e
 from appswitch.gossip import checksums
 from appswitch.gossip.settings import GossipLimits
 
+pytestmark = pytest.mark.slow
+
 HOSTS = ("a", "b", "c")
 KEYS = st.sampled_from([b"k1", b"k2", b"k3"])
 VALUES = st.none() | st.sampled_from([b"1", b"2", b"x" * 2000])
@@ -181,6 +183,7 @@ class Impostor(Replica):
         return super().merge(states)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", [Careless, Impostor])
 def test_the_model_check_fails_for_broken_replicas(kind: type[Replica]) -> None:
     class Broken(Network):

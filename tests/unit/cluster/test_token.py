@@ -40,6 +40,7 @@ def test_the_secret_does_not_show_by_accident():
     assert "secret" not in repr(ONE)
 
 
+@pytest.mark.slow
 @given(TOKENS, st.data())
 def test_a_typo_or_truncation_is_detected(one, data):
     text = token.encode(one)

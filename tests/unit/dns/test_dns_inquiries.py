@@ -327,7 +327,7 @@ class AnyCourse(RuleBasedStateMachine):
         assert not self.attempts
 
 
-TestAnyCourse = AnyCourse.TestCase
+TestAnyCourse = pytest.mark.slow(AnyCourse.TestCase)
 TestAnyCourse.settings = settings(
     max_examples=60, stateful_step_count=30, deadline=None, suppress_health_check=list(HealthCheck)
 )

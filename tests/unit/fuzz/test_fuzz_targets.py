@@ -5,6 +5,8 @@ from fuzz.targets import TARGETS, seeds
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+pytestmark = pytest.mark.slow
+
 
 def altered(seed: bytes) -> st.SearchStrategy[bytes]:
     """The seed with a piece of it in another's place."""

@@ -10,6 +10,8 @@ from appswitch.gossip.settings import LAN
 
 from .simulator import PORT, Host, World
 
+pytestmark = pytest.mark.slow
+
 
 def failed(hosts: list[Host]) -> list[tuple[float, str]]:
     return [(when, name) for host in hosts for when, name, event in host.events if event == MemberEvent.FAILED]

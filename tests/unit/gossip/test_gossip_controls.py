@@ -14,6 +14,8 @@ from .formed import formed
 from .simulator import Host, World
 from .tables import Tables, equal, tables
 
+pytestmark = pytest.mark.extended
+
 
 def no_tcp(host: Host) -> None:
     host.core._prober._stream_ping = lambda to, ping, deadline: None

@@ -22,6 +22,8 @@ from appswitch.gossip.sync_messages import Compare, Compared
 
 from .messages import names, refusal
 
+pytestmark = pytest.mark.slow
+
 NONCE = bytes(range(SALT_SIZE))
 keys = st.tuples(st.integers(0, 1), names)
 versions = st.binary(max_size=4)

@@ -29,6 +29,8 @@ from .nodes import started, until
 from .simulator import META, PORT, Host, World
 from .tables import Tables, equal, tables
 
+pytestmark = pytest.mark.slow
+
 MOST, OCTETS = 1000, 1 << 16
 SALTED = bytes(SALT_SIZE)
 versions = st.dictionaries(messages.names, st.binary(max_size=sync_messages.MAX_VERSION_SIZE), max_size=5)

@@ -49,6 +49,7 @@ def test_garbage_changes_nothing(garbage: list[bytes], keys: tuple[bytes, ...], 
         assert sum(counts.values()) == 2 * counts["gossip_received"], "each was refused, and for one reason"
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(
     st.lists(st.lists(messages.simple, min_size=1, max_size=6) | messages.push_pulls, max_size=10),

@@ -13,6 +13,8 @@ from support.hosts import Namespace
 from .nodes import alive, started, until
 from .serf import Agent, SerfPeer, encryption, ours, stopping
 
+pytestmark = pytest.mark.slow
+
 OURS, SERFS, OUR_HELPER, THEIR_HELPER = (f"127.0.9.{number}" for number in range(1, 5))
 
 

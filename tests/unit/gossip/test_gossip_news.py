@@ -8,6 +8,8 @@ from appswitch.gossip.settings import LAN
 
 from .simulator import Host, World
 
+pytestmark = pytest.mark.slow
+
 
 def passing_on(world: World, host: Host) -> None:
     """Let it do what the delegate does: pass on what it sees for the first time."""

@@ -18,6 +18,8 @@ from appswitch.gossip.settings import NodeSettings
 from .simulator import PORT, Host, World
 from .tables import Tables, equal, tables
 
+pytestmark = pytest.mark.slow
+
 SIZE = 8
 
 

@@ -1,11 +1,14 @@
 """Whatever happens to a cluster: once it is left in peace, everybody knows exactly who is there."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from appswitch.gossip.settings import LAN
 
 from .simulator import Host, World
+
+pytestmark = pytest.mark.slow
 
 SIZE = 6
 numbers = st.integers(0, SIZE - 1)

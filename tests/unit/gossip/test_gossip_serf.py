@@ -15,6 +15,8 @@ from appswitch.gossip.wire import Suspect, encode
 from .nodes import alive, settings, started, until
 from .serf import ADDRESS, QUERY, USER_EVENT, VERSIONS, Agent, SerfPeer, encryption, ours, stopping
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def agents() -> Iterator[list[Agent]]:
@@ -40,7 +42,9 @@ def unfolded(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return found
 
 
-@pytest.mark.parametrize("encrypted", [True, False], ids=["encrypted", "plain"])
+@pytest.mark.parametrize(
+    "encrypted", [True, pytest.param(False, marks=pytest.mark.extended)], ids=["encrypted", "plain"]
+)
 def test_serf_and_appswitch_form_one_cluster(
     encrypted: bool, tmp_path: Path, agents: list[Agent], unfolded: list[str]
 ) -> None:

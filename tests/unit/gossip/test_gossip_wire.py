@@ -18,6 +18,8 @@ from appswitch.gossip.wire import Message
 from . import messages
 from .messages import COUNTERS
 
+pytestmark = pytest.mark.slow
+
 KEYS = SealingKeys([bytes(32)])
 rings = st.sampled_from([None, KEYS])
 labels = st.sampled_from(["", "c1", "x" * 255])

@@ -12,6 +12,7 @@ from support.installations import late_imports
 NOT_FOR_PARTS = ("appswitch.switch.settings.spec", "appswitch.switch.program_request")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "pinned"),
     [

@@ -14,6 +14,8 @@ from appswitch.installation import contents
 from support import needs
 from support.installations import late_imports
 
+pytestmark = pytest.mark.slow
+
 #: A switch loads the module that imports this, but only `appswitch run` calls the function.
 ONLY_FOR_RUN = "appswitch.linux.privileges"
 #: It is imported in one statement after `gateway.context`, which upgrades the switch.

@@ -4,6 +4,7 @@ import dataclasses
 import ipaddress
 import itertools
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, multiple, rule
@@ -16,6 +17,8 @@ from appswitch.model.routing.balance import METHODS
 from appswitch.model.routing.resolve import resolve, vip_and_destination
 from appswitch.model.routing.results import Reach, Refuse
 from appswitch.model.service import Service
+
+pytestmark = pytest.mark.slow
 
 # So few addresses and names that names collide and users meet all the time.
 NETWORK = virtual_ip.check_range("10.0.0.0/22")
