@@ -6,7 +6,7 @@ SHELL := /bin/bash
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-all \
   test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
-  differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
+  coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
   bench-all bench-testing test-example test-agents bench-detection bench-fleet bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
 
@@ -28,6 +28,9 @@ SUITES_ARGS ?=
 # The targets that `make fuzz` runs, and the seconds for each.
 FUZZ_TARGETS ?= $$($(VENV_PYTHON) -c 'import sys; sys.path.insert(0, "tools"); from fuzz.targets import TARGETS; print(*TARGETS)')
 FUZZ_SECONDS ?= 60
+# Which tests `make coverage` runs, by their markers. COVERAGE_ARGS=--append adds the run to the earlier ones.
+COVERAGE_TESTS ?= not slow
+COVERAGE_ARGS ?=
 SIM_ARGS ?=
 COMPAT_ARGS ?=
 KERNELS_ARGS ?=
@@ -57,7 +60,7 @@ Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx")
 In depth   make compat | suites | differential       Compare with native sockets
            make suites-projects | test-agents        Run the tests of libuv, Node and Twisted; real coding agents (root)
            make soak | fuzz | fuzz-traps             Kill processes under load; fuzz decoders and handlers
-           make reloads                              Count the requests that reloads of servers fail (root)
+           make coverage | reloads                   Show what no test reaches; count the requests that reloads fail (root)
            make kernels | pythons | oldest           Try other kernels, interpreters and libraries
 Measure    make bench               Run host and, as root, workloads (WordPress, Django, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
@@ -178,6 +181,13 @@ test-no-core: core
 
 # Every test.
 test-all: test test-slow test-no-core test-extended
+
+# The lines and branches that tests reach in all processes, with Python alone; writes build/coverage/html.
+coverage: bpf $(INSTALLED)-tests
+	@left_out="$$(tools/debian-packages.sh $(if $(subst not slow,,$(COVERAGE_TESTS)),--for-tests,--for-quick-tests))" && \
+	  PYTHONPATH=tools $(VENV_PYTHON) -m branch_coverage $(COVERAGE_ARGS) -- \
+	  env -u PYTHONPATH APPSWITCH_LEFT_OUT="$$left_out" APPSWITCH_WITHOUT=core,launcher \
+	  $(VENV_PYTHON) -m pytest -n $(APPSWITCH_TEST_JOBS) --dist loadfile --one-mode -m '$(COVERAGE_TESTS)' $(PYTEST_ARGS)
 
 # $(call with_new_engine,ENGINE,VARIABLE,TESTS). The variable names the folder with the engine's programs.
 with_new_engine = tools/debian-packages.sh --for-tests >/dev/null && tools/debian-packages.sh patchelf >/dev/null && \
