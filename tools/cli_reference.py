@@ -1,9 +1,9 @@
-"""Generates docs/reference/cli.md and cli/catalog.jsonl from the command definitions: `make cli-reference`."""
+"""Generates docs/reference/cli.md and cli/parsing/catalog.jsonl from the command definitions: `make cli-reference`."""
 
 from pathlib import Path
 
-from appswitch.cli import catalog, help
 from appswitch.cli.main import COMMANDS
+from appswitch.cli.parsing import catalog, help
 
 PAGE = Path(__file__).parents[1] / "docs/reference/cli.md"
 

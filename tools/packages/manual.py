@@ -4,9 +4,9 @@ import re
 from collections.abc import Iterable
 
 from appswitch import __version__
-from appswitch.cli import help
 from appswitch.cli.main import COMMANDS
-from appswitch.cli.options import Command
+from appswitch.cli.parsing import help
+from appswitch.cli.parsing.options import Command
 
 _SPECIAL = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\(ti", "^": r"\(ha"}
 

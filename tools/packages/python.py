@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from appswitch.cli import completion
+from appswitch.cli.commands import completion
 
 from . import manual
 

@@ -1,7 +1,10 @@
-"""The `appswitch` command line. Each command has a module of the same name, which defines its `COMMAND`.
+"""The `appswitch` command line. No other package imports this one.
 
-`main` imports that module, and `options` and `subcommands` parse the arguments. `output` and `listing` format the
-results, which `layout` fits into a terminal. Most commands query the switch, the per-host daemon, over its control
-socket (`ask`). `run` also uses `launch` to become the program.
-`settings/` reads the settings of `up`, and `checks/` has the checks of `doctor`. No other package imports this one.
+`main` loads a command from `commands/`, has `parsing/` read its arguments, and runs it. `output/` formats the results.
+
+The other modules do work for the commands. Most commands query the switch, the per-host daemon, over its control socket
+(`ask`). `settings/` reads the settings of `up`, `profiles/` has the saved options of `run`, and `checks/` has the
+checks of `doctor`.
+
+`main` must keep its path, because the scripts and running processes of released versions execute it.
 """

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from appswitch.cli import which_switch
-from appswitch.cli.options import Values
+from appswitch.cli.parsing.options import Values
 from appswitch.control import client, last_failure, paths, sandbox_socket
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest, GetCapabilities

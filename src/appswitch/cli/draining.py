@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from appswitch.cli.ask import ask
 from appswitch.cli.fanout import Fanout
-from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, suggestion
-from appswitch.cli.output import Row, report
+from appswitch.cli.output.formatting import Row, report
+from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, UsageError, Values, suggestion
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import Drain, ListPrograms, ListServices
 from appswitch.model.address import pack, unpack

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from appswitch.cli.ask import ask
 from appswitch.cli.main import print_stderr, warn
-from appswitch.cli.options import Values, suggestion
-from appswitch.cli.output import Row, printable
+from appswitch.cli.output.formatting import Row, printable
+from appswitch.cli.parsing.options import Values, suggestion
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AskHosts, ControlRequest, GetStatus, ListMembers
 

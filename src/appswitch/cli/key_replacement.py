@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 
 from appswitch.cli.ask import ask_own
-from appswitch.cli.options import Values
+from appswitch.cli.parsing.options import Values
 from appswitch.cluster.keys import new_secret
 from appswitch.cluster.ring import MAX_KEYS, name_of
 from appswitch.control import client

@@ -9,15 +9,16 @@ import signal
 import sys
 from collections.abc import Callable
 
-from appswitch.cli import options, which_switch
-from appswitch.cli.options import VARIABLE_PREFIX, Command, UsageError
+from appswitch.cli import commands, which_switch
+from appswitch.cli.parsing import options
+from appswitch.cli.parsing.options import VARIABLE_PREFIX, Command, UsageError
 from appswitch.control import paths, sandbox_socket
 from appswitch.control.errors import SwitchError
 from appswitch.linux import arch, features
 from appswitch.model.sandbox.environment import MARKER
 from appswitch.text import diagnostics
 
-#: The summary of each command. The module of the same name in this package defines its `COMMAND`.
+#: The summary of each command. The module of the same name in `commands/` defines its `COMMAND`.
 COMMANDS = {
     "run": "run a program with its own name, virtual IP and tags",
     "app": "run an application from app.toml or a Procfile",
@@ -69,7 +70,7 @@ _OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART"
 
 
 def _help(command: Command | None = None) -> int:
-    from appswitch.cli import help  # imported late, to keep the start of `run` fast
+    from appswitch.cli.parsing import help  # imported late, to keep the start of `run` fast
 
     return print_result(help.overview(COMMANDS) if command is None else help.help_text(command))
 
@@ -79,7 +80,7 @@ def _help_topic(name: str, argv: list[str], wants_help: bool) -> Command | None:
     own_arguments = argv[: argv.index("--")] if "--" in argv else argv
     if not (wants_help or options.HELP.name in own_arguments or options.HELP.short in own_arguments):
         return None
-    from appswitch.cli import catalog  # imported late, to keep the start of `run` fast
+    from appswitch.cli.parsing import catalog  # imported late, to keep the start of `run` fast
 
     try:
         command = catalog.describe(name)
@@ -104,7 +105,7 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
     if argv[0] == "--version":
         argv[0] = "version"
     if argv[0] not in COMMANDS:
-        from appswitch.cli import hints  # imported late, to keep the start of `run` fast
+        from appswitch.cli.parsing import hints  # imported late, to keep the start of `run` fast
 
         return print_stderr(hints.unknown_command_message(argv, COMMANDS), 2)
     failure_code = 125 if argv[0] == "run" else 1  # as with env(1), lower codes of `run` are the program's own
@@ -114,8 +115,7 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
     if (topic := _help_topic(argv[0], argv[1:], wants_help)) is not None:
         on_loaded()
         return _help(topic)
-    # Using __import__ saves `run` the time to import importlib.
-    command: Command = __import__(f"{__package__}.{argv[0]}", fromlist=["COMMAND"]).COMMAND
+    command = commands.load(argv[0])
     on_loaded()
     try:
         if wants_help or (values := options.read(command, argv[1:])) is None:
@@ -126,7 +126,7 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
             print_stderr(notice)
         return command.main(values)
     except UsageError as error:
-        from appswitch.cli import hints  # imported late, to keep the start of `run` fast
+        from appswitch.cli.parsing import hints  # imported late, to keep the start of `run` fast
 
         return print_stderr(hints.usage_message(command, argv[1:], error), command.usage_exit_code)
     except SwitchError as error:

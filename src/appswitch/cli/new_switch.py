@@ -12,7 +12,7 @@ from appswitch import assembly
 from appswitch.cli import which_switch
 from appswitch.cli.logout import logout_warning
 from appswitch.cli.main import print_status
-from appswitch.cli.options import Values
+from appswitch.cli.parsing.options import Values
 from appswitch.cli.settings import already_up, saved, startup
 from appswitch.cli.settings.sources import Config
 from appswitch.control import client, paths

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from appswitch.cli.options import RUN_DIR, SWITCH, UsageError, Values
+from appswitch.cli.parsing.options import RUN_DIR, SWITCH, UsageError, Values
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir

@@ -15,7 +15,10 @@ from typing import Any
 
 sys.path.insert(0, sys.argv[1])
 
-from appswitch.cli import config, main
+from appswitch.cli import main
+
+#: Versions up to 0.5.0 have their commands directly in cli/.
+PACKAGE = "appswitch.cli.commands" if hasattr(main, "commands") else "appswitch.cli"
 
 
 def accepted_options(found: Any) -> Any:
@@ -24,7 +27,7 @@ def accepted_options(found: Any) -> Any:
 
 
 def command(name: str) -> dict[str, Any]:
-    found = import_module(f"appswitch.cli.{name}").COMMAND
+    found = import_module(f"{PACKAGE}.{name}").COMMAND
     options = {}
     for option in accepted_options(found):
         options[option.name] = {key: getattr(option, key) for key in ("many", "short", "optional", "choices")}
@@ -64,7 +67,7 @@ def play(argv: list[str], env: dict[str, str]) -> dict[str, Any]:
 
 settings = [
     option.name[2:]
-    for option in accepted_options(config.COMMAND)
+    for option in accepted_options(import_module(f"{PACKAGE}.config").COMMAND)
     if option.name not in ("--config", "--output", "--run-dir")
 ]
 found = {

@@ -9,7 +9,7 @@ import termios
 import pytest
 from rich.console import Console
 
-from appswitch.cli.top_screen import TopScreen
+from appswitch.cli.output.top_screen import TopScreen
 from support.modes import MYSELF
 from support.program import wait_until
 from system.api.shop import Shop

@@ -11,8 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.cli import main as cli_main
-from appswitch.cli import options, up
-from appswitch.cli.options import Command, UsageError
+from appswitch.cli.commands import load, up
+from appswitch.cli.parsing import options
+from appswitch.cli.parsing.options import Command, UsageError
 from appswitch.cli.settings import sources, startup
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -23,9 +24,7 @@ from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSp
 from appswitch.text import number
 from appswitch.text.diagnostics import one_line
 
-COMMANDS: list[Command] = [
-    __import__(f"appswitch.cli.{name}", fromlist=["COMMAND"]).COMMAND for name in cli_main.COMMANDS
-]
+COMMANDS: list[Command] = [load(name) for name in cli_main.COMMANDS]
 #: What arguments can be: any bytes but zero, undecodable ones as surrogates.
 WORDS = st.text(st.characters(exclude_characters="\0"), max_size=30) | st.binary(max_size=8).map(
     lambda data: os.fsdecode(data.replace(b"\0", b""))

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli import help
-from appswitch.cli.completion import complete
+from appswitch.cli.commands.completion import complete
 from appswitch.cli.main import COMMANDS
-from appswitch.cli.options import all_options
+from appswitch.cli.parsing import help
+from appswitch.cli.parsing.options import all_options
 from support import modes
 from support.command import installed_command
 from support.needs import need

@@ -8,8 +8,8 @@ from pathlib import Path
 import cli_reference
 import pytest
 
-from appswitch.cli import catalog, help
 from appswitch.cli.main import COMMANDS
+from appswitch.cli.parsing import catalog, help
 from support import modes
 
 PROGRAM = Path(__file__).with_name("src") / "loaded_modules.py"
@@ -33,7 +33,7 @@ def of_the_switch(modules):
 def test_help_and_options_load_no_part_of_the_switch(form, tmp_path):
     loaded = loaded_by("--help", *(form.format(topic.name) for topic in help.topics(COMMANDS)), run_dir=tmp_path)
     assert not of_the_switch(loaded)
-    assert not loaded & {"lmdb", "ctypes", "dataclasses", "appswitch.cli.ps"}
+    assert not loaded & {"lmdb", "ctypes", "dataclasses", "appswitch.cli.commands.ps"}
 
 
 def test_the_completion_of_arguments_loads_only_the_names_of_engines(tmp_path):

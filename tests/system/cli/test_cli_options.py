@@ -4,10 +4,10 @@ import shlex
 
 import pytest
 
-from appswitch.cli import help
 from appswitch.cli import main as cli_main
-from appswitch.cli.options import HELP, Command, Option, UsageError, read
-from appswitch.cli.run import COMMAND as RUN
+from appswitch.cli.commands.run import COMMAND as RUN
+from appswitch.cli.parsing import help
+from appswitch.cli.parsing.options import HELP, Command, Option, UsageError, read
 
 LIST = Command("list", "", "Lists.", (Option("--output", "FORMAT", "how", ("table", "json"), short="-o"),), lambda _: 0)
 

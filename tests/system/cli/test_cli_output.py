@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch.cli.output import age, printable, table
+from appswitch.cli.output.formatting import age, printable, table
 
 
 def test_columns_are_aligned_and_nothing_trails() -> None:

@@ -313,7 +313,7 @@ def test_a_program_that_cannot_be_read_is_refused_by_a_users_own_switch(switch: 
 
 def test_starting_a_program_imports_no_library() -> None:
     """`run` imports the standard library only, and of that nothing big: its time is every program's."""
-    script = "import sys, appswitch.cli.run; print(*sys.modules)"
+    script = "import sys, appswitch.cli.commands.run; print(*sys.modules)"
     done = subprocess.run(
         [sys.executable, "-I", "-S", "-c", f"import sys; sys.path.append({_source()!r}); {script}"],
         capture_output=True,

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli import options, up
+from appswitch.cli.commands import up
+from appswitch.cli.parsing import options
 from appswitch.cli.settings import already_up, sources, startup
 from appswitch.cli.settings import saved as saved_settings
 from appswitch.control.paths import RunDir

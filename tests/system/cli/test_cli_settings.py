@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli import config, options
-from appswitch.cli.options import UsageError
+from appswitch.cli.commands import config
+from appswitch.cli.parsing import options
+from appswitch.cli.parsing.options import UsageError
 from appswitch.cli.settings import sources
 from appswitch.cluster.token import Token, encode
 from appswitch.control.errors import SwitchError

@@ -4,11 +4,12 @@ import os
 
 import pytest
 
-from appswitch.cli import listing, logs
-from appswitch.cli.listing import row_filter
-from appswitch.cli.options import UsageError, Values
-from appswitch.cli.output import GrowingTable
-from appswitch.cli.services import COLUMNS
+from appswitch.cli.commands import logs
+from appswitch.cli.commands.services import COLUMNS
+from appswitch.cli.output import listing
+from appswitch.cli.output.formatting import GrowingTable
+from appswitch.cli.output.listing import row_filter
+from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control.requests import ListFlows
 from appswitch.switch import logfile
 

@@ -4,9 +4,9 @@ from contextlib import closing
 
 from rich.console import Console
 
-from appswitch.cli.output import health
-from appswitch.cli.services import COLUMNS
-from appswitch.cli.top_screen import TopScreen
+from appswitch.cli.commands.services import COLUMNS
+from appswitch.cli.output.formatting import health
+from appswitch.cli.output.top_screen import TopScreen
 from appswitch.model.telemetry.flow import NO_LISTENER
 from support import modes
 from support.program import wait_until

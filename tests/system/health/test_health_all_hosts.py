@@ -9,7 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.cli import ask, key, options
+from appswitch.cli import ask
+from appswitch.cli.commands import key
+from appswitch.cli.parsing import options
 from appswitch.cluster.ring import Ring
 from appswitch.cluster.ring import name_of as key_name
 from appswitch.gossip.member import MemberState

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from appswitch.cli.policy.observed import coverage_gaps, passed_flows, seen_in_connections, seen_in_flow
+from appswitch.cli.commands.policy.observed import coverage_gaps, passed_flows, seen_in_connections, seen_in_flow
 from appswitch.control.requests import ListFlows
 from appswitch.model.address import pack
 from appswitch.model.identity import check_tags

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli import run
+from appswitch.cli.commands import run
 from appswitch.client import Client
 from appswitch.testing import Network, NotReadyError, RunOptions, SwitchError
 from support.modes import MODES, possible

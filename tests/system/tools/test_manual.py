@@ -6,8 +6,8 @@ import subprocess
 import pytest
 from packages import manual
 
-from appswitch.cli import help
 from appswitch.cli.main import COMMANDS
+from appswitch.cli.parsing import help
 from support.needs import need
 
 pytestmark = pytest.mark.slow

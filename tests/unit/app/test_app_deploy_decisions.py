@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.cli.app import deploy
+from appswitch.cli.commands.app import deploy
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import drains, plan, readiness, status, systemd
 from appswitch.features.apps.file import loader

@@ -6,9 +6,9 @@ import shutil
 
 import pytest
 
-from appswitch.cli import options
-from appswitch.cli.app import COMMAND
-from appswitch.cli.app import copy as app_copy
+from appswitch.cli.commands.app import COMMAND
+from appswitch.cli.commands.app import copy as app_copy
+from appswitch.cli.parsing import options
 from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
 

@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from appswitch.cli.app.stop import idle_message
+from appswitch.cli.commands.app.stop import idle_message
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file.document import EXTERNAL, ONCE, RUN
 from appswitch.features.apps.plan import Part, select

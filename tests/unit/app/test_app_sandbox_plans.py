@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli import options
-from appswitch.cli.app import COMMAND
-from appswitch.cli.app import copy as app_copy
-from appswitch.cli.options import UsageError
+from appswitch.cli.commands.app import COMMAND
+from appswitch.cli.commands.app import copy as app_copy
+from appswitch.cli.parsing import options
+from appswitch.cli.parsing.options import UsageError
 from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.plan import Plan

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.cli.app.output import color_states
-from appswitch.cli.output import table
+from appswitch.cli.commands.app.output import color_states
+from appswitch.cli.output.formatting import table
 from appswitch.features.apps import logs
 from appswitch.features.apps.runner.screen import MAX_LINE, Screen
 

@@ -2,9 +2,10 @@
 
 import pytest
 
-from appswitch.cli import flows, listing, status
-from appswitch.cli.options import Values
-from appswitch.cli.repeats import FlowRepeats
+from appswitch.cli.commands import flows, status
+from appswitch.cli.output import listing
+from appswitch.cli.output.repeats import FlowRepeats
+from appswitch.cli.parsing.options import Values
 from appswitch.model.service import program_of
 
 INSTANCE = 5 << 32 | 1
@@ -23,7 +24,7 @@ def shown(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]):
     monkeypatch.setattr(listing, "ask", lambda _, query: {"flows": recorded[-query.limit :], "warnings": []})
 
     def run(width: int | None, **options: str) -> str:
-        monkeypatch.setattr("appswitch.cli.output.terminal_width", lambda: width)
+        monkeypatch.setattr("appswitch.cli.output.formatting.terminal_width", lambda: width)
         monkeypatch.setattr(flows, "terminal_width", lambda: width)
         assert flows.main(Values({f"--{name}": [value] for name, value in options.items()}, [])) == 0
         return capsys.readouterr().out

@@ -5,9 +5,9 @@ import re
 
 import pytest
 
-from appswitch.cli import layout
-from appswitch.cli.app.tables import parts_table
-from appswitch.cli.output import GrowingTable, table
+from appswitch.cli.commands.app.tables import parts_table
+from appswitch.cli.output import layout
+from appswitch.cli.output.formatting import GrowingTable, table
 
 COPIES = ["shop", "fix-login-redirect.shop", "fix-login-timeout.shop", "fix-logout-redirect.shop", "a-b.store"]
 WORDS = ["no", "instance", "is", "ready", "8000/tcp", "/var/lib/some/long/path.toml", "self-signed", "1,024", "表示"]

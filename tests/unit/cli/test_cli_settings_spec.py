@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from appswitch.cli import options, up
+from appswitch.cli.commands import up
+from appswitch.cli.parsing import options
 from appswitch.cli.settings import sources, startup
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir

@@ -6,9 +6,10 @@ from itertools import combinations
 
 import pytest
 
-from appswitch.cli import help, main, options
-from appswitch.cli.options import Option, UsageError
-from appswitch.cli.subcommands import ParentCommand
+from appswitch.cli import main
+from appswitch.cli.parsing import help, options
+from appswitch.cli.parsing.options import Option, UsageError
+from appswitch.cli.parsing.subcommands import ParentCommand
 
 TOPICS = {command.name: command for command in help.topics(main.COMMANDS)}
 PARENTS = {name: command for name, command in TOPICS.items() if isinstance(command, ParentCommand)}

@@ -1,6 +1,6 @@
 """Which program `policy suggest --allow-list` describes if the user names none."""
 
-from appswitch.cli.policy.allow_list import _choose
+from appswitch.cli.commands.policy.allow_list import _choose
 
 
 def test_the_warning_says_which_program_was_chosen_and_how_to_choose_another():

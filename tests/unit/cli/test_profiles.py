@@ -4,7 +4,8 @@ import re
 
 import pytest
 
-from appswitch.cli import options, run
+from appswitch.cli.commands import run
+from appswitch.cli.parsing import options
 from appswitch.cli.profiles import files, merging
 from appswitch.control.errors import SwitchError
 from appswitch.model.options.profile import project_names

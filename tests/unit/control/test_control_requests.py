@@ -80,6 +80,6 @@ def test_any_value_is_accepted_or_refused(op, value):
 
 @pytest.mark.parametrize(("command", "unwanted"), [("run", "appswitch.control.requests"), ("status", "dataclasses")])
 def test_commands_import_no_more_than_they_need(command, unwanted):
-    script = f"import sys, appswitch.cli.{command}; print(*sys.modules)"
+    script = f"import sys, appswitch.cli.commands.{command}; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-I", "-c", script], capture_output=True, text=True, check=True).stdout
     assert not {unwanted, "appswitch.control.validation"} & set(loaded.split())

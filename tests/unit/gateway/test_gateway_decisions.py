@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.cli import options, up
+from appswitch.cli.commands import up
+from appswitch.cli.parsing import options
 from appswitch.cli.settings import sources, startup
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir

@@ -17,7 +17,7 @@ NOT_FOR_PARTS = ("appswitch.switch.settings.spec", "appswitch.switch.program_req
     ("arguments", "pinned"),
     [
         (["appswitch.switch.daemon,appswitch.assembly"], contents.SWITCH_MODULES),
-        (["appswitch.cli.app", *NOT_FOR_PARTS], contents.RUN_MODULES),
+        (["appswitch.cli.commands.app", *NOT_FOR_PARTS], contents.RUN_MODULES),
     ],
     ids=["switch", "runner"],
 )

@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch.cli.policy.allow_list import SuggestedList
+from appswitch.cli.commands.policy.allow_list import SuggestedList
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file import loader
 from appswitch.features.containers.engines.facts import Facts

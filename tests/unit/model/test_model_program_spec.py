@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from appswitch.cli import options, run
+from appswitch.cli.commands import run
+from appswitch.cli.parsing import options
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime.operations import _request_like
 from appswitch.features.containers.runtime.options import decide

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from appswitch.cli.policy.command import _read_policy
+from appswitch.cli.commands.policy.command import _read_policy
 from appswitch.cli.settings import file
 from appswitch.control.errors import SwitchError
 from appswitch.model.policy.document import review

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.cli import trust
+from appswitch.cli.commands import trust
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManageTrust

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from appswitch.cli.output import Row
+from appswitch.cli.output.formatting import Row
 from appswitch.cli.settings.sources import Config
 from appswitch.control.paths import RunDir
 

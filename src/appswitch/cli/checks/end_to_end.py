@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 from appswitch.cli import autostart
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message
-from appswitch.cli.options import VARIABLE_PREFIX
+from appswitch.cli.parsing.options import VARIABLE_PREFIX
 from appswitch.linux import features
 
 #: The timeout of each `appswitch` command, in seconds.

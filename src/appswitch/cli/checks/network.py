@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message, name_sources
-from appswitch.cli.output import Row
+from appswitch.cli.output.formatting import Row
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf

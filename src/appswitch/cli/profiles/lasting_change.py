@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from appswitch.cli.output import printable
+from appswitch.cli.output.formatting import printable
 from appswitch.cli.profiles import files
 from appswitch.control.errors import SwitchError
 from appswitch.model.options import allow_list, allow_list_changes

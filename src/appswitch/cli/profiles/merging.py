@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 
 from appswitch.cli import which_switch
-from appswitch.cli.options import RUN_DIR, SWITCH, Option, Values
+from appswitch.cli.parsing.options import RUN_DIR, SWITCH, Option, Values
 from appswitch.cli.profiles import files
 from appswitch.control.errors import SwitchError
 from appswitch.model.options import profile

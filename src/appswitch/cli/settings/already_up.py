@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 import appswitch
 from appswitch import __version__, formats
-from appswitch.cli.join import membership_message
+from appswitch.cli.commands.join import membership_message
 from appswitch.cli.main import print_status, warn
-from appswitch.cli.options import Values
+from appswitch.cli.parsing.options import Values
 from appswitch.cli.settings import saved, startup
 from appswitch.cli.settings.sources import Config
 from appswitch.control import capabilities, client

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from appswitch.cli.main import warn
-from appswitch.cli.options import UsageError, suggestion
+from appswitch.cli.parsing.options import UsageError, suggestion
 from appswitch.control.errors import SwitchError
 from appswitch.switch.settings.spec import SETTINGS, SwitchSpec
 from appswitch.text import saved_text

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from appswitch.cli.options import Option, UsageError, Values
+from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.cli.settings import file as settings_file
 from appswitch.control.errors import SwitchError
 from appswitch.router.membership import ENVIRONMENT, FLAG

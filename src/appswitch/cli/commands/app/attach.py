@@ -1,0 +1,123 @@
+"""`appswitch app attach`: shows the output of running parts, and passes typed lines to them, as to a debugger.
+
+It never holds the application, so leaving it stops nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+
+from appswitch.cli.commands.app import copy as app_copy
+from appswitch.cli.commands.app.output import Printer
+from appswitch.cli.commands.app.request import handling_signals
+from appswitch.cli.main import print_stderr
+from appswitch.cli.parsing.options import Values
+from appswitch.control.errors import SwitchError
+from appswitch.features.apps import access, logs, plan, status
+from appswitch.features.apps.file.document import format_names
+from appswitch.features.apps.keyboard import Keyboard, PipedInput
+from appswitch.features.apps.logs import LogLine
+from appswitch.features.apps.session import Session
+from appswitch.features.apps.state import StateDir
+
+#: The number of earlier lines that are shown of a single part, and of each of several.
+_CONTEXT_LINES, _CONTEXT_LINES_OF_EACH = 10, 3
+#: After the end of piped input: the seconds without output that end the command, and the most that it waits.
+_QUIET_TIME, _MAX_ANSWER_TIME = 1.0, 10.0
+
+
+def attach(values: Values, args: list[str]) -> int:
+    """Attach to the named part, or else to those that wait at a debugger's prompt, or else to all."""
+    copy, record = app_copy.find(values)
+    access.check_caller(copy.run_dir)
+    if (sock := copy.connect()) is None:
+        raise SwitchError(app_copy.not_running_message(values, record))
+    output: list[LogLine] = []
+    with closing(Session(copy, sock, lambda _, lines: output.extend(lines))) as session:
+        session.send("watch")
+        session.wait(lambda: True)
+        keys = _select(session, record.name, args)
+        session.send("watch", follow=keys)
+        session.wait(lambda: True)
+        since = time.time()
+        printer = Printer((row.name for row in session.rows if row.key in keys), 1)
+        with (
+            suppress(KeyboardInterrupt),
+            handling_signals(_interrupt, [signal.SIGINT]),
+            closing(_open_input(session)) as session.keyboard,
+        ):
+            hint = "; Ctrl-C detaches, and stops nothing" if os.isatty(0) else ""
+            print_stderr(f"attached to {format_names(keys)}{hint}")
+            printer.lines(_earlier_lines(copy, session, keys, since))
+            _relay(session, keys, printer, output, since)
+    if session.is_closed or not _running(session, keys):
+        return print_stderr(f"{format_names(keys)} no longer {'runs' if len(keys) == 1 else 'run'}")
+    return print_stderr(f"detached: {record.name} keeps running")
+
+
+def _interrupt(_signum: int, _frame: object) -> None:
+    raise KeyboardInterrupt
+
+
+def _select(session: Session, name: str, args: Sequence[str]) -> list[str]:
+    """Return the keys of the parts to attach to. Raises SwitchError if none of them can take input."""
+    if session.is_closed or session.is_ending:
+        raise SwitchError(f"{name} is stopping: start it again with `appswitch app up`")
+    if not session.takes_input:
+        raise SwitchError(f"an older version has started {name}: run `appswitch app down`, then `appswitch app up`")
+    keys = plan.select({row.key: row.label for row in session.rows}, args)
+    if not (running := _running(session, keys)):
+        raise SwitchError(f"{args[0] if args else name} is not running: start it with `appswitch app up`")
+    waiting = [key for key in running if any(prompt.key == key for prompt in session.prompts)]
+    return waiting if waiting and not args else running
+
+
+def _running(session: Session, keys: Sequence[str]) -> list[str]:
+    """Return those of the parts that have a process, or will have one again."""
+    active = {row.key for row in session.rows if row.pid or row.state in (status.WAITING, status.RESTARTING)}
+    return [key for key in keys if key in active]
+
+
+def _open_input(session: Session) -> Keyboard:
+    def send(data: bytes) -> None:
+        session.send("input", text=data.decode("latin-1"))
+
+    return Keyboard(send) if os.isatty(0) else PipedInput(send)
+
+
+def _earlier_lines(copy: StateDir, session: Session, keys: Sequence[str], until: float) -> list[LogLine]:
+    """Return the last lines of these parts. Those of a part that waits at a prompt end with that prompt."""
+    count = _CONTEXT_LINES if len(keys) == 1 else _CONTEXT_LINES_OF_EACH
+    prompts = [prompt for prompt in session.prompts if prompt.key in keys]
+    others = [key for key in keys if all(prompt.key != key for prompt in prompts)]
+    lines = list(logs.read(copy.logs, others, count, until))
+    for prompt in sorted(prompts, key=lambda prompt: prompt.time):  # the latest one gets the input
+        lines += logs.read(copy.logs, [prompt.key], _CONTEXT_LINES, prompt.time)
+        lines.append(LogLine(prompt.time, prompt.name, prompt.text))
+    return lines
+
+
+def _relay(session: Session, keys: Sequence[str], printer: Printer, output: list[LogLine], since: float) -> None:
+    """Print the `output` that is newer than `since`, until the parts have stopped or the input has ended."""
+    keyboard = session.keyboard
+    assert keyboard is not None
+
+    def is_over() -> bool:
+        return session.is_closed or not _running(session, keys)
+
+    def print_output() -> None:
+        printer.lines(line for line in output if round(line.time, 6) > since)
+        output.clear()
+
+    while not (is_over() or keyboard.has_ended):
+        session.wait(lambda: bool(output) or is_over() or keyboard.has_ended)
+        print_output()
+    deadline = time.monotonic() + _MAX_ANSWER_TIME
+    while isinstance(keyboard, PipedInput) and not is_over() and time.monotonic() < deadline:
+        if not session.wait(lambda: bool(output) or is_over(), _QUIET_TIME):
+            break
+        print_output()

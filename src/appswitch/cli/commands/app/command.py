@@ -1,0 +1,262 @@
+"""`appswitch app`: declares the command and its subcommands, and dispatches to them.
+
+A part is one entry of the application file. A copy is one running instance of that file.
+"""
+
+from __future__ import annotations
+
+import os
+
+from appswitch.cli.commands.app import attach, focus, hosts, inside, sandbox, start, stop, units, view
+from appswitch.cli.commands.app.output import OutputClosed
+from appswitch.cli.main import print_stderr
+from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, Values
+from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
+from appswitch.control import sandbox_socket
+from appswitch.control.errors import SwitchError
+
+_FILE = Option("--file", "FILE", "the file, or its folder (default: app.toml, Procfile or Procfile.dev)")
+_AS = Option("--as", "NAME", "the copy's name (default: the application's, prefixed by a git worktree's name)")
+_ENV_FILE = Option(
+    "--env-file", "FILE", "read this instead of .env, or none; kept while it runs", short="-e", many=True
+)
+_HOST_PORTS = Option(
+    "--host-ports",
+    "PORTS",
+    "TCP ports of this machine's localhost to reach: 5432,6379, all or none; `up` remembers them",
+    many=True,
+)
+_READY_TIMEOUT = Option("--timeout", "TIME", "how long to wait for readiness in total (default: 5m for each instance)")
+_ALL_AT_ONCE = Option("--all-at-once", "", "replace all instances of a part together, not one at a time")
+_STOP_TIMEOUT = Option("--timeout", "TIME", "how long to wait for a part to exit (default: its stop-timeout, or 10s)")
+
+_UP = Subcommand(
+    "up",
+    "[PART]...",
+    "start the application, or bring it up to date",
+    start.up,
+    "Start these parts and what they need, or all parts.",
+    (
+        Option("--detach", "", "return when all parts are ready, and leave them running", short="-d"),
+        Option("--only", "", "start only the named parts, and remember them; the others run on other hosts"),
+        hosts.FORGET,
+        hosts.FORCE,
+        _ALL_AT_ONCE,
+        _READY_TIMEOUT,
+        _ENV_FILE,
+        _HOST_PORTS,
+        *sandbox.OPTIONS,
+    ),
+    examples=("", "-d", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
+    option_groups={
+        "Options": "--detach --only --forget-parts --force --all-at-once --timeout --env-file --host-ports",
+        "Sandbox options": " ".join(option.name for option in sandbox.OPTIONS),
+    },
+    details="""
+Without -d, it shows the output until Ctrl-C. Run again, it restarts the parts that have changed. It replaces the
+folder's copy if that was renamed, has lost its switch, or runs in a folder that was moved or removed.
+
+Once this host has seen the application on another, `up` starts only the parts that --only has named here. It refuses a
+part with `singleton = true` that another host has. That guards against mistakes, and is no lock.
+
+After --sandbox, all parts and every `app run` in that folder are confined as by `appswitch run --sandbox`. Each of
+its options is remembered until you give it again. `up` then refuses edits that would widen the sandbox. Inside,
+`app ps`, `logs` and `restart` work for that copy.
+
+Exit code 1: a part has failed or is not ready in time.""",
+)
+_DOWN = Subcommand(
+    "down",
+    "[PART]...",
+    "stop the application, or some of its parts",
+    stop.down,
+    "Stop these parts, or all parts, in the reverse order of their start.",
+    (Option("--all", "", "stop all your copies of all applications", short="-a"), _STOP_TIMEOUT),
+    examples=("", "worker", "--as review.shop", "--all"),
+    details="It acts only on this host. The named parts are also removed from those that `up --only` has remembered.",
+)
+_PRUNE = Subcommand(
+    "prune",
+    "",
+    "stop the copies whose folder is gone",
+    stop.prune,
+    "Stop all your copies whose folder was removed or moved, and delete the logs of those whose file is gone.",
+    (_STOP_TIMEOUT,),
+    examples=("",),
+    details="`appswitch app ps --all` marks these copies with (gone).",
+)
+_RESTART = Subcommand(
+    "restart",
+    "[PART]...",
+    "read the file again, and restart parts",
+    start.restart,
+    "Read the application's file again, and restart these parts or instances, or all parts.",
+    (_ALL_AT_ONCE, _READY_TIMEOUT, _ENV_FILE),
+    examples=("", "migrate api", "api.1"),
+    details="""
+The `once` steps among them run first. Then each instance in turn is drained, stopped, started and awaited. At the
+first failure or at Ctrl-C, the remaining instances keep serving, and `app ps` marks them as outdated. The same
+command continues.
+
+Inside a sandbox, it does not read the file again.
+
+Exit code 1: a part has failed or is not ready in time.""",
+)
+_LOGS = Subcommand(
+    "logs",
+    "[PART]...",
+    "print the parts' output",
+    view.show_logs,
+    "Print the output of these parts, or of all parts.",
+    (
+        Option("--follow", "", "keep printing new lines", short="-f"),
+        Option("--tail", "N", "print only the last N lines of each part", short="-n"),
+    ),
+    examples=("", "-f api", "-n 20 web worker"),
+)
+_ATTACH = Subcommand(
+    "attach",
+    "[PART]",
+    "type to a part, such as one that waits in a debugger",
+    attach.attach,
+    "Show a running part's last lines and its prompt, and pass it the lines that you type.",
+    (),
+    examples=("", "api"),
+    details="""
+Without PART, it chooses the parts that wait at a debugger's prompt, or else all parts. Ctrl-C or Ctrl-D detaches, and
+stops nothing. Piped input works too. It does not work inside a sandbox.""",
+)
+_PS = Subcommand(
+    "ps",
+    "",
+    "list the parts, their states, ports and links",
+    view.ps,
+    "List the parts of this folder's copy, with their states, ports and links.",
+    (
+        Option("--all", "", "list all your copies of all applications", short="-a"),
+        Option("--all-hosts", "", "include the parts of other hosts in JSON and with --all"),
+        OUTPUT,
+    ),
+    examples=("", "--all", "-o json"),
+    details="""
+If the application is spread over several hosts, the table has the parts of all hosts. A part that runs on none of them
+is `missing`. JSON has those rows, and the key `host`, only with --all-hosts.
+
+JSON: [{app, folder, folder_gone, part, name, state, outdated, detail, pid, ports, links, focused, localhost}].""",
+)
+_FOCUS = Subcommand(
+    "focus",
+    "[NAME]",
+    "lead this machine's localhost to one copy",
+    focus.focus,
+    "Lead this machine's localhost to the TCP ports of the named copy, or of this folder's.",
+    (Option("--no-forward", "", "only for the ports of `open` and `expose`; ends an earlier forwarding"), OUTPUT),
+    examples=("", "review.shop"),
+    details="JSON: [{app, port, name, problem}].",
+)
+_RUN = Subcommand(
+    "run",
+    "[--] CMD [ARG]...",
+    "run a command inside the application",
+    start.run,
+    "Run a command inside the application, where it reaches the parts by name and at localhost.",
+    (_READY_TIMEOUT, _ENV_FILE, _HOST_PORTS),
+    examples=("-- pytest", "-- psql -h db"),
+    details="""
+If the application is down, this starts it for as long as the command runs.
+
+The exit code is the command's, or 125 if AppSwitch itself fails.""",
+)
+_EXEC = Subcommand(
+    "exec",
+    "PART [--] [CMD] [ARG]...",
+    "become one part, for a debugger or a unit",
+    units.exec_part,
+    "Wait for what a part needs, and then become that part. CMD replaces its command.",
+    (
+        Option("--instance", "N", "the instance's number (default: 1)"),
+        Option("--marker", "", "used by exported units to announce that the part is ready"),
+        _ENV_FILE,
+        _HOST_PORTS,
+    ),
+    examples=("api", "api -- python3 -m pdb api.py"),
+    details="The exit code is the command's, or 125 if AppSwitch itself fails.",
+)
+_CHECK = Subcommand(
+    "check",
+    "",
+    "check the file, and list its parts",
+    view.check,
+    "Check the application's file, and list its parts. Nothing is started.",
+    (_ENV_FILE, OUTPUT),
+    examples=("", "--file Procfile.dev"),
+    details="JSON: [{app, part, name, kind, instances, needs, links, folder, command}].",
+)
+_EXPORT = Subcommand(
+    "export",
+    "systemd [PART]...",
+    "write a systemd unit for each part",
+    units.export,
+    "Write a systemd unit for each of these parts and what they need, or for all parts.",
+    (
+        Option("--only", "", "export only the named parts; the others run on other hosts"),
+        hosts.FORCE,
+        Option("--to", "DIR", "where to write the units (default: systemd's folder)"),
+        Option("--user", "USER", "write system units that run as this user"),
+        _ENV_FILE,
+    ),
+    examples=("systemd", "systemd --user shop --only web api"),
+)
+
+
+def main(values: Values) -> int:
+    subcommand, args = COMMAND.resolve(values)
+    try:
+        if sandbox_socket.is_inside(os.environ):
+            return inside.run(subcommand.name, values, args)
+        return subcommand.run(values, args)
+    except SwitchError as error:
+        return print_stderr(str(error), 125 if subcommand in (_RUN, _EXEC) else 1)
+    except OutputClosed:
+        return 1
+
+
+COMMAND = ParentCommand(
+    "app",
+    "Run the application that app.toml or a Procfile describes. Each copy has its own localhost.",
+    (
+        _UP,
+        _DOWN,
+        _PRUNE,
+        _RESTART,
+        _LOGS,
+        _ATTACH,
+        _PS,
+        _FOCUS,
+        _RUN,
+        _EXEC,
+        _CHECK,
+        _EXPORT,
+    ),
+    (_FILE, _AS, RUN_DIR),
+    """
+A file looks like this (docs/reference/app-file.md):
+
+    name = "shop"
+    [db]
+    run = "redis-server"
+    [web]
+    run = "npm run dev"
+    needs = ["db"]     # it starts when db listens
+    open = 5173        # http://shop.localhost:5173""",
+    hints={
+        "start": "up",
+        "stop": "down",
+        "status": "ps",
+        "ls": "ps",
+        "config": "check",
+        "--follow": "--file names the file",
+    },
+    main=main,
+    program_positions={"run": 1, "exec": 2},
+)

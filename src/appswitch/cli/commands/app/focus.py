@@ -1,0 +1,65 @@
+"""`appswitch app focus`: chooses the copy (one running application) that the host's plain `localhost` leads to."""
+
+from __future__ import annotations
+
+from appswitch.cli.commands.app import copy as app_copy
+from appswitch.cli.main import print_status, warn
+from appswitch.cli.output.formatting import report
+from appswitch.cli.parsing.options import UsageError, Values
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import SetFocus
+from appswitch.features.apps import readiness
+from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.model.apps.url_names import SUFFIX, url_label
+
+
+def focus(values: Values, args: list[str]) -> int:
+    """Focus the named copy or this folder's, and list the ports of the host that lead to it."""
+    if len(args) > 1 or (args and values.flag("--as")):
+        raise UsageError("give one copy: appswitch app focus [NAME]")
+    copy, record = _named(values, args[0]) if args else app_copy.find(values)
+    try:
+        is_running = bool(readiness.observe(copy.run_dir, record.digest).own_programs(record.digest))
+    except SwitchError:  # no switch is up
+        is_running = False
+    if not is_running and not copy.has_runner():
+        raise SwitchError(f"{app_copy.not_running_message(values, record)}: start it with `appswitch app up`")
+    client.require(copy.run_dir, {"`appswitch app focus`": "focus"})
+    try:
+        client.request(copy.run_dir, SetFocus(file=record.digest, forward=not values.flag("--no-forward")))
+    except client.Refused as refusal:
+        raise SwitchError(f"cannot focus {record.name}: {refusal}") from None
+    observed = readiness.observe(copy.run_dir, record.digest)
+    programs = observed.own_programs(record.digest)
+    ports = sorted({(port, program.label or "") for program in programs for port in program.localhost or ()})
+    if values.one("--output") == "json":
+        rows = [{"app": record.name, "port": port, "name": label, "problem": None} for port, label in ports]
+        rows += [{"app": record.name, "port": port, "name": None, "problem": why} for port, why in observed.taken]
+        return report(values, rows, [], [])
+    print_status(f"{record.name} has the focus")
+    for port, label in ports:
+        print_status(f"localhost:{port:<5}  {label}")
+    warn_of_taken_ports(record.name, observed)
+    return 0
+
+
+def warn_of_taken_ports(name: str, observed: readiness.Observation) -> None:
+    for port, why in observed.taken:
+        warn(f"port {port} does not lead to {name}, because {why}")
+    if observed.taken:
+        warn(f"free such a port and run `appswitch app focus {name}`, or connect from inside with `appswitch app run`")
+
+
+def _named(values: Values, text: str) -> tuple[StateDir, CopyRecord]:
+    """Find a running copy by its name or by its URL's, from any folder. Raises SwitchError if there is none."""
+    name = text.strip().lower().removeprefix("http://").partition(SUFFIX)[0]
+    live = app_copy.live_copies(values)
+    matches = [each for each in live if each[1].name == name]
+    matches = matches or [each for each in live if url_label(each[1].name) == name]
+    if len(matches) == 1:
+        return matches[0]
+    if not live:
+        raise SwitchError(f"no copy called {text[:80]!r} is running: start it with `appswitch app up`")
+    problem = f"{text[:80]!r} is ambiguous" if matches else f"no copy called {text[:80]!r} is running"
+    raise SwitchError(f"{problem}: choose one of {', '.join(record.name for _, record in (matches or live)[:30])}")

@@ -1,0 +1,192 @@
+"""Keeps the subcommands of `appswitch app` from starting, by mistake, a part that belongs on another host.
+
+A host remembers the parts that `--only` has named (`part_set.py`), and the cluster remembers the host of each
+singleton (`model/apps/singletons.py`).
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+
+from appswitch.cli.commands.app import copy as app_copy
+from appswitch.cli.commands.app import switches
+from appswitch.cli.main import print_stderr, warn
+from appswitch.cli.parsing.options import Option, Values
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.control.requests import AssignSingletons
+from appswitch.features.apps import readiness, remote_parts, status
+from appswitch.features.apps.file.document import RUN
+from appswitch.features.apps.part_set import PartSet
+from appswitch.features.apps.plan import Part, Plan
+from appswitch.features.apps.remote_parts import ClusterParts
+from appswitch.features.apps.state import CopyRecord, StateDir
+
+FORCE = Option("--force", "", "move a singleton to this host, although another host has it")
+FORGET = Option("--forget-parts", "", "forget the parts that --only has named on this host")
+#: Seconds for which a refusal is delayed, because the news of an `app down` on the other host may be on its way.
+_RELEASE_WAIT, _RETRY_INTERVAL = 2.0, 0.25
+
+
+class HostParts:
+    """Chooses the parts that one command may start on this host. The methods raise SwitchError.
+
+    `record` is that of the copy's present or last run. `is_limited` means that only this host's parts start.
+    """
+
+    def __init__(self, values: Values, plan: Plan, copy: StateDir, record: CopyRecord) -> None:
+        self._values = values
+        self._plan = plan
+        self._run_dir = copy.run_dir
+        self._file = _part_set(values, copy)
+        self._forgets = values.flag(FORGET.name)
+        self._cluster = remote_parts.find(copy.run_dir, plan)
+        self._stored = None if self._forgets else self._file.read()
+        self._keys = set() if self._forgets else _own_keys(self._stored, record)
+        self._taken: list[str] = []
+        self.is_limited = self._cluster.was_seen and (self._stored is not None or bool(self._keys))
+
+    def select(self, named: Sequence[str]) -> list[str]:
+        """Return the keys for a command that has no --only and `is_limited`."""
+        plan = self._plan
+        keys = [key for key in plan.select(named, with_needs=True) if key in self._keys]
+        if named and (others := [key for key in plan.select(named) if key not in keys]):
+            hosts = self._cluster.hosts_of(plan.parts[others[0]].label)
+            where = f", but on {', '.join(hosts)}" if hosts else ""
+            raise SwitchError(
+                f"{others[0]} does not run on this host{where}: repeat this where it runs, or add it here with "
+                f"`appswitch app up -d --only {others[0]}`"
+            )
+        if not keys:
+            raise SwitchError(
+                f"{plan.name} is spread over several hosts, and this one has none of its parts: add some with "
+                f"`appswitch app up --only PART`, or start all here with `appswitch app up {FORGET.name}`"
+            )
+        return keys
+
+    def announce(self, keys: Sequence[str]) -> None:
+        """Say why the command starts only these parts."""
+        print_stderr(
+            f"{self._plan.name} is spread over several hosts, so only this host's parts start: {', '.join(keys)} "
+            f"(--only adds one; remembered until `{FORGET.name}`)"
+        )
+
+    def check(self, keys: Collection[str]) -> None:
+        """Refuse a singleton that another host has, and warn of other parts that may not be meant to run twice."""
+        self._taken = check_parts(self._values, self._run_dir, self._plan, keys, self._cluster)
+
+    def save(self, keys: Collection[str]) -> None:
+        """Remember that these parts start here. Call this once nothing can refuse the command any more."""
+        take_singletons(self._run_dir, self._taken)
+        if self._forgets:
+            self._file.write(None)
+            remote_parts.remembered(self._run_dir, self._plan, forget=True)
+        is_remembered = self._values.flag("--only") or self.is_limited or self._stored is not None
+        if is_remembered and (wanted := self._keys | set(keys)) != self._stored:
+            self._file.write(wanted)
+
+
+def check_parts(values: Values, run_dir: RunDir, plan: Plan, keys: Collection[str], cluster: ClusterParts) -> list[str]:
+    """Check the parts that are about to start, and return the labels of the singletons that --force takes."""
+    parts = [plan.parts[key] for key in keys]
+    new = [part for part in parts if part.kind == RUN and not cluster.runs_here(part.label)]
+    deadline = time.monotonic() + _RELEASE_WAIT
+    while not values.flag(FORCE.name) and (refusals := [text for part in new if (text := _refusal(part, cluster))]):
+        if time.monotonic() > deadline:
+            raise SwitchError(refusals[0])
+        time.sleep(_RETRY_INTERVAL)
+        cluster = remote_parts.find(run_dir, plan)
+    for part in new:
+        if (part.is_singleton or not part.is_scalable) and (hosts := ", ".join(cluster.hosts_of(part.label))):
+            advice = f"stop one with `appswitch app down {part.key}`"
+            advice += "" if part.is_singleton else ", or set `instances` if the part keeps no data"
+            warn(
+                f"{part.key} already runs on {hosts}, so its clients and their writes will be divided between the "
+                f"hosts: {advice}"
+            )
+    assigned = [part.label for part in parts if part.label in cluster.remembered.singletons]
+    return assigned if values.flag(FORCE.name) else []
+
+
+def _refusal(part: Part, cluster: ClusterParts) -> str | None:
+    """Return why a part must not start here, if it is a singleton by this host's file or by another's."""
+    holder = cluster.remembered.singletons.get(part.label)
+    hosts = cluster.hosts_of(part.label)
+    if hosts and (part.is_singleton or holder):
+        problem = f"already runs on {', '.join(hosts)}"
+    elif holder:
+        problem = f"{holder} had it when the part or that host went away, and may still have its data"
+    else:
+        return None
+    return (
+        f"{part.key} is a singleton, and {problem}: run `appswitch app down {part.key}` there first, or start it "
+        f"here anyway by giving {FORCE.name} to `app up` or `app export`. This check guards against mistakes, and is "
+        "no lock"
+    )
+
+
+def take_singletons(run_dir: RunDir, labels: Sequence[str]) -> None:
+    if labels:
+        client.request(run_dir, AssignSingletons(labels=labels))
+
+
+def find_parts(values: Values, copy: StateDir, *, ask_hosts: bool = True) -> tuple[Plan, ClusterParts] | None:
+    """Return a copy's plan and its parts on other hosts, or None without a cluster. An invalid file has no parts."""
+    with suppress(SwitchError):
+        if readiness.observe(copy.run_dir, "").cluster:
+            try:
+                plan = app_copy.load_outline(values, copy)
+            except SwitchError:  # the other hosts may still run a release that is valid
+                plan = Plan(copy.name, (copy.read() or CopyRecord(copy.name, "")).file, {}, {}, [])
+            return plan, remote_parts.find(copy.run_dir, plan, ask_hosts=ask_hosts)
+    return None
+
+
+def name_hosts(found: tuple[Plan, ClusterParts] | None, keys: Collection[str] | None, command: str) -> None:
+    """Say on which other hosts these parts run, or any parts for None, because `command` acts only on this one."""
+    if found is None:
+        return
+    plan, cluster = found
+    for key, part in plan.parts.items():
+        if (keys is None or key in keys) and (hosts := ", ".join(cluster.hosts_of(part.label))):
+            verb = "also runs" if cluster.runs_here(part.label) else "runs"
+            print_stderr(f"{key} {verb} on {hosts}: `appswitch app {command} {key}` works there")
+
+
+def after_down(values: Values, copy: StateDir, record: CopyRecord, keys: Collection[str] | None) -> None:
+    """Remove the named parts from this host's set, and let other hosts start the singletons that have stopped."""
+    found = find_parts(values, copy)
+    is_spread = not record.ended and (record.distributed or bool(found and found[1].instances))
+    file = _part_set(values, copy)
+    try:
+        stored = file.read()
+        remaining = _own_keys(stored, record) - set(keys or ())
+        if (stored is not None or is_spread) and remaining != stored:
+            file.write(remaining)
+    except SwitchError as error:  # the parts have stopped all the same
+        warn(str(error))
+    labels = {row.key: row.label for row in record.parts}
+    labels |= {key: part.label for key, part in found[0].parts.items()} if found else {}
+    release_singletons(copy.run_dir, record.digest, [labels[key] for key in labels if keys is None or key in keys])
+    name_hosts(found, keys, "down")
+
+
+def release_singletons(run_dir: RunDir, digest: str, labels: Collection[str]) -> None:
+    """Release the singletons among these parts, except those that systemd or `app exec` still runs."""
+    with suppress(SwitchError):  # the switch is down, or too old to assign any
+        unmanaged = {each.label for each in readiness.observe(run_dir, digest).programs if not each.managed}
+        client.request(run_dir, AssignSingletons(labels=sorted(set(labels) - unmanaged), release=True))
+
+
+def _own_keys(stored: set[str] | None, record: CopyRecord) -> set[str]:
+    """Return this host's parts. Without a stored set, as after a start by 0.5.0, they are those that it runs."""
+    if stored is not None:
+        return stored
+    return set() if record.ended else {row.key for row in record.parts if row.state != status.STOPPED}
+
+
+def _part_set(values: Values, copy: StateDir) -> PartSet:
+    return PartSet([copy, *(StateDir(copy.run_dir, copy.name, home) for home in switches.state_homes(values))])

@@ -1,0 +1,22 @@
+"""Passes a change of `appswitch allow` on to the runners of sandboxed copies, so that no restart inside undoes it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import closing
+
+from appswitch.cli.commands.app import copy as app_copy
+from appswitch.cli.parsing.options import Values
+from appswitch.features.apps.session import Session
+
+_TIMEOUT = 20.0
+
+
+def tell_runners(values: Values, targets: Collection[str], entries: str, *, remove: bool) -> None:
+    """Change the planned lists of the parts with these labels or names. Only a sandbox's runner acts on that."""
+    names = {target.partition("/")[0] for target in targets}
+    for copy, record in app_copy.known_copies(values):
+        if any(row.label.partition("/")[0] in names for row in record.parts) and (sock := copy.connect()):
+            with closing(Session(copy, sock, lambda *_: None)) as session:
+                session.send("allow", targets=list(targets), entries=entries, remove=remove)
+                session.wait(lambda: True, _TIMEOUT)

@@ -1,0 +1,355 @@
+"""Asks an application's runner to start parts: checks for conflicts, sends the request, and waits for readiness.
+
+`app up`, `restart` and `run` use this. A part is an entry of the application file, and a copy is one running
+application, identified by `plan.digest`. Its runner, spawned on demand, is the process that supervises its parts. A
+program is `managed` if a runner has started it.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from enum import Enum, auto
+from functools import partial
+from pathlib import Path
+
+from appswitch.cli.commands.app import copy as app_copy
+from appswitch.cli.commands.app import deploy, stop
+from appswitch.cli.commands.app.deploy import DeployOptions
+from appswitch.cli.commands.app.output import Printer
+from appswitch.cli.commands.app.placement import CopyPlacement, name_in_use_error, pass_on_focus
+from appswitch.cli.main import print_stderr, warn
+from appswitch.control.errors import SwitchError
+from appswitch.features.apps import diagnosis, old_runners, readiness, state, status
+from appswitch.features.apps.logs import LogLine
+from appswitch.features.apps.plan import Plan
+from appswitch.features.apps.runner import server
+from appswitch.features.apps.session import Session, connect_or_lock
+from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.linux.process import procfs
+
+#: A signal repeated within this many seconds is not a second Ctrl-C: npm and timeout(1) forward a duplicate.
+REPEAT_DELAY = 0.25
+INTERRUPTS = (signal.SIGINT, signal.SIGTERM)
+
+
+class Phase(Enum):
+    """How far `StartRequest.open` has come. It begins again whenever the runner that it has found turns out to exit.
+
+    CONNECTING -> SENDING      no runner was up, so one was spawned
+    CONNECTING -> CHECKING     a runner is up
+    CHECKING   -> SENDING      that runner has this application, and no name is in conflict
+    CHECKING   -> CONNECTING   it has exited
+    CHECKING   -> WAITING      its sandbox differs, so it was told to stop
+    SENDING    -> ACCEPTED     the runner has replied
+    SENDING    -> WAITING      a runner that was already up has begun to exit meanwhile
+    WAITING    -> CONNECTING   it has exited
+    """
+
+    CONNECTING = auto()
+    CHECKING = auto()
+    SENDING = auto()
+    WAITING = auto()
+    ACCEPTED = auto()
+
+
+class StartRequest:
+    """A request to start the parts in `keys`, and to replace those in `restart`.
+
+    `distributed` means that other parts run on other hosts (--only). `for_command` is set by `app run`, which leaves a
+    running copy unchanged. `env_files` are those of --env-file, which later commands use while the copy runs.
+    """
+
+    def __init__(
+        self,
+        placement: CopyPlacement,
+        plan: Plan,
+        keys: list[str],
+        options: DeployOptions,
+        *,
+        distributed: bool,
+        restart: Sequence[str] = (),
+        for_command: bool = False,
+        env_files: Sequence[Path] | None = None,
+    ) -> None:
+        self.plan = plan
+        self.keys = keys
+        self._options = options
+        self._distributed = distributed
+        self._restart = list(restart)
+        self._spares_others = bool(restart)  # `up` adds to `_restart` too, but replaces every changed part
+        self._for_command = for_command
+        self._env_files = env_files
+        self._placement = placement
+        self.state = placement.state
+        self.names = [name for key in keys for name in plan.parts[key].instance_names]
+        self.errors = Printer(self.names, 2)
+        self.has_joined = False  # whether a runner was already up
+        self.is_quiet = False  # whether its log lines are currently suppressed
+        self.session: Session
+
+    def open(
+        self,
+        on_lines: Callable[[str, list[LogLine]], None],
+        *,
+        follow: Sequence[str] | None = (),
+        is_attached: bool = False,
+        outlives_foreground: bool = False,
+    ) -> Session:
+        """Stop the replaced copies, send the request to a runner, spawning one if needed, and return the session.
+
+        `on_lines` receives the output of the parts in `follow`, or of all parts if that is None. Unless the command
+        `is_attached`, a sandbox's runner stays when all parts have ended, so that they can be restarted from inside.
+        `outlives_foreground` keeps even a copy that another command runs in its foreground, if this one is cut off.
+        """
+
+        def forward_lines(key: str, lines: list[LogLine]) -> None:
+            if not self.is_quiet:
+                on_lines(key, lines)
+
+        if not (self._for_command and self.state.has_runner()):
+            self._placement.host_parts.check(self.keys)
+        if self._placement.replaced:  # nothing is stopped for a copy that cannot start
+            self._check_names(self._placement.without_replaced(self._ask_switch()), distributed=self._distributed)
+        self._placement.make_room()
+        phase = Phase.CONNECTING
+        while phase is not Phase.ACCEPTED:
+            match phase:
+                case Phase.CONNECTING:
+                    phase = self._connect(forward_lines)
+                case Phase.CHECKING:
+                    phase = self._check_runner()
+                case Phase.SENDING:
+                    detach = outlives_foreground or not (is_attached or self._for_command or self.has_joined)
+                    phase = self._send(follow, linger=not is_attached, detach=detach)
+                case Phase.WAITING:
+                    phase = self._wait_for_exit()
+        self._placement.close()
+        return self.session
+
+    def _connect(self, on_lines: Callable[[str, list[LogLine]], None]) -> Phase:
+        """Open a session with the copy's runner, and spawn that if none is up."""
+        socket_or_lock = connect_or_lock(self.state)
+        self.has_joined = not isinstance(socket_or_lock, int)
+        if isinstance(socket_or_lock, int):
+            with open(socket_or_lock, "rb"):  # no runner is up, and this is its lock; the block closes our copy
+                self._prepare()
+                try:
+                    socket_or_lock = server.spawn(self.state, socket_or_lock, self.plan)
+                except OSError as error:
+                    raise self.state.unusable_error(error) from None
+        self.session = Session(self.state, socket_or_lock, on_lines)
+        return Phase.CHECKING if self.has_joined else Phase.SENDING
+
+    def _send(self, follow: Sequence[str] | None, *, linger: bool, detach: bool) -> Phase:
+        """Send the request, and wait for the runner's reply."""
+        session = self.session
+        if self._for_command and self.has_joined:
+            session.send("hold")  # keeps the copy up while the command runs
+            self.keys = deploy.keys_to_await(session)
+        else:
+            self._placement.save(self.keys)
+            app_copy.create_folders(self.plan, self.keys)
+            send = partial(
+                session.send,
+                "up",
+                plan=self.plan.to_json(),
+                named_fields=self.plan.named_fields(),
+                start=self.keys,
+                restart=self._restart,
+                spares_others=self._spares_others,
+                env=app_copy.environment(),
+                distributed=self._distributed,
+                follow=follow,
+                linger=linger,
+                detach=detach,
+                **self._options.request_fields(),
+            )
+            deploy.send_in_turn(session, send, self._options.timeout, on_wait=self._placement.close)
+            if self._env_files is not None or not self.has_joined:
+                self.state.write_env_files(self._env_files)
+        session.wait(lambda: True)  # for the reply
+        return Phase.WAITING if self.has_joined and session.is_ending else Phase.ACCEPTED
+
+    def _wait_for_exit(self) -> Phase:
+        self.session.wait()
+        self.session.close()
+        return Phase.CONNECTING
+
+    def _prepare(self) -> None:
+        """Stop what a killed runner has left, before a new one starts. Raises SwitchError if the names are taken."""
+        plan = self.plan
+        record = self.state.read()
+        if record is None or record.digest != plan.digest:
+            record = CopyRecord(plan.name, plan.file)
+        observed = self._ask_switch()
+        was_killed = record.is_of_this_boot and not record.ended and any(row.pid for row in record.parts)
+        if was_killed or any(program.managed for program in observed.own_programs(plan.digest)):
+            print_stderr(f"the last runner of {plan.name} was killed: stopping the parts that it left")
+            stop.stop_leftovers(self.state, record, None, timeout=None)
+            observed = self._ask_switch()
+        self._check_conflicts(observed, distributed=self._distributed)
+        state.prune(self.state.run_dir, self.state.home)
+
+    def _check_runner(self) -> Phase:
+        """Check that the existing runner can be used. If it is exiting, wait for that.
+
+        Raises SwitchError if it runs another application file under this name.
+        """
+        session = self.session
+        self.is_quiet = True
+        session.send("watch")  # requests the current states
+        session.wait(lambda: not session.is_ending)
+        self.is_quiet = False
+        if session.is_closed:
+            session.close()
+            return Phase.CONNECTING
+        if session.file != self.plan.file:
+            raise name_in_use_error(self.plan.name, session.file)
+        if not self._for_command and session.sandbox_digest != self.plan.sandbox_digest:
+            deploy.check_no_step_runs(self.plan, session.rows)
+            self._stop_runner("its sandbox has changed")
+            return Phase.WAITING
+        if not self._for_command and self.needs_new_runner():
+            self.stop_old_runner()
+            return Phase.CONNECTING
+        if not self._for_command and not session.can_roll:
+            deploy.check_no_step_runs(self.plan, session.rows)
+            deploy.check_old_runner(session, self._options, self._restart or self.keys)
+            deploy.warn_of_ignored_stop_timeouts(self.plan, self.keys)
+        if not self._for_command:
+            observed = self._ask_switch()
+            self._check_conflicts(observed, distributed=self._distributed or not session.is_distributed)
+            rows = (diagnosis.diagnose_instance(row, self.plan.digest, observed) for row in session.rows)
+            if lost := [row.key for row in rows if row.state == status.DISCONNECTED and row.key in self.keys]:
+                print_stderr(f"restarting the parts that have lost their switch: {', '.join(dict.fromkeys(lost))}")
+                self._restart += lost
+            if stale := self._parts_without_folder():
+                print_stderr(f"restarting the parts whose folder was removed and made again: {', '.join(stale)}")
+                self._restart += stale
+        return Phase.SENDING
+
+    def needs_new_runner(self) -> bool:
+        """Return whether the runner that was already up has turned out to be unable to start parts."""
+        return self.has_joined and old_runners.has_lost_installation(self.session.rows)
+
+    def stop_old_runner(self) -> None:
+        """Stop such a runner, and add its parts to this request, so that the next runner starts them again."""
+        running = {row.key for row in self.session.rows if row.state != status.STOPPED}
+        self.keys = [key for key in self.plan.parts if key in self.keys or key in running]
+        self._stop_runner("the installation of AppSwitch that started it is gone")
+        self._wait_for_exit()
+
+    def _stop_runner(self, reason: str) -> None:
+        """Tell the runner to stop, and keep its focus and its files of variables for the next one."""
+        print_stderr(f"stopping {self.plan.name} first, because {reason}")
+        if self._env_files is None:  # the plan was loaded with these
+            self._env_files = self.state.read_env_files()
+        pass_on_focus(self.state.run_dir, self.plan.digest, self.plan.digest)
+        self.session.send_down(None)
+
+    def _parts_without_folder(self) -> list[str]:
+        """Return the keys of the requested parts that run in an earlier folder at the path of their own."""
+        folders = {}
+        for row in self.session.rows:
+            with suppress(OSError):
+                if row.pid and row.key in self.keys:
+                    folders[row.key] = os.readlink(f"/proc/{row.pid}/cwd")
+        return [key for key, folder in folders.items() if folder == self.plan.parts[key].folder + procfs.DELETED]
+
+    def _ask_switch(self) -> readiness.Observation:
+        return readiness.observe(self.state.run_dir, self.plan.digest, readiness.names_of(self.plan))
+
+    def _check_names(self, observed: readiness.Observation, *, distributed: bool) -> None:
+        """Raise SwitchError if the application's names are in use."""
+        if problem := readiness.name_conflict(self.plan, observed):
+            raise SwitchError(problem)
+        if not distributed and (elsewhere := readiness.names_on_other_hosts(self.plan, observed)):
+            name, hosts = next(iter(elsewhere.items()))
+            advice = "add parts to it with `appswitch app up --only PART`"
+            if self._for_command:
+                advice = f"run the command in it with `appswitch run --name {name} -- CMD`"
+            raise SwitchError(
+                f"{name} already runs on {', '.join(hosts)}: {advice}, or give this copy another name with --as NAME"
+            )
+
+    def _check_conflicts(self, observed: readiness.Observation, *, distributed: bool) -> None:
+        """Like `_check_names`, and skip the parts that run without the runner."""
+        self._check_names(observed, distributed=distributed)
+        programs = observed.own_programs(self.plan.digest)
+        unmanaged = {program.label: program.pid for program in programs if not program.managed}
+        for key in [key for key in self.keys if self.plan.parts[key].label in unmanaged]:
+            pid = unmanaged[self.plan.parts[key].label]
+            if key in self._restart:
+                raise SwitchError(f"{key} was started by systemd or `appswitch app exec` (pid {pid}): restart it there")
+            print_stderr(f"{key} runs already, by systemd or `appswitch app exec` (pid {pid})")
+            self.keys.remove(key)
+
+    def wait_until_settled(self) -> int:
+        """Wait until the parts are ready or have failed. Return the signal that interrupted the wait, or 0."""
+        return wait_or_interrupt(self.session, self.keys, self._options)
+
+    def report_problems(self) -> bool:
+        """Print the parts that have failed or are not ready, and return whether there are any."""
+        session = self.session
+        if session.is_closed and not session.has_ended:
+            raise runner_died_error(self.state)
+        if session.warning:
+            warn(session.warning)
+        observed = None
+        with suppress(SwitchError):
+            observed = self._ask_switch()
+        own_rows = self._options.own_rows(session.rows, self.keys)
+        rows = [diagnosis.diagnose_instance(row, self.plan.digest, observed) for row in own_rows]
+        progress = status.DeployStatus() if self._for_command else session.deploy
+        return deploy.print_problems(self.errors, rows, progress, self._options.timeout)
+
+    def release(self) -> None:
+        """Stop the application and wait for it, if it runs only for this command. Another Ctrl-C kills it."""
+        session = self.session
+        started_at = time.monotonic()
+
+        def kill(*_: object) -> None:
+            if session.is_ending and time.monotonic() - started_at > REPEAT_DELAY:
+                session.send_down(None, timeout=0)
+
+        with handling_signals(kill, INTERRUPTS):
+            session.send("release")
+            session.wait(lambda: not session.is_ending)
+        if session.is_closed and not session.has_ended:  # the runner was killed
+            stop.stop_without_runner(self.state, None, timeout=None)
+
+
+def wait_or_interrupt(session: Session, keys: Collection[str], options: DeployOptions) -> int:
+    """Wait for a deploy, and halt it at Ctrl-C. Return the signal that interrupted the wait, or 0."""
+    caught = []
+
+    def on_interrupt(signum: int, _: object) -> None:
+        caught.append(signum)
+        session.send("watch")  # the reply wakes up the wait
+
+    with handling_signals(on_interrupt, INTERRUPTS):
+        deploy.wait(session, keys, options, lambda: bool(caught))
+    if caught:
+        deploy.print_outdated(options.own_rows(session.rows, keys), session.deploy)
+    return caught[0] if caught else 0
+
+
+def runner_died_error(copy: StateDir) -> SwitchError:
+    return SwitchError(
+        f"the runner of {copy.name} was killed or has crashed (see {copy.runner_log}): `appswitch app up` restarts it"
+    )
+
+
+@contextmanager
+def handling_signals(handler: Callable[[int, object], object], signums: Collection[int]) -> Iterator[None]:
+    """Install one handler for several signals, and restore the previous handlers afterwards."""
+    previous = {signum: signal.signal(signum, handler) for signum in signums}
+    try:
+        yield
+    finally:
+        for signum, previous_handler in previous.items():
+            signal.signal(signum, previous_handler)

@@ -1,0 +1,91 @@
+"""Chooses the switches on which an `appswitch app` command acts, and starts one for a copy if needed."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+
+from appswitch.cli.commands.run import find_or_start_switch
+from appswitch.cli.main import warn
+from appswitch.cli.parsing.options import Values
+from appswitch.control import client, paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.control.requests import ReserveNames
+from appswitch.features.apps import discovery
+from appswitch.features.apps.discovery import Copy
+from appswitch.features.apps.host_ports import in_use
+from appswitch.features.apps.plan import Plan
+from appswitch.launch import confine
+from appswitch.model.apps.focus import MAX_REMEMBERED
+from appswitch.model.capabilities import EXCLUSIVE_PORTS, HOST_PORTS, SANDBOX
+
+
+def is_named(values: Values) -> bool:
+    """Return whether the user has named a switch. The command then sees no copy of any other."""
+    return paths.explicit_run_dir(values.one("--run-dir"), os.environ) is not None
+
+
+def run_dirs(values: Values) -> list[RunDir]:
+    """Return the run directories of all switches that may hold copies, starting with the one in use now."""
+    option, uid = values.one("--run-dir"), os.geteuid()
+    if named := paths.explicit_run_dir(option, os.environ):
+        return [named]
+    candidates = [paths.user_run_dir(os.environ, uid), *paths.default_run_dirs(uid)]
+    if (connection := client.find(None, os.environ, uid)) is not None:
+        with connection:
+            candidates.insert(0, connection.run_dir)
+    return list(dict.fromkeys(candidates))
+
+
+def state_homes(values: Values) -> list[str]:
+    """Return the directories in which any shell of the user has stored its applications' state."""
+    return discovery.homes(os.environ, run_dirs(values))
+
+
+def check_not_nested() -> None:
+    try:
+        confine.check_nested()
+    except confine.LaunchError:
+        raise SwitchError(
+            "this command runs under AppSwitch already, so it cannot start parts: run it outside"
+        ) from None
+
+
+def ensure(values: Values, plan: Plan, own: Sequence[Copy], others: Sequence[Copy] = ()) -> RunDir:
+    """Return the run directory for a copy, and start a switch if needed.
+
+    The copy gets the switch of the first of its `own` earlier copies that still has one. Otherwise it joins the
+    `others` under any switch of the user's, because only one switch can have the port of their URLs.
+    """
+    check_not_nested()
+    current = run_dirs(values)[0]
+    neighbors = [each for each in others if each[0].run_dir == current]
+    neighbors += [each for each in others if each[0].run_dir.path not in (current.path, paths.SYSTEM_RUN_DIR)]
+    running = [each for each in own if each[0].has_runner()]
+    usable = (copy.run_dir.path for copy, record in (*running, *neighbors) if not discovery.is_cut_off(copy, record))
+    with find_or_start_switch(next(usable, values.one("--run-dir"))) as switch:
+        needed = {"`appswitch app`": "apps"} | ({"host ports": HOST_PORTS} if in_use(plan) else {})
+        needed |= {"--sandbox": SANDBOX} if plan.sandbox else {}
+        client.require(switch.run_dir, needed)
+        if any(part.has_exclusive_ports for part in plan.parts.values()):
+            try:
+                client.require(switch.run_dir, {"exclusive ports": EXCLUSIVE_PORTS})
+            except client.Unsupported:
+                warn(
+                    "the running switch is too old for exclusive ports, so parts that take the same port share it: run "
+                    "`appswitch up --upgrade`, then restart the application"
+                )
+        _reserve_names(switch.run_dir)
+        return switch.run_dir
+
+
+def _reserve_names(run_dir: RunDir) -> None:
+    """Send the names of earlier copies to the switch, or a new one would treat `fix.shop` as a subdomain of `shop`."""
+    records = [record for _, record in discovery.copies(os.environ, [run_dir], other_defaults=False)]
+    labels = [*(record.name for record in records), *(row.label for record in records for row in record.parts)]
+    names = {label.partition("/")[0] for label in labels}  # "shop" of "shop/api"
+    if subdomains := sorted(name for name in names if "." in name):
+        with suppress(client.Unsupported, client.Refused):  # a switch up to 0.3.0 has no subdomains
+            client.request(run_dir, ReserveNames(names=subdomains[:MAX_REMEMBERED]))

@@ -1,0 +1,220 @@
+"""`appswitch app export systemd` and `app exec`: run an application's parts under systemd, without its own runner.
+
+`export` writes a unit for each part (an entry of the application file). Each unit calls `app exec`, which waits for the
+part's dependencies and then executes it. A `ONCE` part runs to completion; an `EXTERNAL` one is only waited for.
+"""
+
+from __future__ import annotations
+
+import grp
+import os
+import re
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from appswitch.cli.autostart import own_command
+from appswitch.cli.commands.app import copy as app_copy
+from appswitch.cli.commands.app import host_ports, hosts, switches
+from appswitch.cli.main import print_status, print_stderr
+from appswitch.cli.parsing.options import UsageError, Values
+from appswitch.control import client, paths
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.features.apps import discovery, readiness, remote_parts, systemd
+from appswitch.features.apps.command import become, run_command
+from appswitch.features.apps.file import procfile, releases
+from appswitch.features.apps.file.document import EXTERNAL, ONCE
+from appswitch.features.apps.plan import Part, Plan, identity_options
+from appswitch.features.apps.readiness import Observation
+from appswitch.features.apps.runner import dependencies, polling
+from appswitch.linux import storage
+from appswitch.model.options.host_ports import show as show_ports
+from appswitch.text.number import whole
+
+_MAX_UNIT_NAME, _MAX_HEADER = 240, 65536
+#: The group, created by the packages, whose members may use root's switch.
+_GROUP = "appswitch"
+#: An exported unit must not shadow a unit of the same name below these folders.
+_VENDOR_FOLDERS = ("/usr/local/lib/systemd", "/usr/lib/systemd", "/lib/systemd")
+
+
+def export(values: Values, args: list[str]) -> int:
+    """Write the application's systemd units, and remove those of an earlier export that are no longer needed."""
+    if args[:1] != ["systemd"]:
+        raise UsageError("the only format is systemd: appswitch app export systemd [--only PART...]")
+    if values.flag("--only") and not args[1:]:
+        raise UsageError("--only needs the parts that run on this host")
+    plan, settings = app_copy.load_for_units(values), _unit_settings(values)
+    if plan.sandbox:
+        raise SwitchError(
+            f"{plan.name} runs in a sandbox, which is stored for you alone, so units could lose it: use `appswitch app "
+            "up`, or end the sandbox with `appswitch app up --no-sandbox`"
+        )
+    if settings.user is not None and (ports := host_ports.chosen(values, plan)):  # that user cannot read our file
+        settings = settings._replace(host_ports=show_ports(ports))
+    keys = plan.select(args[1:], with_needs=not values.flag("--only"))
+    units = systemd.units(plan, keys, settings)
+    run_dir = switches.run_dirs(values)[0]
+    taken = _check_other_hosts(values, run_dir, plan, keys)
+    config = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    folder = Path(values.one("--to") or ("/etc/systemd/system" if settings.is_system else f"{config}/systemd/user"))
+    if too_long := next((name for name in units if len(name) > _MAX_UNIT_NAME), None):
+        raise SwitchError(f"the unit name {too_long} is too long: shorten the names of the application and its parts")
+    try:
+        previous = _earlier_export(plan, folder)
+        unit_dirs = [folder, *(Path(vendor, "system" if settings.is_system else "user") for vendor in _VENDOR_FOLDERS)]
+        for path in (unit_dir / name for name in units for unit_dir in unit_dirs):
+            if os.path.lexists(path) and _exported_from(path, plan.name) is None:
+                raise SwitchError(f"{path} exists, and is not this application's: choose another name with --as")
+        files = [storage.File(str(folder / name), text.encode(), 0o644) for name, text in units.items()]
+        storage.write_all(files, 0o755)
+        for name in previous - units.keys():
+            (folder / name).unlink()
+    except OSError as error:
+        raise SwitchError(f"cannot write to {folder} ({error.strerror}): choose another folder with --to") from None
+    hosts.take_singletons(run_dir, taken)
+    for name in units:
+        print_status(str(folder / name))
+    for name in sorted(previous - units.keys()):
+        print_stderr(f"removed {folder / name}")
+    # The stop comes first, while systemd still knows the units that were removed.
+    steps = [*([f"stop {plan.name}.target"] if previous else []), "daemon-reload", f"enable --now {plan.name}.target"]
+    systemctl = "systemctl" if settings.is_system else "systemctl --user"
+    return print_stderr(f"start it with `{'; '.join(f'{systemctl} {step}' for step in steps)}`")
+
+
+def _check_other_hosts(values: Values, run_dir: RunDir, plan: Plan, keys: list[str]) -> list[str]:
+    """Like `hosts.check_parts`, but accept all parts if no switch answers. Each unit checks again when it starts."""
+    try:
+        cluster = remote_parts.find(run_dir, plan)
+    except SwitchError:
+        return []
+    return hosts.check_parts(values, run_dir, plan, keys, cluster)
+
+
+def _earlier_export(plan: Plan, folder: Path) -> set[str]:
+    """Return the unit names of an earlier export. Raises SwitchError if they are from another existing file."""
+    files = {path.name: file for path in folder.glob(f"{plan.name}[-.]*") if (file := _exported_from(path, plan.name))}
+    for name, file in sorted(files.items()):
+        is_own = file == plan.file or releases.release_of(Path(file).parent, Path(plan.file).parent)
+        if not is_own and os.path.lexists(file):
+            raise SwitchError(
+                f"{folder / name} was exported from {file}: choose another name with --as, or remove those units"
+            )
+    return set(files)
+
+
+def _unit_settings(values: Values) -> systemd.UnitSettings:
+    """Describe where the units will run: as system or user units, under which switch, and as which user."""
+    user, uid = values.one("--user"), os.geteuid()
+    if user is not None and not re.fullmatch(r"\w[\w.-]{0,254}", user, re.ASCII):
+        raise UsageError(f"--user takes a user's name or number, not {user[:80]!r}")
+    is_system, run_dir = uid == 0 or user is not None, switches.run_dirs(values)[0]
+    is_named = paths.explicit_run_dir(values.one("--run-dir"), os.environ) is not None
+    if is_system and (run_dir.path == paths.SYSTEM_RUN_DIR or not is_named):
+        switch, switch_has_unit = ["--switch", "system"], True
+    elif run_dir == paths.user_run_dir(os.environ, uid):
+        switch, switch_has_unit = ["--switch", "own"], not is_system
+    else:  # includes root's switch in user units, where `--switch system` would fail until that switch is up
+        switch, switch_has_unit = ["--run-dir", run_dir.path], False
+    python, flag, *rest = own_command()  # `rest` is the path of our script, or `-m MODULE`
+    command = [os.path.abspath(rest[0])] if len(rest) == 1 and os.access(rest[0], os.X_OK) else [python, flag, *rest]
+    group = None
+    if user is not None and switch_has_unit:
+        with suppress(KeyError):
+            group = grp.getgrnam(_GROUP).gr_name
+    search_path = os.environ.get("PATH", os.defpath)
+    chosen = app_copy.chosen_env_files(values)
+    env_files = [] if chosen is None else list(map(str, chosen)) or ["none"]
+    return systemd.UnitSettings(command, switch, search_path, is_system, switch_has_unit, user, group, env_files)
+
+
+def _exported_from(path: Path, name: str) -> str | None:
+    """Return the application file that the unit at `path` was exported from, or None if it is not one of `name`."""
+    with suppress(OSError), open(path, errors="replace") as file:
+        return systemd.exported_from(file.read(_MAX_HEADER), name)
+    return None
+
+
+def exec_part(values: Values, args: list[str]) -> int:
+    """Wait for a part's dependencies, then replace this process with the part.
+
+    With --marker, wait for the part itself, then run an idle program whose presence announces that the part is ready.
+    """
+    plan = app_copy.load_running(values)
+    keys = plan.select(args[:1])
+    if len(keys) != 1:
+        raise UsageError(f"{args[0]} is not a single program: name one of {', '.join(plan.select([]))}")
+    part, number = plan.parts[keys[0]], whole(values.one("--instance") or "1", 1, 10**6)
+    if number is None:
+        raise UsageError("--instance takes a number from 1")
+    _wait_for_system_switch(values)
+    own = [(copy, record) for copy, record in app_copy.live_copies(values) if record.digest == plan.digest]
+    run_dir = switches.ensure(values, plan, own)
+    if values.flag("--marker"):
+        if part.marker is None:
+            raise SwitchError(f"{part.key} no longer needs a marker: export the units again")
+        if part.kind != ONCE:
+            _wait_for_parts(run_dir, plan, lambda observed: [] if readiness.is_ready_here(part, observed) else [part])
+        options = identity_options(part.marker, plan.digest)
+        command = ["sleep", "2147483647"]  # forever
+    else:
+        _wait_for_parts(run_dir, plan, lambda observed: _unmet_needs(run_dir, plan, part, observed))
+        hosts.check_parts(values, run_dir, plan, keys, remote_parts.find(run_dir, plan, ask_hosts=part.is_singleton))
+        open_options = [f"--open={procfile.expected_port(part.command, part.env['PORT'])}"] if part.opens_any else []
+        options = [*part.arguments(), *open_options]
+        command = args[1:] or part.command
+    launch = plan.launch(options, part.folder, app_copy.environment(), plan.variables(part, number))
+    app_copy.create_folders(plan, keys)
+    os.chdir(launch.folder)
+    become(run_command(run_dir, launch.options, command), launch.env)
+
+
+def _wait_for_system_switch(values: Values) -> None:
+    """In a user unit, wait for root's switch, because such a unit can neither start it nor be ordered after it."""
+    run_dir, uid = paths.explicit_run_dir(values.one("--run-dir"), os.environ), os.geteuid()
+    if uid == 0 or run_dir != RunDir(paths.SYSTEM_RUN_DIR) or os.environ.get("SYSTEMD_EXEC_PID") != str(os.getpid()):
+        return
+    _poll(lambda: "" if client.is_up(RunDir(paths.SYSTEM_RUN_DIR), uid=uid) else "the system's switch")
+
+
+def _unmet_needs(run_dir: RunDir, plan: Plan, part: Part, observed: Observation) -> list[Part]:
+    """Return the dependencies of `part` that are not ready yet."""
+    copies = discovery.copies(os.environ, [run_dir], other_defaults=False)
+    rows = next((record.parts for copy, record in copies if record.digest == plan.digest and copy.has_runner()), ())
+    return [
+        need
+        for need in (plan.parts[key] for key in part.needs)
+        if not readiness.is_ready_anywhere(need, observed)
+        and not dependencies.is_satisfied(need, [row for row in rows if row.key == need.key])
+    ]
+
+
+def _wait_for_parts(run_dir: RunDir, plan: Plan, unmet: Callable[[Observation], list[Part]]) -> None:
+    """Poll the switch until `unmet` returns no parts. Raises SwitchError on a name conflict."""
+
+    def pending() -> str:
+        try:
+            observed = readiness.observe(run_dir, plan.digest, readiness.names_of(plan))
+        except client.Disconnected:
+            return "the switch"
+        if problem := readiness.name_conflict(plan, observed):
+            raise SwitchError(problem)
+        parts = unmet(observed)
+        return ", ".join(
+            f"{part.host if part.kind == EXTERNAL else part.key} {readiness.ready_condition(part)}" for part in parts
+        )
+
+    _poll(pending)
+
+
+def _poll(pending: Callable[[], str]) -> None:
+    """Poll until `pending` returns "". Otherwise it describes what is awaited, which is printed when it changes."""
+    started_at, reported = time.monotonic(), ""
+    while text := pending():
+        if text != reported:
+            reported = text
+            print_stderr(f"waiting for {text}")
+        time.sleep(polling.poll_interval(time.monotonic() - started_at))

@@ -1,0 +1,190 @@
+"""`appswitch app ps`, `logs` and `check`: the read-only subcommands.
+
+A part is an entry of the application file, and a copy is one running application.
+"""
+
+from __future__ import annotations
+
+import math
+import shlex
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
+from itertools import islice
+
+from appswitch.cli.commands.app import copy as app_copy
+from appswitch.cli.commands.app import hosts, stop
+from appswitch.cli.commands.app.focus import warn_of_taken_ports
+from appswitch.cli.commands.app.output import Printer, has_color
+from appswitch.cli.commands.app.tables import parts_table
+from appswitch.cli.main import print_result, print_stderr, warn
+from appswitch.cli.output.formatting import Row, report, terminal_width
+from appswitch.cli.parsing.options import UsageError, Values
+from appswitch.features.apps import discovery, listing, logs
+from appswitch.features.apps.file.document import EXTERNAL
+from appswitch.features.apps.session import Session
+from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.model.apps.url_names import localhost_url
+from appswitch.text.number import whole
+
+COLUMNS = ["part", "state", "pid", "ports", "focus", "links", "detail"]
+_LINES_PER_WRITE = 500
+
+
+def ps(values: Values, _: list[str]) -> int:
+    """List the parts of the selected copy, or with --all of every running copy."""
+    columns = COLUMNS
+    if values.flag("--all"):
+        copies = app_copy.live_copies(values)
+        columns = ["app", *columns[:-1], "folder"]
+    else:
+        copies = [app_copy.find(values)]
+    rows = [row for copy, record in copies for row in _with_other_hosts(values, copy, _rows(copy, record))]
+    if not rows and values.one("--output") != "json":
+        if values.flag("--all"):
+            return print_stderr("no application is running")
+        [(_copy, record)] = copies
+        return print_stderr(app_copy.not_running_message(values, record))
+    if gone := dict.fromkeys(row["app"] for row in rows if row["folder_gone"]):
+        warn(
+            f"the folder of {', '.join(gone)} was removed or moved: `appswitch app prune` stops such copies, and "
+            "`appswitch app up` in the new folder replaces them"
+        )
+    return report_parts(values, rows, columns)
+
+
+def report_parts(values: Values, rows: list[Row], columns: list[str]) -> int:
+    """Print the rows of `ps`."""
+    if values.one("--output") == "json":
+        return _report_columns(values, rows, [])
+    if any("host" in row for row in rows):
+        position = columns.index("state")
+        columns = [*columns[:position], "host", *columns[position:]]
+    return _report_columns(values, [row | _cells(row) for row in rows], columns)
+
+
+def wants_other_hosts(values: Values) -> bool:
+    """Return whether `ps` lists the parts of other hosts, if there are any."""
+    return values.flag("--all-hosts") or not (values.one("--output") == "json" or values.flag("--all"))
+
+
+def _with_other_hosts(values: Values, copy: StateDir, rows: list[Row]) -> list[Row]:
+    """Add the rows of a copy's parts that do not run here, if they are wanted, and warn of duplicate singletons."""
+    if (found := hosts.find_parts(values, copy, ask_hosts=wants_other_hosts(values))) is None:
+        return [row | {"host": None} for row in rows] if values.flag("--all-hosts") else rows
+    plan, cluster = found
+    for part in listing.duplicate_singletons(plan, cluster):
+        places = [cluster.observed.host or "this host"] * cluster.runs_here(part.label) + cluster.hosts_of(part.label)
+        warn(
+            f"{part.key} is a singleton, but runs on {' and '.join(sorted(places))}, which divide its writes: run "
+            f"`appswitch app down {part.key}` on all hosts but one"
+        )
+    record = copy.read()
+    is_spread = cluster.was_seen or (record is not None and record.distributed)
+    if values.flag("--all-hosts") or (is_spread and wants_other_hosts(values)):
+        return listing.with_other_hosts(rows, plan, cluster)
+    return rows
+
+
+def _cells(row: Row) -> Row:
+    """Return the cells of the table that differ from the JSON row. The state has the mark, because it is never cut."""
+    mark = " (gone)" if row.get("folder_gone") else " (outdated)" if row.get("outdated") else ""
+    return {"focus": _focus_cell(row), "state": row["state"] + mark}
+
+
+def _focus_cell(row: Row) -> str:
+    """Return the ports of the host's localhost that lead to a part, or else whether its copy is focused."""
+    return f"localhost:{','.join(map(str, row['localhost']))}" if row["localhost"] else "yes" if row["focused"] else ""
+
+
+def _report_columns(values: Values, rows: list[Row], columns: list[str]) -> int:
+    if values.one("--output") == "json":
+        return report(values, rows, [], [])
+    return print_result(parts_table(rows, columns, terminal_width(), color=has_color(1)))
+
+
+def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
+    """Return a row for each instance of a copy's parts, with its ports if the switch answers."""
+    record = app_copy.current_record(copy, saved)
+    if observed := listing.observe(copy.run_dir, record):
+        warn_of_taken_ports(record.name, observed)
+    is_gone = app_copy.is_live(copy, record) and discovery.is_folder_gone(record, discovery.origin_of(copy, record))
+    return listing.rows(record, observed, has_runner=copy.has_runner(), is_folder_gone=is_gone)
+
+
+def show_logs(values: Values, args: list[str]) -> int:
+    """Print the stored logs of the named parts or of all. With --follow, continue with new lines from the runner."""
+    tail = tail_option(values)
+    copy, record = app_copy.find(values)
+    record = app_copy.current_record(copy, record)
+    keys = stop.select_parts(values, record, args)
+    printer = Printer((row.name for row in record.parts if row.key in keys), 1)
+    hosts.name_hosts(hosts.find_parts(values, copy), keys, "logs")
+    if not record.parts:
+        return print_stderr(f"{record.name} has no logs: `appswitch app up` has not started it", 1)
+
+    def stored(until: float) -> Iterator[logs.LogLine]:
+        return logs.read(copy.logs, keys, tail, until)
+
+    if values.flag("--follow") and (sock := copy.connect()) is not None:
+        follow_logs(partial(Session, copy, sock), printer, keys if args else None, stored)
+    else:
+        print_stored(printer, stored(math.inf))
+    return 0
+
+
+def tail_option(values: Values) -> int | None:
+    """Return the number of --tail, if it is given. Raises UsageError."""
+    tail = None if (text := values.one("--tail")) is None else whole(text, 0, 10**9)
+    if text is not None and tail is None:
+        raise UsageError(f"--tail takes a number of lines, not {text[:80]!r}")
+    return tail
+
+
+def follow_logs(
+    open_session: Callable[[Callable[[str, list[logs.LogLine]], None]], Session],
+    printer: Printer,
+    keys: list[str] | None,
+    stored: Callable[[float], Iterator[logs.LogLine]],
+) -> None:
+    """Print the lines that are `stored` up to a time, and then the new ones of these parts, or of all for None."""
+    backlog: list[logs.LogLine] = []
+
+    def on_lines(key: str, lines: list[logs.LogLine]) -> None:
+        if keys is None or key in ("", *keys):  # "" is the application as a whole
+            backlog.extend(lines)
+
+    with closing(open_session(on_lines)) as session:
+        session.send("watch", follow=keys)
+        session.wait(lambda: True)  # for the reply
+        since = time.time()
+        print_stored(printer, stored(since))
+        while not session.is_closed:
+            session.wait(lambda: bool(backlog))
+            printer.lines(line for line in backlog if round(line.time, 6) > since)
+            backlog.clear()
+
+
+def print_stored(printer: Printer, lines: Iterator[logs.LogLine]) -> None:
+    while batch := list(islice(lines, _LINES_PER_WRITE)):
+        printer.lines(batch)
+
+
+def check(values: Values, _: list[str]) -> int:
+    plan = app_copy.load(values)
+    rows = [
+        {
+            "app": plan.name,
+            "part": part.key,
+            "name": part.label,
+            "kind": part.kind,
+            "instances": part.instances,
+            "needs": part.needs,
+            "links": [localhost_url(part.host, port) for port in part.opens],
+            "folder": None if part.kind == EXTERNAL else part.folder,
+            "command": part.command[2] if part.command[:2] == ["/bin/sh", "-c"] else shlex.join(part.command),
+        }
+        for part in plan.parts.values()
+    ]
+    return _report_columns(values, rows, ["part", "name", "kind", "needs", "links", "command"])

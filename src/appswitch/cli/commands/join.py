@@ -1,0 +1,42 @@
+"""`appswitch join`: makes the running switch a member of the cluster that a token identifies."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from appswitch.cli.ask import ask_own
+from appswitch.cli.main import print_status
+from appswitch.cli.parsing.options import RUN_DIR, Command, UsageError, Values
+from appswitch.cli.settings.sources import CONFIG, collect
+from appswitch.control.requests import JoinCluster
+from appswitch.switch.settings.spec import CLUSTER_SETTINGS, ClusterSpec
+
+
+def main(values: Values) -> int:
+    if len(values.args) != 1:
+        raise UsageError("give one token, as printed by `appswitch token`")
+    cluster = collect(values, os.environ, os.geteuid()).cluster.request() | {"token": values.args[0]}
+    return print_status(membership_message(ask_own(values, JoinCluster(cluster=cluster))))
+
+
+def membership_message(cluster: dict[str, Any], *, is_new: bool = False) -> str:
+    """Describe the membership that a running switch reports. `is_new` means that it was in no cluster before."""
+    sentences = [f"This host is {'now ' * is_new}{cluster['name']} in the cluster {cluster['label']}."]
+    if cluster.get("secure"):
+        sentences.append("Its traffic to other hosts is encrypted.")
+    return " ".join([*sentences, cluster.get("remark") or ""]).rstrip()
+
+
+COMMAND = Command(
+    "join",
+    "[OPTIONS] TOKEN",
+    "Join the running switch to a cluster. Its programs keep running. Returns when it has joined.",
+    (*(setting for setting in CLUSTER_SETTINGS if setting is not ClusterSpec.token), CONFIG, RUN_DIR),
+    main,
+    """
+`appswitch up --join TOKEN` starts a switch as a member. The switch saves its membership in a file of mode 0600, and
+`appswitch leave` removes that. A member that has lost the others, because all addresses have changed, finds them again
+with a new token.""",
+    takes_args=True,
+)

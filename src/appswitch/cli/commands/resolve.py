@@ -1,0 +1,79 @@
+"""`appswitch resolve`: shows where a connect() to a name would go, and which policy rule decides that."""
+
+from __future__ import annotations
+
+import os
+
+from appswitch.cli.ask import ask
+from appswitch.cli.output.formatting import ReportTable, report_all
+from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
+from appswitch.control.requests import ResolveTarget
+from appswitch.model.apps import app_tags
+
+
+def main(values: Values) -> int:
+    if len(values.args) != 1:
+        raise UsageError("resolve takes one NAME, NAME:PORT or virtual IP")
+    tags = values.all("--tag")
+    if values.flag("--as") and tags:
+        raise UsageError("--as and --tag are mutually exclusive: a program has its own tags")
+    result = ask(values, ResolveTarget(target=values.args[0], as_=values.one("--as"), tags=tags, uid=os.geteuid()))
+    ports = result["ports"]
+    client = result["client"]
+    unnamed = f"program {client['program']}" if client["program"] else "a program without a name"
+    client_name = app_tags.row_label(client) or unnamed
+    summary = [
+        ("name", result["name"]),
+        ("virtual ip", result["vip"]),
+        ("client", f"{client_name}, {', '.join(client['tags']) or 'no tags'}"),
+        *((f"port {port['port']}", _format_verdict(port)) for port in ports),
+    ]
+    if host := result.get("reserved_for"):
+        summary.append(("reserved", f"for the host {host}, so clients are refused: see `appswitch reservations`"))
+    elif not ports:
+        summary.append(("ports", "none: it has no listener"))
+    instances = []
+    for port in ports:
+        for position, row in enumerate(port["instances"], 1):
+            address = row["address"] if row["transport"] == "remote" else None
+            cells = (port["port"], position, row["program"], row["host"], row["transport"], address, row["weight"])
+            instances.append(cells)
+    header = ("PORT", "ORDER", "PROGRAM", "HOST", "TRANSPORT", "ADDRESS", "WEIGHT")
+    report_all(values, result, [ReportTable(("WHAT", "VALUE"), summary), ReportTable(header, instances)])
+    return 0 if any(port["error"] is None for port in ports) else 1
+
+
+def _format_verdict(port: dict[str, str]) -> str:
+    decision = port["decision"] + (" and audited" if port.get("audit") else "")
+    text = f"{decision}: {port['rule']}" + (f" ({port['error']})" if port["error"] else "")
+    return f"{text}, {port['balance']}" if port["balance"] else text
+
+
+COMMAND = Command(
+    "resolve",
+    "[OPTIONS] NAME[:PORT]",
+    "Show what a connection to a name would do: its address, the policy's decision, and the instances in order.",
+    (
+        Option("--as", "PROGRAM", "ask as this program of this host: its name, part, virtual IP or id"),
+        Option("--tag", "KEY=VALUE", "ask as a program with this tag", many=True),
+        OUTPUT,
+        RUN_DIR,
+    ),
+    main,
+    """
+It makes the same decision as for a real connect(), but connects to nothing. Without a port it shows all ports that
+are served. Round robin and random start with a different instance each time; the order shown is that of a first
+connection. A socket that cannot be replaced by a Unix socket uses TCP instead (docs/reference/differences.md).
+
+An outside name is judged by the allow list of --as and by the policy's `domain`, without a DNS query, as if it had a
+public address. Without a port it shows those that are listed for the name, or else 443.
+
+Exit code: 0 if it would connect on at least one port; 1 if not, or if the name is unknown.
+
+JSON: {name, vip (null for an outside name),
+reserved_for (an absent host of a secure cluster, or null), client: {program, name, part, vip, tags: [text]},
+ports: [{port, decision: allowed | denied | refused | outside | switch, rule, line (of the policy, or null), audit,
+error (what connect() fails with, or null), balance, instances: [{instance, program, host, address,
+transport: unix | tcp | remote, weight}]}]}.""",
+    takes_args=True,
+)

@@ -1,0 +1,490 @@
+"""`appswitch run`: registers a program with the switch, confines this process, and executes the program in it.
+
+Confining means entering a network namespace and having network calls trapped, so that the switch answers them. The
+"generator" is the mechanism that traps them: seccomp, ptrace or kernel (BPF). Every start waits for this module's
+imports, so it uses no third-party package, and imports rarely needed modules late.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from functools import partial
+from typing import TYPE_CHECKING
+
+from appswitch.cli.main import disable_features, print_stderr, warn
+from appswitch.cli.parsing.options import RUN_DIR, Command, Option, UsageError, Values
+from appswitch.control import capabilities, client, sandbox_socket, wire
+from appswitch.control.client import ControlConnection
+from appswitch.control.errors import SwitchError
+from appswitch.control.wire import AttachDescriptors, RegisterProgram
+from appswitch.launch import confine, execution, peer_names, privileged_programs
+from appswitch.launch.namespace_setup import NamespacePlan, source4
+from appswitch.linux.isolation import apparmor_label
+from appswitch.model.capabilities import EGRESS_REPORT, HOSTS_CACHE
+from appswitch.model.options import run_arguments
+from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.model.sandbox import request as sandbox_request
+from appswitch.model.sandbox.request import AppliedProfile, SandboxRequest
+
+if TYPE_CHECKING:
+    from appswitch.features.sandbox.launch.enter import Sandbox
+    from appswitch.launch.check_runner import CheckRunner
+    from appswitch.linux.process.user import UserAccount
+
+#: Seconds that a switch may take to start.
+_START_TIMEOUT = 120.0
+_MAX_ATTEMPTS = 3
+_KERNEL = "kernel"
+_PASSWORD_FILE = "--egress-proxy-password-file"
+#: Marks a program that `appswitch app` has started.
+_MANAGED_TAG = "app.managed=true"
+_PROFILE = Option("--profile", "PROFILE", "add the options that this profile has saved: see `appswitch profile`")
+_REPORT = Option("--egress-report", "", "print each denied destination once on standard error, and how to allow it")
+_HOSTS_CACHE = Option("--hosts-cache", "", "keep the names that it looks up often in its /etc/hosts, which is faster")
+#: The capabilities for those options that are not in the request.
+_CAPABILITIES = {_REPORT.name: EGRESS_REPORT, _HOSTS_CACHE.name: HOSTS_CACHE}
+
+
+def main(values: Values) -> int:
+    if not values.args:
+        raise UsageError("missing program to run: appswitch run [OPTIONS] -- CMD [ARG]...")
+    if (name := values.one(_PROFILE.name)) is None:
+        return _run(values, None)
+    from appswitch.cli.profiles import merging
+
+    profile = merging.apply(name, values, [option for option in COMMAND.options if option is not _PROFILE])
+    try:
+        return _run(values, profile)
+    except (UsageError, SwitchError) as error:
+        raise SwitchError(profile.with_source(str(error))) from None
+
+
+def _run(values: Values, profile: AppliedProfile | None) -> int:
+    """Become the program, or return the exit code of a failure."""
+    argv = values.args
+    disable_features()
+    user = _find_user(values.one("--user"))
+    sandbox_request.check(values, user.uid if user else os.geteuid())
+    try:
+        path = _find_program(values)
+        confine.check_nested()
+        spec = run_arguments.spec_of(values)
+        if spec.egress_allow:
+            spec.given[ProgramSpec.egress_allow] = [_read_allow_list(spec.egress_allow)]
+        generator = str(spec.given.get(ProgramSpec.generator, "auto"))
+        ptrace_filter = confine.ptrace_filter_for(generator, sandbox=spec.sandbox)
+        if ptrace_filter is not None:
+            spec.given[ProgramSpec.generator] = "ptrace"
+        request = RegisterProgram(**spec.request(), argv=run_arguments.shortened(argv))
+        _describe_proxies(request, values.one(_PASSWORD_FILE))
+        if user:
+            request.user = user.uid
+        if profile:
+            request.profile = profile.path
+        _check_combinations(values)
+        runner = _health_runner(spec)
+        needed = {option: capability for option, capability in _CAPABILITIES.items() if values.flag(option)}
+        switch, registration = _register(values.one("--run-dir"), request, user, needed)
+        for warning in registration.get("warnings", ()):
+            warn(warning)
+        with switch, ExitStack() as stack:
+            environment = _inherited_environment(registration, values.one("--env-prefix") or "")
+            runner_fds = [runner.fd] if runner else []
+            attach = partial(_confine_and_attach, switch, registration, spec, values, runner_fds)
+            if spec.generator == _KERNEL:
+                # This needs root, so it precedes the change of user.
+                attach(partial(_confine_for_kernel, stack, user, environment), [])
+            if user is not None:
+                environment = _become_user(user, environment)
+                path = _find_program(values)  # search again, with the new user's permissions
+            _check_readable(path, switch)
+            sandbox = None
+            if spec.sandbox:
+                sandbox = _plan_sandbox(SandboxRequest(values, profile), environment, path, switch)
+            if spec.generator != _KERNEL:
+                attach(partial(_confine, ptrace_filter, sandbox), sandbox.fds if sandbox else [])
+            if sandbox is not None:
+                for warning in sandbox.enter(allow_renames=spec.allow_renames):
+                    warn(warning)
+                environment = sandbox.environment
+                path = sandbox.find_program(argv[0])
+            if os.geteuid() != 0 and (advice := privileged_programs.advice_for_command(path, argv[1:], os.environ)):
+                warn(advice)
+            if runner is not None:
+                runner.start(environment)
+            execution.exec_program(path, argv, environment)
+    except execution.NotFound as error:
+        hint = ": options go before the program" if "--" in argv and "/" not in argv[0] else ""
+        return print_stderr(f"{error}{hint}", execution.EXIT_NOT_FOUND)
+    except execution.NotExecutable as error:
+        return print_stderr(str(error), execution.EXIT_NOT_EXECUTABLE)
+    except (confine.LaunchError, sandbox_request.SandboxError) as error:
+        raise SwitchError(str(error)) from None
+
+
+def _check_combinations(values: Values) -> None:
+    """Raise UsageError for an option that is not in the request, and does not fit the others."""
+    if values.flag("--trace") and values.one("--generator") == _KERNEL:
+        raise UsageError("--trace cannot show calls that the kernel generator answers: use `appswitch flows`")
+    if values.flag(_REPORT.name) and values.one("--generator") == _KERNEL:
+        raise UsageError("--egress-report cannot show what the kernel generator denies: use `appswitch denials`")
+    if values.flag(_HOSTS_CACHE.name) and any(map(values.flag, ("--egress-allow", "--egress-audit", "--sandbox"))):
+        raise UsageError(
+            "--hosts-cache cannot be used with an allow list or a sandbox, because a file follows changes late: "
+            "leave it out"
+        )
+
+
+def _find_program(values: Values) -> str:
+    """Return the file to execute, or "" if it is to be looked up inside the sandbox."""
+    return "" if values.flag("--workdir") else execution.find_program(values.args[0], os.environ)
+
+
+def _read_allow_list(values: tuple[str, ...]) -> str:
+    """Return the normalized allow list, with the entries of each @FILE. Raises SwitchError if it is invalid."""
+    from appswitch.launch import allow_list_file
+
+    try:
+        return allow_list_file.expand(values)
+    except ValueError as error:
+        raise SwitchError(f"--egress-allow {error}") from None
+
+
+def _describe_proxies(request: RegisterProgram, password_path: str | None) -> None:
+    """Add the proxy variables and the proxy's password to the request, if there are any. Raises SwitchError."""
+    if password_path is not None or any(name.lower().endswith("_proxy") for name in os.environ):
+        from appswitch.cli import run_proxy
+
+        run_proxy.add_to_request(request, password_path)
+
+
+def _inherited_environment(registration: wire.Message, prefix: str) -> dict[bytes, bytes]:
+    """Return this process's environment, without proxy variables if the switch uses a proxy for the program."""
+    if not registration.get("uses_proxy"):
+        return confine.inherited_environment()
+    from appswitch.cli import run_proxy
+
+    return run_proxy.without_variables(confine.inherited_environment(), prefix)
+
+
+def _find_user(text: str | None) -> UserAccount | None:
+    """Look up the value of --user. Raises SwitchError if the user is unknown or the caller is not root."""
+    if text is None:
+        return None
+    if os.geteuid() != 0:
+        raise SwitchError("only root can run a program as another user: leave --user out, or run this as root")
+    from appswitch.linux.process import user
+
+    try:
+        return user.find(text)
+    except LookupError as error:
+        raise SwitchError(f"--user: {error.args[0]}") from None
+
+
+def _become_user(account: UserAccount, environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """Switch this process to `account`, and return the program's environment. Raises SwitchError if that fails."""
+    from appswitch.linux.process import user
+
+    try:
+        user.become(account)
+    except OSError as error:
+        raise SwitchError(
+            f"cannot become user {account.uid} ({error.strerror}): root needs CAP_SETUID and CAP_SETGID for --user, "
+            "and a container needs a mapping for that user"
+        ) from None
+    return user.environment(account, environment)
+
+
+def _plan_sandbox(
+    request: SandboxRequest, environment: dict[bytes, bytes], program: str, switch: ControlConnection
+) -> Sandbox:
+    """Return the sandbox that the options describe. Call this as the program's user. Raises SandboxError."""
+    from appswitch.features.sandbox.launch.enter import Sandbox, open_descriptors
+
+    return Sandbox(request, environment, program, switch.run_dir.path, open_descriptors())
+
+
+def _health_runner(spec: ProgramSpec) -> CheckRunner | None:
+    """Return the runner of the health check for --health cmd:COMMAND, or None without that option."""
+    if (command := run_arguments.health_command(spec)) is None:
+        return None
+    from appswitch.launch.check_runner import CheckRunner
+
+    return CheckRunner(command)
+
+
+def _register(
+    run_dir: str | None, request: RegisterProgram, user: UserAccount | None, needed: Mapping[str, str]
+) -> tuple[ControlConnection, wire.Message]:
+    """Register the program, and return the connection and the reply. Retry if the switch's supervisor dies.
+
+    `needed` has the capabilities for options that are not in the request.
+    """
+    for _ in range(_MAX_ATTEMPTS):
+        switch = find_or_start_switch(run_dir, request)
+        try:
+            _check_switch_owner(switch, user)
+            client.require(switch.run_dir, {**capabilities.needed_to_run(request.message()), **needed})
+            return switch, switch.request(request)
+        except client.Disconnected as error:
+            switch.close()
+            last_error = error
+    raise last_error
+
+
+def _check_switch_owner(switch: ControlConnection, user: UserAccount | None) -> None:
+    """Raise SwitchError unless the switch runs as root or as the program's user, because it controls the program."""
+    uid = os.geteuid() if user is None else user.uid
+    if switch.uid not in (0, uid):
+        raise SwitchError(
+            f"the switch in {switch.run_dir} runs as user {switch.uid}, who cannot serve a program of user {uid}: "
+            "run the program as that user, or under root's switch or your own"
+        )
+
+
+def _confine_and_attach(
+    switch: ControlConnection,
+    registration: wire.Message,
+    spec: ProgramSpec,
+    values: Values,
+    runner_fds: list[int],
+    confine_process: Callable[[NamespacePlan], confine.Handover],
+    sandbox_fds: list[int],
+) -> None:
+    """Confine this process, hand its descriptors to the switch, and wait until a worker has adopted it."""
+    plan = NamespacePlan(
+        user=os.geteuid() != 0,
+        addresses=registration["addresses"],
+        nameserver=registration["nameserver"],
+        resolv_conf=registration["resolv_conf"],
+        private_dir=os.path.join(os.path.dirname(registration["resolv_conf"]), "stats"),  # the switch's counter files
+        source4=source4(registration["addresses"][0]),
+        hostname=spec.hostname or "",
+        traps_debuggers=registration.get("traps_debuggers", False),  # up to 0.4.0, the call would fail
+        traps_landlock=registration.get("traps_landlock", False),  # likewise
+        sandbox=spec.sandbox,
+        allow_renames=spec.allow_renames,
+        hostname_address=registration.get("hostname_address", ""),
+    )
+    trace_fds = _open_trace(values.one("--trace"), switch.uid)
+    report_fds = [_start_reporter()] if values.flag(_REPORT.name) else []
+    connect_hosts_writer = _start_hosts_writer(plan) if values.flag(_HOSTS_CACHE.name) else None
+    handover = confine_process(plan)
+    apparmor_label.leave_own_profile()
+    further = {  # in the order in which the switch expects them
+        "trace": trace_fds,
+        "report": report_fds,
+        "runner": runner_fds,
+        sandbox_socket.FD_KIND: [sandbox_socket.new_socket()] if spec.sandbox else [],
+        "sandbox": sandbox_fds,
+        "hosts": [connect_hosts_writer()] if connect_hosts_writer else [],
+    }
+    counts = handover.counts | {kind: len(fds) for kind, fds in further.items()}
+    all_fds = [*handover.fds, *(fd for fds in further.values() for fd in fds)]
+    peers = peer_names.find(registration.get("running_names", ()), os.environb.values())
+    switch.request(AttachDescriptors(device=handover.device, fds=counts, peers=peers), all_fds)
+
+
+def _confine(ptrace_filter: bytes | None, sandbox: Sandbox | None, plan: NamespacePlan) -> confine.Handover:
+    """Confine this process for seccomp or ptrace. A sandbox's monitor starts just before, and so stays outside."""
+    if sandbox is not None:
+        sandbox.start_monitor(os.getpid(), allow_renames=plan.allow_renames)
+    return confine.confine(plan, ptrace_filter)
+
+
+def _confine_for_kernel(
+    stack: ExitStack, user: UserAccount | None, environment: dict[bytes, bytes], plan: NamespacePlan
+) -> confine.Handover:
+    """Confine this process for the kernel generator, and extend `environment`. `stack` cleans up if the start fails."""
+    from appswitch.features.kernel.launch import network_files, preparation
+
+    environment.update(network_files.ENVIRONMENT | environment)
+    if user is not None:
+        plan = plan._replace(ids=(user.uid, [user.gid, *user.groups]))
+    return stack.enter_context(preparation.confined(plan, user.uid if user else 0))
+
+
+def _open_trace(path: str | None, uid: int) -> list[int]:
+    """Return the descriptor for --trace in a list, if any. "" is standard error. User `uid` will write to it."""
+    if path is None:
+        return []
+    from appswitch.linux.process.sink import check as check_sink
+
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
+    try:
+        if not path and sys.stderr is None:  # it was closed at startup, so descriptor 2 is another file
+            raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+        return [check_sink(os.open(path, flags, 0o666) if path else os.dup(2), uid)]
+    except OSError as error:
+        target = path or "standard error"
+        raise SwitchError(
+            f"the trace cannot be written to {target} ({error.strerror}): name a file with --trace=FILE"
+        ) from None
+
+
+def _start_reporter() -> int:
+    from appswitch.launch import denial_reporter
+
+    return denial_reporter.start()
+
+
+def _start_hosts_writer(plan: NamespacePlan) -> Callable[[], int]:
+    """Start the writer. Return the function to call once this process is confined, which gives the switch's socket."""
+    from appswitch.launch import hosts_writer
+
+    return partial(hosts_writer.send_file, hosts_writer.start(), plan.private_dir)
+
+
+def _check_readable(path: str, switch: ControlConnection) -> None:
+    """Raise LaunchError for an unreadable executable, whose process only root's switch can access (ptrace(2))."""
+    if path and switch.uid != 0 and not os.access(path, os.R_OK):
+        raise confine.LaunchError(
+            f"you cannot read {path}, so your own switch cannot serve it: make it readable, or run it under "
+            "root's switch"
+        )
+
+
+def find_or_start_switch(run_dir: str | None, request: RegisterProgram | None = None) -> ControlConnection:
+    """Connect to the switch. If none is up, start one in the background, unless it would refuse `request`."""
+    uid = os.geteuid()
+    if (connection := client.find(run_dir, os.environ, uid)) is not None:
+        return connection
+    new_dir = client.run_dir_for(run_dir, os.environ, uid)
+    if request is not None:
+        if _MANAGED_TAG in (request.tags or ()):  # a new switch would lack the stopped switch's settings
+            raise SwitchError("the switch is down: start it with `appswitch up`")
+        _validate(request)
+    _start_switch(new_dir.path)
+    if (connection := client.connect(new_dir, uid=uid)) is None:
+        raise SwitchError(f"a switch was started but has exited: see {new_dir.log}")
+    return connection
+
+
+def _validate(request: RegisterProgram) -> None:
+    """Validate the request as a switch would, so that none is started in vain. Raises SwitchError."""
+    from appswitch.model.identity import Refusal
+    from appswitch.switch.program_request import check_request
+
+    try:
+        check_request(request.message())
+    except Refusal as refusal:
+        raise SwitchError(str(refusal)) from None
+
+
+def _start_switch(run_dir: str) -> None:
+    """Run `appswitch up` in a child process, and pass on its warnings. Raises SwitchError if it fails."""
+    import subprocess
+
+    from appswitch.cli.autostart import launch, own_command
+
+    command = [*own_command(), "up", "--run-dir", run_dir]
+    try:
+        result, notice = launch(command, run_dir, _START_TIMEOUT)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise SwitchError(f"no switch is up and none could be started ({error}): try `appswitch up`") from None
+    messages = [line.removeprefix("appswitch: ") for line in result.stderr.decode(errors="replace").splitlines()]
+    failure = messages.pop() if result.returncode != 0 and messages else ""
+    for warning in messages:
+        print_stderr(warning)
+    if result.returncode != 0:
+        raise SwitchError(failure or "no switch is up and none could be started: try `appswitch up`")
+    if notice:
+        print_stderr(notice)
+
+
+COMMAND = Command(
+    "run",
+    "[OPTIONS] [--] CMD [ARG]...",
+    "Run a program with its own name, virtual IP and tags. This process becomes the program.",
+    (
+        *run_arguments.OPTIONS,
+        *sandbox_request.OPTIONS,
+        _PROFILE,
+        _REPORT,
+        _HOSTS_CACHE,
+        Option(_PASSWORD_FILE, "FILE", "read the password for the user in --egress-proxy from this file"),
+        Option("--trace", "FILE", "show its trapped calls on standard error, or write them to a file", optional=True),
+        Option("--user", "USER[:GROUP]", "as root: run it as this user, by name or number"),
+        RUN_DIR,
+    ),
+    main,
+    """
+If no switch is up, one is started in the background: your own, unless you have access to root's.
+Without --name and --ip the program is only a client, and gets a link-local address.
+A TIME is a number of seconds, or has units: 500ms, 90s, 1m30s, 2h, 1d.
+
+--hostname: by default the program keeps the host's hostname, because many programs name their data by it. Inside
+the program, that name resolves to the program's own address.
+
+--wait-for: connect() returns when the service is up, even on a non-blocking socket. After the timeout it fails with
+ECONNREFUSED, or with EHOSTUNREACH if the name is unknown. These names resolve before they exist. With
+--wait-in-background, an event loop keeps running meanwhile, and the client's own timeout applies too.
+
+--hosts-cache is for clients that look up a program's name for each connection. Changes and DNS faults then apply up to
+2 seconds late, and later still if the resolver caches that file, as Go's does.
+
+--expose 8080:80 lets anyone who reaches this host's port 8080 connect to the program's port 80. Add an address to
+restrict that: 127.0.0.1:8080:80, [::1]:8080:80. The port is open while the program listens, and programs of one
+name may share it. With --at it is opened at gateways, and may be UDP: --expose 53:5353/udp --at gateways.
+
+--open 5173 serves http://NAME.localhost:5173 on this host's loopback, even if the program listens only on its own.
+All programs may open the same port: the Host header of a connection's first request chooses one.
+
+--forward opens each TCP port of the program at this machine's localhost while it listens, for login callbacks and
+development servers. Only the program's user gets in. If a port is taken, a warning says so.
+
+--egress-allow git.example.com:22,443 --egress-allow '*.example.org' denies all other outside destinations and DNS
+names, for TCP and UDP. *.name covers any depth, but not the name itself. @FILE has up to 20,000 entries, and comments
+after #; `none` is the empty list. To learn a list, use --egress-audit, then `appswitch policy suggest --allow-list`.
+`appswitch allow` changes the list while the program runs.
+
+--sandbox makes the current folder writable, and the system's folders and the tools on PATH read-only. Home and
+temporary folders are empty, no other file exists, and only harmless environment variables pass. The program reaches
+only the sites and programs that --egress-allow names. `appswitch inspect` shows all this for a running program.
+
+--profile codex reads ~/.config/appswitch/profiles/codex.toml. The command line adds to its lists, and overrides its
+other options. With a profile, a sandbox gets --leftovers stop, and its own --name and --home in each project.
+
+--egress-proxy http://proxy.example:3128 has the switch open each allowed TCP connection through that proxy. The
+program connects to the sites themselves, and gets no proxy variables. What $no_proxy names is reached directly.
+
+--generator kernel makes new connections without a trap, between programs that both use it. It is for root and for
+trusted services, because the program keeps the host's network namespace.
+
+--restart-calls: a signal handler without SA_RESTART can make a trapped call fail with EINTR. A tracer prevents that,
+from the start (always) or after the first such failure (auto). Debuggers cannot attach from outside while it does.
+
+--allow-renames is for programs that confine their own files with Landlock, as coding agents do. Without it, moving or
+linking a file to another folder fails there with EXDEV. With it, nothing in the program can mount, as bubblewrap does.
+
+--trace prints a line for each call that the switch answers: time, thread, call, result, decision, and the
+microseconds that the switch took. If the reader is too slow, lines are dropped and counted.
+
+--user sets that user's groups, HOME, SHELL, USER and LOGNAME as su does, and unsets XDG_RUNTIME_DIR. The name and
+address then belong to that user, who needs no access to the switch.
+
+Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be executed; 127 if it is not found.""",
+    takes_args=True,
+    mixed=False,
+    usage_exit_code=execution.EXIT_FAILURE,
+    option_groups={
+        "Identity": "--name --ip --hostname --tag --user",
+        "Reaching other programs": (
+            "--wait-for --wait-timeout --wait-in-background --link --hosts-cache --host-port --transport"
+        ),
+        "Publishing ports": "--open --forward --expose --at",
+        "Load balancing and health": (
+            "--balance --weight --exclusive-ports --health --health-interval --health-timeout --health-failures "
+            "--health-successes"
+        ),
+        "Outside connections": (
+            "--egress --egress-allow --egress-audit --egress-report --egress-proxy --egress-proxy-password-file"
+        ),
+        "Sandbox": "--sandbox --profile --read --write --hide --home --leftovers --pass-env --env-prefix --workdir",
+        "Compatibility and debugging": "--generator --restart-calls --allow-renames --trace",
+    },
+)

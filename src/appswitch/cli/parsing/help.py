@@ -1,0 +1,157 @@
+"""Formats the `--help` texts to fit a terminal. The man pages and the reference in docs/ use the same parts."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import groupby
+
+from appswitch.cli.commands import load
+from appswitch.cli.parsing.options import Command, Option, all_options
+
+WIDTH = 80
+#: An option whose name and placeholder are longer than this gets a line of its own.
+_MAX_TERM_WIDTH = 26
+
+ABOUT = (
+    "Gives unmodified programs their own name, virtual IP and tags, by which they find each other wherever they run."
+)
+FIRST_STEPS = ("appswitch run --name web -- python3 -m http.server 80", "appswitch run -- curl http://web/")
+#: The commands, grouped by task.
+GROUPS = {
+    "Run programs": ("run", "profile", "app", "wait", "ps", "tag", "drain", "undrain", "stop"),
+    "See services and traffic": ("services", "inspect", "flows", "events", "top", "ui"),
+    "Control access": ("policy", "allow", "denials", "resolve", "fault"),
+    "Operate the switch": ("up", "down", "status", "config", "logs", "doctor", "daemon"),
+    "Connect hosts": ("token", "join", "members", "leave", "reservations", "trust", "audit", "key"),
+    "Run containers": ("container", "kubernetes"),
+    "Other": ("apparmor", "completion", "version"),
+}
+#: The arguments of each command's examples.
+EXAMPLES = {
+    "run": (
+        "--name web -- python3 -m http.server 80",
+        "--wait-for web -- curl http://web/",
+        "--name api --health http:/ready --expose 8080:80 -- ./api",
+    ),
+    "app": ("up -d", "run -- pytest", "logs -f api", "down"),
+    "wait": ("db:5432", "--timeout 10s db web"),
+    "ps": ("", "--connections", "--port 80"),
+    "tag": ("web tier=front", "web tier- --all-hosts"),
+    "drain": ("web", "--host ."),
+    "undrain": ("web",),
+    "stop": ("web --drain 30s",),
+    "services": ("", "--filter 'name=web-*' --watch"),
+    "inspect": ("web",),
+    "flows": ("--to web --since 10m", "--verdict denied --follow"),
+    "events": ("--since 1h", "--follow"),
+    "top": ("--all-hosts",),
+    "ui": ("--port 8400",),
+    "policy": ("suggest --since 1h > policy.toml", "check policy.toml", "apply policy.toml", "test web db:5432"),
+    "profile": ("add codex", "list"),
+    "allow": ("agent", "agent docs.example.com:443", "agent --remove @extra.txt"),
+    "fault": ("add --to db:5432 --refuse --first 2", "add --from api --to db --hang --for 30s", "list", "clear"),
+    "denials": ("", "--exit-code --filter client=build"),
+    "resolve": ("db:5432 --as web",),
+    "up": ("", "--node-interface eth0 --secure", "--join TOKEN", "--upgrade"),
+    "down": ("",),
+    "status": ("", "--all -o json"),
+    "config": ("show",),
+    "logs": ("--level warning --follow",),
+    "doctor": ("",),
+    "apparmor": ("install", "show"),
+    "daemon": ("",),
+    "token": ("", "--ttl 1h --uses 3 --host 'web-*'", "--ephemeral --absence 15m --ttl 90d", "list"),
+    "trust": ("", "init", "enforce", "export authority.pem", "rotate"),
+    "audit": ("", "--action refused --since 1d"),
+    "join": ("TOKEN",),
+    "reservations": ("", "release db", "release --host web-3"),
+    "members": ("", "remove web-3"),
+    "leave": ("",),
+    "key": ("list",),
+    "container": ("install docker", "install containerd --dry-run"),
+    "kubernetes": ("agent --node node-1 --kubeconfig admin.conf",),
+    "completion": ("bash",),
+    "version": ("-o json",),
+}
+
+
+def overview(commands: Mapping[str, str]) -> str:
+    """Return the text of `appswitch --help`. `commands` maps each command to its summary."""
+    lines = ["Usage: appswitch COMMAND ...", "", *_wrap(ABOUT), "", *(f"  {line}" for line in FIRST_STEPS)]
+    width = max(map(len, commands))
+    for title, names in GROUPS.items():
+        lines += ["", f"{title}:", *_table(((name, commands[name]) for name in names), width)]
+    return "\n".join([*lines, "", "Run `appswitch COMMAND --help` for its options and examples."])
+
+
+def topics(names: Iterable[str]) -> Iterator[Command]:
+    """Yield the named commands, each followed by its subcommands. Each has a help text and a man page."""
+    for name in names:
+        command = load(name)
+        yield command
+        yield from command.subcommands.values()
+
+
+def help_text(command: Command) -> str:
+    lines = _wrap(f"Usage: appswitch {command.name} {command.usage}", indent=" " * 4)
+    lines += ["", *_wrap(command.summary), "", "Examples:", *(f"  {line}" for line in examples(command))]
+    if command.subcommands:
+        briefs = [(name, subcommand.brief) for name, subcommand in command.subcommands.items()]
+        lines += ["", "Commands:", *_table(briefs, max(map(len, command.subcommands)))]
+    sections = option_sections(command)
+    width = max(len(term) for rows in sections.values() for term, _ in rows if len(term) <= _MAX_TERM_WIDTH)
+    for title, rows in sections.items():
+        lines += ["", f"{title}:", *_table(rows, width)]
+    for verbatim, parts in blocks(command.details):
+        lines.append("")
+        lines += (f"  {part}" for part in parts) if verbatim else (line for part in parts for line in _wrap(part))
+    if command.subcommands:
+        lines += ["", f"Run `appswitch {command.name} COMMAND --help` for its options and examples."]
+    return "\n".join(lines)
+
+
+def examples(command: Command) -> list[str]:
+    return [f"appswitch {command.name} {args}".rstrip() for args in command.examples or EXAMPLES[command.name]]
+
+
+def option_sections(command: Command) -> dict[str, list[tuple[str, str]]]:
+    """Return the syntax and the description of each option, by heading. Options without a group come last."""
+    rows = {option.name: _option_row(option) for option in all_options(command.options)}
+    sections = {title: [rows.pop(name) for name in names.split()] for title, names in command.option_groups.items()}
+    return sections | {"Other options" if sections else "Options": list(rows.values())}
+
+
+def _option_row(option: Option) -> tuple[str, str]:
+    names = f"{option.short}, {option.name}" if option.short else option.name
+    value = f"[={option.metavar}]" if option.optional else f" {option.metavar}"
+    return f"{names}{value}".rstrip(), option.help + (" (repeatable)" if option.many else "")
+
+
+def blocks(text: str) -> Iterator[tuple[bool, list[str]]]:
+    """Split a command's details into indented blocks and paragraphs. Yield whether each is verbatim, and its parts.
+
+    The parts of an indented block are its lines. A paragraph is split wherever a source line ends with a full stop, and
+    each part is printed on a new line.
+    """
+    for paragraph in text.split("\n\n"):
+        for indented, lines in groupby(filter(None, paragraph.splitlines()), lambda line: line.startswith(" ")):
+            joined = "\n".join(lines)
+            if indented:
+                yield True, textwrap.dedent(joined).splitlines()
+            else:
+                yield False, [part.replace("\n", " ") for part in re.split(r"(?<=\.)\n", joined)]
+
+
+def _table(rows: Iterable[tuple[str, str]], width: int) -> Iterator[str]:
+    """Yield the lines of a two-column table whose first column is `width` wide."""
+    margin = " " * (width + 4)
+    for term, text in rows:
+        if len(term) > width:
+            yield f"  {term}"
+        yield from _wrap(text, margin if len(term) > width else f"  {term:<{width}}  ", margin)
+
+
+def _wrap(text: str, first_indent: str = "", indent: str = "") -> list[str]:
+    return textwrap.wrap(text, WIDTH, initial_indent=first_indent, subsequent_indent=indent, break_on_hyphens=False)
