@@ -330,10 +330,11 @@ cli-reference: venv
 python-reference: venv
 	@$(VENV_PYTHON) tools/python_reference.py
 
-# Take the screenshots of docs/guides/observing.md#the-map with the browser tests.
+# Take the screenshots of docs/guides/observing.md#the-map with the browser tests, and record the README's first example.
 pictures: dev
-	@tools/debian-packages.sh chromium chromium-driver git iproute2 nodejs npm postgresql >/dev/null
-	@PICTURES=docs/images $(VENV_PYTHON) -m pytest -q -s tests/system/api/test_ui_browser.py tests/system/app/test_app_example.py
+	@tools/debian-packages.sh chromium chromium-driver curl git iproute2 nodejs npm postgresql >/dev/null
+	@PICTURES=docs/images $(VENV_PYTHON) -m pytest -q -s tests/system/api/test_ui_browser.py tests/system/app/test_app_example.py \
+	  tests/external/programs/test_readme_picture.py
 
 # CPython's own network tests, natively and under the switch; writes a section of docs/results/compatibility.md.
 suites: dev

@@ -88,26 +88,32 @@ class Shell:
 @pytest.fixture
 def follow(
     new_switch: Callable[..., Switch], appswitch_command: Callable[[Person], Path]
-) -> Iterator[Callable[[list[str]], None]]:
-    """Return a function that runs commands, the last of which stops the switch. Port 8000 becomes a free one."""
+) -> Iterator[Callable[[list[str]], list[str]]]:
+    """Return a function that runs commands, and returns the standard output of each.
+
+    The last command must stop the switch. Port 8000 becomes a free one.
+    """
     need("curl")
     switch = new_switch()
     if not switch.virtual:
         pytest.skip("these pages are about AppSwitch itself")
     port = str(next(quiet_ports()))
 
-    def run_all(lines: list[str]) -> None:
+    def run_all(lines: list[str]) -> list[str]:
         path = f"{appswitch_command(switch.mode.program_owner).parent}:{PATH}"
         address = f"127.0.0.1:{resolver.getsockname()[1]}"
         shell = Shell(switch, {"PATH": path, "APPSWITCH_RESOLVER": address} | _GIT_USER)
+        outputs = []
         for line in lines:
             start = len(shell.program.output())
             status = shell.run(line.replace("8000", port))
             output = shell.program.output()[start:]
             assert is_as_documented(line, status, output), f"exit status {status} of {line!r}: {shell.program}"
+            outputs.append(output)
         shell.close()
         assert not switch.run_dir.exists()
         assert not select.select([resolver], [], [], 0)[0], "a DNS query has left the switch"
+        return outputs
 
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as resolver:
         resolver.bind(("127.0.0.1", 0))
