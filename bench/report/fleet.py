@@ -81,7 +81,7 @@ For a shorter run, add `BENCH_ARGS="--hosts 8 --networks {CURRENT}"`.
 ### Packets between hosts
 
 One name runs on every host of an unencrypted cluster. A client of that name tries a
-[closed port](../reference/cluster-names.md#closed-ports) of localhost, evenly over {ATTEMPT_SECONDS} s, or for longer
+[closed port](../reference/clusters.md#closed-ports) of localhost, evenly over {ATTEMPT_SECONDS} s, or for longer
 if the refusals are too slow for that. The unnamed programs are `true`.
 
 The bridge counts the packets of all hosts, until a few seconds after the last attempt. The idle traffic of the last row
@@ -101,7 +101,7 @@ cost of that connection.
 ### An idle secure cluster
 
 Once all tunnels are up, the bridge counts the hosts' bytes for {secure_window(settings):g} s, with all headers.
-About half of them are the [probe](../reference/cluster-network.md#when-a-tunnel-is-down) that each host sends through
+About half of them are the [probe](../reference/clusters.md#when-a-tunnel-is-down) that each host sends through
 one tunnel every second. It fills a packet of the smallest MTU that a tunnel must carry, so that it also notices a path
 that passes only tiny packets.
 

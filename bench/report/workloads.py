@@ -133,7 +133,7 @@ def _cached(results: Results, cells: Sequence[str]) -> str:
 ### Names in /etc/hosts
 
 These clients look up a name for each request. The option
-[`--hosts-cache`](../reference/dns.md#names-in-etchosts) spares them the DNS query.
+[`--hosts-cache`](../reference/addresses.md#names-in-etchosts) spares them the DNS query.
 
 {table([f"rate ÷ {BRIDGE}", APPSWITCH, "with the option", KERNEL, f"{KERNEL} with the option"], rows)}
 """

@@ -26,7 +26,7 @@ CAUSES = (
         ),
     ),
     Cause(
-        "`connect()` and `accept()` need [spare descriptors](../reference/differences.md#the-ptrace-generator)",
+        "`connect()` and `accept()` need [spare descriptors](../reference/generators.md#the-ptrace-generator)",
         ("ptrace",),
         (
             "emfile",

@@ -13,7 +13,7 @@ HEADING = "## libuv, Node and Twisted"
 _METHOD = """
 `make suites-projects` writes this section. {origin} The tests come from Debian's source packages and from PyPI, and run
 as root in network namespaces without a route out. *seccomp*, *ptrace* and *kernel* are the
-[generators](../guides/run.md#choose-how-calls-are-trapped); *tcp* and *unix* are seccomp with that `--transport`. Tests
+[generators](../reference/generators.md#choose-a-generator); *tcp* and *unix* are seccomp with that `--transport`. Tests
 that address other hosts, use multicast or fail natively are excluded. `SUITES_ARGS=-h` shows how to select tests.
 """
 

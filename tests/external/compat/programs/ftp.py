@@ -55,7 +55,8 @@ def active(scene: Scene) -> None:
 
 LFTP = (
     "lftp's resolver is a child process whose SIGCHLD can interrupt lftp's connect() before it has started, and lftp "
-    "then polls instead of calling it again: see [Signals](../reference/differences.md#signals). "
+    "then polls instead of calling it again: "
+    "see [Signals](../reference/generators.md#restarting-interrupted-calls). "
     "Use `--restart-calls always`"
 )
 
