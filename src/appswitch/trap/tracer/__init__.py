@@ -16,7 +16,7 @@ Before the start, `run` tests which calls an outer seccomp listener takes. For t
 outranks a listener and which the tracer intercepts. A signal interrupts a trapped call only if that is a blocking
 connect() or accept() that has begun to wait. For other calls it waits for the answer, or for a second at most.
 
-Beyond what docs/reference/differences.md lists, a traced program can notice these:
+Beyond what docs/reference/generators.md lists, a traced program can notice these:
 
 - Each ignored signal restarts the timeouts of io_pgetevents() and of terminals. In a burst of them, one thread can take
   the signal that has woken another, whose call then ends as after a handler.

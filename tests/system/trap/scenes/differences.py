@@ -110,7 +110,7 @@ def accept_with_timeout_and_restart() -> object:
 
 
 KEPT: list[object] = []
-"""Buffers into which an answer may still be written after its call gave EINTR (docs/reference/differences.md)."""
+"""Buffers into which an answer may still be written after its call gave EINTR (docs/reference/generators.md)."""
 
 
 @scene
