@@ -1,13 +1,9 @@
 """A command that shares a page of docs/results with others rewrites its own section, and nothing else."""
 
 import importlib
-import sys
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[3]))
-
 from bench.harness import page
 from bench.harness.lab import FULL
 from bench.harness.record import Run
