@@ -4,7 +4,7 @@ SHELL := /bin/bash
 # Prerequisites are made in their order, so that packages are installed before anything is built.
 .NOTPARALLEL:
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-all \
-  test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
+  test-other-modes check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
@@ -19,7 +19,9 @@ PYTEST_ARGS ?=
 SOAK_ARGS ?=
 RELOADS_ARGS ?=
 # Which tests `make test-no-core` runs, by their markers.
-NO_CORE_TESTS ?= not other_mode and not same_without_core
+NO_CORE_TESTS ?= not other_mode and not same_without_core and not extended
+# The checks and options of `make check-release`: CHECKS="soak compat", CHECKS=--list, CHECKS=--help.
+CHECKS ?=
 # The benchmarks that `make bench` runs. By default: host, and first the workloads, if they can run (they need root)
 # and BENCH_ARGS has nothing that is meant for one benchmark alone.
 BENCH_ARGS ?=
@@ -59,15 +61,15 @@ Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx")
            make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
            make suites-projects | test-agents        Run the tests of libuv, Node and Twisted; real coding agents (root)
-           make soak | fuzz | fuzz-traps             Kill processes under load; fuzz decoders and handlers
-           make coverage | reloads                   Show what no test reaches; count the requests that reloads fail (root)
+           make soak | reloads | fuzz | fuzz-traps   Kill processes and reload servers under load; fuzz the input
            make kernels | pythons | oldest           Try other kernels, interpreters and libraries
 Measure    make bench               Run host and, as root, workloads (WordPress, Django, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app testing
              as root: workloads busy cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox commands
            make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
-Release    make packages            Build a deb, an rpm, a wheel and an sdist into dist/
+Release    make check-release       Run every test that CI leaves out, resumably (root; CHECKS=--help)
+           make packages            Build a deb, an rpm, a wheel and an sdist into dist/
            make test-packages | test-distro          Try them on bare Debian; on an emulated one with AppArmor (root)
            make image               Build the DaemonSet's image and manifest (IMAGE=NAME:TAG)
 The Makefile describes each target and its variables.
@@ -147,7 +149,7 @@ $(INSTALLED)-quick-tests $(INSTALLED)-slow-tests: | core
 	@touch $@
 
 test: $(INSTALLED)-quick-tests
-test-slow test-no-core test-extended: $(INSTALLED)-slow-tests
+test-slow test-no-core test-extended test-other-modes: $(INSTALLED)-slow-tests
 
 # The number of test processes. Tests mostly wait, so it takes three to keep a core busy. With many more than 16, their
 # switches would use up a user's 128 inotify instances.
@@ -174,12 +176,16 @@ test-slow: bpf
 test-extended: bpf
 	@$(call pytest,--for-tests,-m extended)
 
+# The modes of each test that the targets above leave out (as root).
+test-other-modes: bpf
+	@$(call pytest,--for-tests,-m 'other_mode and extended')
+
 # The tests of trapped calls, with Python alone and one worker.
 test-no-core: core
 	@export APPSWITCH_WITHOUT=core,launcher APPSWITCH_WORKERS=1 && \
 	  $(call pytest,--for-tests,--one-mode -m '$(NO_CORE_TESTS)' tests/system/trap tests/system/hostile tests/system/security)
 
-# Every test.
+# The tests of all tiers.
 test-all: test test-slow test-no-core test-extended
 
 # The lines and branches that tests reach in all processes, with Python alone; writes build/coverage/html.
@@ -188,6 +194,11 @@ coverage: bpf $(INSTALLED)-tests
 	  PYTHONPATH=tools $(VENV_PYTHON) -m branch_coverage $(COVERAGE_ARGS) -- \
 	  env -u PYTHONPATH APPSWITCH_LEFT_OUT="$$left_out" APPSWITCH_WITHOUT=core,launcher \
 	  $(VENV_PYTHON) -m pytest -n $(APPSWITCH_TEST_JOBS) --dist loadfile --one-mode -m '$(COVERAGE_TESTS)' $(PYTEST_ARGS)
+
+# Everything that .ci/run leaves out (as root; it takes hours, and resumes after an interruption).
+# The build comes first, so that checks which run side by side find it done.
+check-release: $(if $(filter --list --help -h,$(CHECKS)),$(INSTALLED),bpf)
+	@PYTHONPATH=tools exec $(VENV_PYTHON) -m release $(CHECKS)
 
 # $(call with_new_engine,ENGINE,VARIABLE,TESTS). The variable names the folder with the engine's programs.
 with_new_engine = tools/debian-packages.sh --for-tests >/dev/null && tools/debian-packages.sh patchelf >/dev/null && \
@@ -290,21 +301,28 @@ differential: dev
 	@DIFF_EXAMPLES="$(DIFF_EXAMPLES)" DIFF_SEED="$(DIFF_SEED)" DIFF_PROGRAM='$(DIFF_PROGRAM)' \
 	  $(VENV_PYTHON) -m pytest tests/system/differential/campaign.py -q -s -o timeout=0 $(PYTEST_ARGS)
 
+# `make check-release` runs each of these as a check of its own.
+SOAK_TESTS ?= \
+  tests/system/service/test_service_kills.py \
+  tests/system/gateway/test_gateway_soak.py \
+  tests/system/kernel/test_kernel_takeover.py \
+  tests/system/secure/long_secure_tunnel.py \
+  tests/system/secure/long_secure_model.py \
+  tests/system/secure/long_secure_health.py \
+  tests/system/hosts/long_hosts_upgrade.py \
+  tests/system/hosts/test_hosts_placement.py \
+  tests/system/app/test_app_model.py \
+  tests/system/app/long_app_reconcile.py \
+  tests/system/app/long_app_deploys.py \
+  tests/system/hosts/long_hosts_ageing.py \
+  tests/system/switch/test_switch_restarts.py::test_memory_stays_flat_over_restarts
+
 # A thousand kills and restarts; as root, planned operations during 100,000 requests; SOAK_ARGS="-k planned --seed 1".
-soak: dev
+soak: bpf
 	@tools/debian-packages.sh iproute2 iptables nftables wireguard-go wireguard-tools nginx-light postgresql gunicorn \
 	  python3-flask python3-psycopg2 >/dev/null
-	$(VENV_PYTHON) -m pytest -s -o faulthandler_timeout=0 \
-	  tests/system/service/test_service_kills.py tests/system/gateway/test_gateway_soak.py \
-	  --kills 1000 --within 1 --requests 100000 \
-	  tests/system/kernel/test_kernel_takeover.py --handovers 100 tests/system/secure/long_secure_tunnel.py \
-	  tests/system/secure/long_secure_model.py tests/system/secure/long_secure_health.py \
-	  tests/system/hosts/long_hosts_upgrade.py tests/system/hosts/test_hosts_placement.py --applications 30 \
-	  tests/system/app/test_app_model.py --events 300 tests/system/app/long_app_reconcile.py \
-	  tests/system/app/long_app_deploys.py \
-	  tests/system/hosts/long_hosts_ageing.py \
-	  tests/system/switch/test_switch_restarts.py::test_memory_stays_flat_over_restarts --restarts 1000 $(SOAK_ARGS)
-	@$(if $(SOAK_ARGS),,$(MAKE) --no-print-directory test-no-core NO_CORE_TESTS='other_mode or same_without_core')
+	$(VENV_PYTHON) -m pytest -s -o faulthandler_timeout=0 $(SOAK_TESTS) --kills 1000 --within 1 --requests 100000 \
+	  --handovers 100 --applications 30 --events 300 --restarts 1000 $(SOAK_ARGS)
 
 # Reload nginx and HAProxy 100 times in each way, natively and under each generator; as root, in about 7 minutes.
 # RELOADS_ARGS="'haproxy-sf*' --lane kernel --count 10".
@@ -361,7 +379,7 @@ lint: dev
 
 # Fuzz every decoder for a minute; findings are saved in build/fuzz.
 fuzz: dev
-	@$(VENV_PYTHON) -m pip install --quiet --disable-pip-version-check --editable '.[fuzz]'
+	@tools/venv.sh $(VENV) fuzz
 	@mkdir -p build/fuzz && cd build/fuzz && for target in $(FUZZ_TARGETS); do \
 	  echo "== $$target" && PYTHONPATH=../../tools ../../$(VENV_PYTHON) -m fuzz.run $$target $(FUZZ_SECONDS) $$target || exit 1; \
 	done

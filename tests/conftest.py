@@ -88,8 +88,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker("slow")
             item.add_marker("other_mode")
         left_out = {item for item in others if item.path.parent.name not in _OWNERSHIP}
-        items[:] = [item for item in items if item not in left_out]
-        config.hook.pytest_deselected(items=list(left_out))
+        for item in left_out:
+            item.add_marker("extended")
+        if "other_mode" not in config.option.markexpr:  # `make test-other-modes` asks for them
+            items[:] = [item for item in items if item not in left_out]
+            config.hook.pytest_deselected(items=list(left_out))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -196,7 +196,8 @@ elif [[ $EUID -eq 0 ]] || sudo -n true 2>/dev/null; then
   sudo=()
   [[ $EUID -eq 0 ]] || sudo=(sudo -n)
   say "Installing${sudo[*]:+ with sudo}: ${missing[*]}"
-  "${sudo[@]}" bash "$0" --as-root "${missing[@]}" </dev/null ||
+  # Installations take turns, because the first to finish would remove the policy that keeps services from starting.
+  "${sudo[@]}" flock --close "$0" bash "$0" --as-root "${missing[@]}" </dev/null ||
     { say "Could not install ${missing[*]}: see above."; exit 1; }
   find_missing
   [[ ${#missing[@]} -eq 0 ]] || echo "${missing[*]}"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Make the virtual environment named on the command line (or repair it) and install the project into it, editable.
-# With "dev" or "docs" after its name: only add the tools for development, or those that build the manual.
+# With an extra of pyproject.toml after its name, such as "dev" or "docs": only add the tools of that extra.
 # With --made-with PYTHON before its name: exit with 0 only if it was created with that interpreter.
 # With --missing before its name: only print the Debian packages that making it would install.
 #

@@ -1,35 +1,20 @@
 """Run the demo and tests in emulated machines, one after the other (as root). The machines have no network."""
 
 import argparse
+import os
 import platform
 import subprocess
 import sys
 
 from . import image
+from .plan import MACHINES, PARTS
 
-MACHINES = {
-    "debian12": ("bookworm", "amd64"),
-    "debian13": ("trixie", "amd64"),
-    "debian13-arm": ("trixie", "arm64"),
-}
 #: For each architecture: the emulator's Debian package, its options, and the console device.
 _EMULATORS = {
     "amd64": ("qemu-system-x86", ["-cpu", "Nehalem"], "ttyS0"),
     "arm64": ("qemu-system-arm", ["-machine", "virt", "-cpu", "cortex-a72"], "ttyAMA0"),
 }
 
-_SCRIPT = """
-uname -srm
-appswitch doctor
-python3 -m pytest tests/system/linux/test_epoll_reader.py
-python3 tools/demo.py
-python3 -m pytest tests/system/trap/emulated.py
-python3 -m pytest tests/system/kernel/test_kernel_one_host.py
-python3 -m pytest tests/system/kernel/test_kernel_hosts.py::test_the_option_crosses_hosts
-modprobe wireguard
-python3 -m pytest tests/system/secure/test_secure_traffic.py -k "not capture"
-python3 -m pytest tests/system/secure/test_secure_tunnel.py tests/system/secure/long_secure_tunnel.py -k "not released"
-"""
 #: The machine's clock advances by 1 ns for each instruction, and skips idle time. So the switch's own timeouts hold,
 #: however slow or busy the host is.
 _CLOCK = ["-icount", "shift=0,sleep=off"]
@@ -48,9 +33,13 @@ def passes(name: str, script: str) -> bool:
     kernel, initramfs = image.make(release, architecture, script)
     command = ["timeout", "--foreground", _TIMEOUT, f"qemu-system-{processor}", *options, "-m", "4G", "-no-reboot"]
     command += [*_CLOCK, "-nodefaults", "-display", "none", "-serial", "stdio", "-kernel", str(kernel)]
-    command += ["-initrd", str(initramfs), "-append", f"console={console} quiet panic=-1 mitigations=off"]
+    command += ["-initrd", f"/proc/{os.getpid()}/fd/{initramfs.fileno()}"]
+    command += ["-append", f"console={console} quiet panic=-1 mitigations=off"]
     passed = False
-    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, errors="replace") as machine:
+    with (
+        initramfs,
+        subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, errors="replace") as machine,
+    ):
         for line in machine.stdout or ():
             print(f"{name}: {line}", end="", flush=True)
             passed |= line == "exit status 0\n"
@@ -60,10 +49,12 @@ def passes(name: str, script: str) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser("make kernels", description=__doc__)
     parser.add_argument("--machine", action="append", choices=MACHINES, help="only this one (repeatable)")
-    parser.add_argument("--script", default=_SCRIPT, help="shell commands to run in the checkout instead")
+    parser.add_argument("--part", action="append", choices=PARTS, help="only these tests (repeatable)")
+    parser.add_argument("--script", help="shell commands to run in the checkout instead")
     args = parser.parse_args()
+    script = args.script or "uname -srm" + "".join(PARTS[part] for part in args.part or PARTS)
     try:
-        results = {name: passes(name, args.script) for name in args.machine or MACHINES}
+        results = {name: passes(name, script) for name in args.machine or MACHINES}
     except subprocess.CalledProcessError:
         sys.exit("The machine cannot be made: see above.")
     except KeyboardInterrupt:

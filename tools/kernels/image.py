@@ -1,10 +1,12 @@
 """Builds an emulated machine's boot files: a Debian kernel, and an initramfs with Debian 12 and this checkout."""
 
+import fcntl
 import shutil
 import subprocess
 import sys
 import tomllib
 from pathlib import Path
+from typing import BinaryIO
 
 from tools import build_core
 
@@ -31,8 +33,21 @@ def _unpacked(name: str, release: str, architecture: str, packages: str) -> Path
     return folder
 
 
-def make(release: str, architecture: str, script: str) -> tuple[Path, Path]:
-    """Return the paths of the kernel and of a new initramfs, which runs `script` in the checkout."""
+def make(release: str, architecture: str, script: str) -> tuple[Path, BinaryIO]:
+    """Return the kernel's path and a new initramfs, which runs `script` in the checkout.
+
+    Several machines can run at once, because they take turns to build, and each initramfs is a file without a name.
+    """
+    FOLDER.mkdir(parents=True, exist_ok=True)
+    with (FOLDER / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        kernel, path = _build(release, architecture, script)
+        initramfs = path.open("rb")
+        path.unlink()
+    return kernel, initramfs
+
+
+def _build(release: str, architecture: str, script: str) -> tuple[Path, Path]:
     kernel = _unpacked(release, release, architecture, f"linux-image-{architecture}")
     system = _unpacked("system", "bookworm", architecture, _PACKAGES)
     _add_libraries(system, PROCESSORS[architecture])

@@ -1,0 +1,27 @@
+"""The emulated machines, and the shell commands that each of them runs."""
+
+#: The Debian release and the architecture of each machine.
+MACHINES = {
+    "debian12": ("bookworm", "amd64"),
+    "debian13": ("trixie", "amd64"),
+    "debian13-arm": ("trixie", "arm64"),
+}
+
+#: Each part works by itself after a boot.
+PARTS = {
+    "traps": """
+appswitch doctor
+python3 -m pytest tests/system/linux/test_epoll_reader.py
+python3 tools/demo.py
+python3 -m pytest tests/system/trap/emulated.py
+""",
+    "generator": """
+python3 -m pytest tests/system/kernel/test_kernel_one_host.py
+python3 -m pytest tests/system/kernel/test_kernel_hosts.py::test_the_option_crosses_hosts
+""",
+    "secure": """
+modprobe wireguard
+python3 -m pytest tests/system/secure/test_secure_traffic.py -k "not capture"
+python3 -m pytest tests/system/secure/test_secure_tunnel.py tests/system/secure/long_secure_tunnel.py -k "not released"
+""",
+}

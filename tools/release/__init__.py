@@ -1,0 +1,8 @@
+"""`make check-release`: runs the checks that .ci/run leaves out, and keeps their results.
+
+checks.py       lists the checks, each of which is a call of make
+revision.py     identifies the code that a result belongs to
+results.py      judges and stores results, and formats the table
+runner.py       runs checks, some of them side by side
+reaper.py       runs one command, and ends all of its processes afterwards
+"""

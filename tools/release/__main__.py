@@ -1,0 +1,103 @@
+"""Run the checks that CI leaves out (as root). Those that have passed with the present code are not run again."""
+
+import argparse
+import ctypes
+import fcntl
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from . import revision
+from .checks import CHECKOUT, Check, all_checks, named
+from .results import PASSED, ResultFolder, outcome_for, table
+from .runner import Runner
+
+_FOLDER = "build/release"
+_PR_SET_PDEATHSIG = 1
+#: An emulated machine takes 4 GiB.
+_MEMORY_PER_JOB = 5 << 30
+
+
+def _default_jobs() -> int:
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return max(1, min(len(os.sched_getaffinity(0)) + 1, memory // _MEMORY_PER_JOB))
+
+
+def _parse_arguments(checks: Sequence[Check]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser("make check-release CHECKS=", description=__doc__)
+    parser.add_argument("names", nargs="*", metavar="CHECK", help="such as soak or soak/app-model (default: all)")
+    parser.add_argument("--without", action="append", default=[], metavar="CHECK", help="leave it out (repeatable)")
+    parser.add_argument("--list", action="store_true", help="only print the table")
+    parser.add_argument("--again", action="store_true", help="also run checks that have passed")
+    parser.add_argument("--jobs", type=int, default=_default_jobs(), help="light checks at once (default: %(default)s)")
+    args = parser.parse_intermixed_args()
+    try:
+        wanted = [check for name in args.names for check in named(checks, name)] or checks
+        unwanted = [check for name in args.without for check in named(checks, name)]
+    except ValueError as error:
+        parser.error(str(error))
+    args.chosen = [check for check in checks if check in wanted and check not in unwanted]
+    if not args.chosen:
+        parser.error("--without leaves no check to run")
+    if os.geteuid() != 0 and not args.list:
+        parser.error("run this as root, because other users cannot run all tests")
+    return args
+
+
+def _not_passed(checks: Sequence[Check], checkout: Path, folder: ResultFolder) -> list[Check]:
+    digest = revision.current(checkout).digest
+    return [check for check in checks if outcome_for(folder.load(check.name), digest) != PASSED]
+
+
+def _run(args: argparse.Namespace, checkout: Path, folder: ResultFolder) -> None:
+    # A shell's background job ignores SIGINT, and the checks would inherit that.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)  # stop if make is killed
+    folder.path.mkdir(parents=True, exist_ok=True)
+    with (folder.path / "lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            print("Waiting for another run in this checkout to end.", flush=True)
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        due = args.chosen if args.again else _not_passed(args.chosen, checkout, folder)
+        Runner(checkout, folder, lock.fileno()).run(due, args.jobs)
+
+
+def _print_summary(checks: Sequence[Check], checkout: Path, folder: ResultFolder) -> None:
+    code = revision.current(checkout)
+    results = {check.name: folder.load(check.name) for check in checks}
+    passed = sum(outcome_for(result, code.digest) == PASSED for result in results.values())
+    print(f"\n{table(results, code.digest)}\n")
+    print(f"{passed} of {len(checks)} checks have passed with the code of {code.commit}. Logs: {_FOLDER}/CHECK.log")
+    if pages := revision.rewritten_pages(checkout):
+        print(f"Review and commit the rewritten pages, which keeps these results valid: {', '.join(pages)}")
+
+
+def main(checks: Sequence[Check], checkout: Path) -> int:
+    """Return 0 if all chosen checks have passed with the present code."""
+    args = _parse_arguments(checks)
+    folder = ResultFolder(checkout / _FOLDER)
+    status = 0
+    if not args.list:
+        try:
+            _run(args, checkout, folder)
+            status = 1 if _not_passed(args.chosen, checkout, folder) else 0
+        except KeyboardInterrupt:
+            print("Interrupted. The next run continues with the checks that have not passed.")
+            status = 130
+    _print_summary(checks, checkout, folder)
+    return status
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main(all_checks(), CHECKOUT))
+    except subprocess.CalledProcessError:
+        sys.exit("git cannot identify the code: see above. Run the checks in a clone with its whole history.")
+    except KeyboardInterrupt:
+        sys.exit(130)
