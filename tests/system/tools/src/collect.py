@@ -14,7 +14,8 @@ selections = []
 
 class Recorder:
     def pytest_collection_finish(self, session):
-        selections.append([item.nodeid for item in session.items])
+        # pytest escapes some ids once more in each collection.
+        selections.append([item.nodeid.replace("\\", "") for item in session.items])
 
 
 for arguments in json.load(sys.stdin):
