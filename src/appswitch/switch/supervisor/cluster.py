@@ -38,6 +38,7 @@ from appswitch.switch.certificate_hooks import CertificateHooks
 from appswitch.switch.settings.cluster import default_host_name, differing_flags, resolve_membership
 from appswitch.switch.settings.spec import ClusterSpec
 from appswitch.switch.supervisor.children.child import Child
+from appswitch.switch.supervisor.cluster_states import JoinMode, MembershipPhase, RouterState
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.membership_file import MembershipFile
@@ -86,18 +87,12 @@ class Cluster:
         self._unacknowledged: Counter[Child] = Counter()
         self.membership: Membership | None = None
         self.node = LocalNode()
-        #: The arguments of `begin`. A rejoin succeeds even if no member answers.
-        self._must_join = False
-        self._rejoining = False
-        #: True if the pending join fails unless it can be saved.
-        self._must_save = False
+        self.phase = MembershipPhase.IDLE
+        self._join_mode = JoinMode.BACKGROUND
         #: The members that were last known to be alive.
         self._join_seeds: list[membership.Address] = []
-        self._leaving = False
         #: What is left to do after the pending `leave`, unless the router notifies the others. None for an undone join.
         self._leave_advice: str | None = None
-        #: A join or a leave is in progress.
-        self.pending = False
         self._timeout = Timer(context.loop, self._on_timeout)
         self._waiting: list[ControlClient] = []
         self._forwarded: dict[int, ControlClient] = {}  # clients that wait for the router's reply, by request number
@@ -106,11 +101,9 @@ class Cluster:
         self.on_founded: Callable[[str], None] = lambda label: None
         #: The reason why the last join failed.
         self.failure: str | None = None
-        #: Whether the current router has completed its start, and why the last one could not.
-        self.has_router_started = False
+        self.router_state = RouterState.STOPPED
+        #: The reason why the last router could not start.
         self.router_error = ""
-        #: True from when this host has enrolled again until its next router starts.
-        self._is_returning = False
 
     @property
     def is_member(self) -> bool:
@@ -131,17 +124,18 @@ class Cluster:
                 table.announce_drain()
         settings = self._with_host_state(settings)
         self._file.load()
-        self._rejoining = rejoining
-        self._must_save = not self._file.is_up_to_date(settings)
+        is_saved = self._file.is_up_to_date(settings)
         self.membership = settings
-        self._must_join = must_join
+        if must_join:
+            self._join_mode = JoinMode.REJOIN if rejoining else JoinMode.JOIN
+        else:
+            self._join_mode = JoinMode.BACKGROUND
         self.router_error = ""
         self.failure = None
-        self._leaving = False
         self._join_seeds = list(settings.seeds)
         if not settings.seeds:
             self.on_founded(settings.label)
-        self._await_router(_ROUTER_TIMEOUT)
+        self._await_router(MembershipPhase.JOINING if is_saved else MembershipPhase.JOINING_UNSAVED)
         self._children.start(self._router)
 
     def resume(self) -> None:
@@ -161,11 +155,13 @@ class Cluster:
 
     def save_host_state(self) -> None:
         """Save the host's drain and options with its membership, if it has one. Raises SwitchError if that fails."""
-        if self.membership is None or self._leaving:
+        if self.membership is None or self.phase.is_leaving:
             return
         before = self.membership
         self.membership = self._with_host_state(self.membership)
-        if self._must_save or (before == self.membership and self._file.is_up_to_date(before)):
+        if self.phase is MembershipPhase.JOINING_UNSAVED:  # the end of the join saves it
+            return
+        if before == self.membership and self._file.is_up_to_date(before):
             return
         self._save()
         if not self._file.is_up_to_date(self.membership):
@@ -184,7 +180,7 @@ class Cluster:
         self._check_ready(client)
         self._join(ClusterSpec.from_request(request.cluster), rejoin=request.rejoin)
         self._waiting.append(self._hold(client))
-        if not self.pending:
+        if not self.phase.is_pending:
             self._finish(None)
 
     def leave(self, client: ControlClient, request: LeaveCluster) -> None:
@@ -237,7 +233,7 @@ class Cluster:
 
     def _check_ready(self, client: ControlClient) -> None:
         self._check_owner(client)
-        if self.pending or self._leaving:
+        if self.phase is not MembershipPhase.IDLE:
             raise SwitchError("the switch is joining or leaving a cluster: try again in a moment")
 
     def _hold(self, client: ControlClient) -> ControlClient:
@@ -285,7 +281,7 @@ class Cluster:
             self.membership = replace(adjusted, join_token=settings.join_token)
             self._store_in_keeper()
             self.failure = None
-            self._await_router(_ROUTER_TIMEOUT)
+            self._await_router(MembershipPhase.JOINING)
             self._children.send(self._router, messages.Join(list(settings.seeds), rejoin, settings.join_token))
 
     def _begin_leaving(self, failure: str | None, advice: str | None = None) -> None:
@@ -295,8 +291,7 @@ class Cluster:
         self._leave_advice = advice
         with suppress(OSError), closing(Table(self._run_dir.table)) as table:  # if it is full, the advice applies
             table.records.put(DEPARTURE, "", REQUESTED)
-        self._leaving = True
-        self._await_router(_ROUTER_TIMEOUT if self._router.alive else 0.0)
+        self._await_router(MembershipPhase.LEAVING, _ROUTER_TIMEOUT if self._router.alive else 0.0)
         self._children.dismiss(self._router)  # it leaves the cluster before it exits
 
     def _require_router(self) -> None:
@@ -329,67 +324,67 @@ class Cluster:
 
     def on_router_start(self) -> None:
         assert self.membership is not None
-        must_join = self._must_join and self.pending
+        self.router_state = RouterState.STARTING
         start = messages.StartRouter(
             self.membership.document(),
-            must_join,
-            self.pending or self._is_returning,
-            self._rejoining,
-            self.membership_path,
-            self._failover_grace,
+            must_join=self.phase.is_pending and self._join_mode.must_join,
+            starting=self.phase.is_pending or self._join_mode is JoinMode.REENROLLED,
+            rejoin=self._join_mode is JoinMode.REJOIN,
+            membership_path=self.membership_path,
+            failover_grace=self._failover_grace,
         )
-        self._is_returning = False
+        if self._join_mode is JoinMode.REENROLLED:
+            self._join_mode = JoinMode.BACKGROUND
         self._children.send(self._router, start)
 
     def on_router_message(self, message: Message) -> None:
         member = self.membership
         match message:
             case messages.Joined():
-                self.has_router_started = True
+                self.router_state = RouterState.READY
                 self.router_error = ""
-                if self.pending and not self._leaving:
+                if self.phase.is_joining:
                     self._complete_join()
             case messages.JoinFailed(reason):
                 log.error("the cluster: %s", reason)
-                if not self.has_router_started:
+                if self.router_state is not RouterState.READY:
                     self.router_error = reason
-                if self.pending:
+                if self.phase.is_pending:
                     self._fail(reason)
-            case messages.Secured() if member and not self._leaving:
+            case messages.Secured() if member and not self.phase.is_leaving:
                 machine = member.machine or membership.machine_digest(self.membership_path)
                 self._update(replace(member, secure=True, enrollment="", machine=machine))
             case messages.RestartRouter():
                 self._router.request_exit()
-            case messages.Reenrolled() if not self._leaving:
-                self._is_returning = True
-                self._must_join = False  # so that a pending `join` outlasts this router
+            case messages.Reenrolled() if not self.phase.is_leaving:
+                self._join_mode = JoinMode.REENROLLED  # a pending `join` outlasts this router
                 self._router.request_exit()
-            case messages.AddressChanged(address, bind) if member and not self._leaving:
+            case messages.AddressChanged(address, bind) if member and not self.phase.is_leaving:
                 self._update_node(address, bind)
                 self._confirm_keys()
-            case messages.RingChanged(ring) if member and not self._leaving:
+            case messages.RingChanged(ring) if member and not self.phase.is_leaving:
                 self._update(replace(member, ring=Ring.of(ring)))
                 if self.node.host:
                     self._update_node(self.node.address, self.node.bind)
                 self._confirm_keys()
             case messages.SerfKeysChanged(changed) if member and member.serf is not None:
                 self._update(replace(member, serf=replace(member.serf, keys=changed)))
-            case messages.KeyUsageChanged(counts) if member and not self._leaving:
+            case messages.KeyUsageChanged(counts) if member and not self.phase.is_leaving:
                 self._update(replace(member, wear=counts))
             case messages.KeyReply(number, reply):
                 self._answer(number, reply)
-            case messages.MembersChanged(addresses, peers, missing) if member and not self._leaving:
+            case messages.MembersChanged(addresses, peers, missing) if member and not self.phase.is_leaving:
                 self._join_seeds = addresses or self._join_seeds
                 self._update(replace(member.with_seeds(addresses), peers=tuple(peers), missing=tuple(missing)))
 
     def _update(self, member: Membership) -> None:
         self.membership = member
-        if not self.pending:
+        if not self.phase.is_pending:
             self._save()
 
     def _complete_join(self) -> None:
         self._save()
-        if self._file.error and self._must_save:
+        if self._file.error and self.phase is MembershipPhase.JOINING_UNSAVED:
             self._begin_leaving(f"this host has not joined, because a restart would undo it; {self._file.error}")
         else:
             with suppress(SwitchError):  # the router repeats this when it next saves its keys, and reports a failure
@@ -405,7 +400,7 @@ class Cluster:
         node = LocalNode(settings.name, address, bind, settings.port_range, header_keys, settings.label)
         if node != self.node:
             self.node = node
-            if not self.pending:
+            if not self.phase.is_pending:
                 self._store_in_keeper()
             self._broadcast_node()
 
@@ -443,12 +438,12 @@ class Cluster:
 
     def on_router_exit(self) -> bool:
         """Handle the router's exit, and return whether to restart it."""
-        self.has_router_started = False
+        self.router_state = RouterState.STOPPED
         for number in list(self._forwarded):
             self._answer(number, {"ok": False, "error": "the router exited: see the switch's log, and try again"})
-        if self._leaving:
+        if self.phase.is_leaving:
             self._complete_leave()
-        elif self.pending and self._must_join:
+        elif self.phase.is_pending and self._join_mode.must_join:
             self._fail("the router exited: see the switch's log")
         if not self.is_member:
             self.remove_tunnel()
@@ -462,13 +457,13 @@ class Cluster:
         self._save()
         self._confirm_keys()
 
-    def _await_router(self, seconds: float) -> None:
-        self.pending = True
+    def _await_router(self, phase: MembershipPhase, seconds: float = _ROUTER_TIMEOUT) -> None:
+        self.phase = phase
         self._timeout.start(seconds)
 
     def _on_timeout(self) -> None:
         self._timeout.start(_ROUTER_TIMEOUT)  # until `_finish`
-        if not self._leaving:
+        if not self.phase.is_leaving:
             self._fail("the router does not answer: see the switch's log")
         elif self._router.alive:
             self._router.kill()
@@ -481,13 +476,13 @@ class Cluster:
             self.membership = None
             self._file.cancel_retry()
             self._children.dismiss(self._router)
-        elif not self._leaving:
+        elif not self.phase.is_leaving:
             self._save_and_confirm_keys()  # they may have changed during the join
         self._finish(reason)
 
     def _complete_leave(self) -> None:
         self.membership = None
-        self._leaving = False
+        self.phase = MembershipPhase.IDLE
         self._keeper.drop("cluster")
         with closing(Table(self._run_dir.table)) as table:
             departure = table.records.get(DEPARTURE, "")
@@ -523,8 +518,7 @@ class Cluster:
     def _finish(self, failure: str | None, remark: str = "") -> None:
         """Finish the pending join or leave, and reply to the clients that wait for it. `remark` is about a leave."""
         self.failure = failure
-        self.pending = False
-        self._must_save = False
+        self.phase = MembershipPhase.LEAVING_AFTER_ERROR if self.phase.is_leaving else MembershipPhase.IDLE
         self._timeout.cancel()
         waiting = self._waiting
         self._waiting = []

@@ -19,6 +19,7 @@ from appswitch.model import switch_health
 from appswitch.model.switch_health import ANSWER_TIMEOUT, RUN_DISK, STATE_DISK, DiskFacts, Health, ProcessFacts
 from appswitch.switch.supervisor.children.api_sockets import ApiSockets
 from appswitch.switch.supervisor.cluster import Cluster
+from appswitch.switch.supervisor.cluster_states import RouterState
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.responses import Responses
 
@@ -82,7 +83,7 @@ class HealthCheck:
         for child in children.wanted():
             has_started, error = child.serving, child.start_error
             if child is self._context.roles.router:
-                has_started = has_started and self._cluster.has_router_started
+                has_started = has_started and self._cluster.router_state is RouterState.READY
                 error = error or self._cluster.router_error
             yield _Process(child.role, child.pid, child.responses, partial(children.send, child), has_started, error)
         if api.pid or api.start_error:

@@ -243,7 +243,7 @@ class Supervisor:
         if settings.cluster is None:
             return
         self._cluster.begin(settings.cluster, must_join=settings.must_join, rejoining=settings.rejoining)
-        while self._cluster.pending and not self._shutdown.in_progress:
+        while self._cluster.phase.is_pending and not self._shutdown.in_progress:
             loop.turn()
         failure = self._cluster.failure
         if failure is not None or self._shutdown.in_progress:
