@@ -11,7 +11,8 @@ PAGE = Path(__file__).parents[1] / "docs/reference/cli.md"
 def text() -> str:
     parts = [
         "# Command reference",
-        "This page is generated from `appswitch COMMAND --help` by `make cli-reference`.",
+        "This page is generated from `appswitch COMMAND --help` by `make cli-reference`. `appswitch COMMAND -h` shows "
+        "only the common options and the examples.",
         "| task | commands |\n|---|---|\n"
         + "\n".join(
             f"| {title} | {', '.join(f'[{name}](#{name})' for name in names)} |" for title, names in help.GROUPS.items()

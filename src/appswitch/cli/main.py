@@ -69,16 +69,24 @@ _OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, MARKER, _DEBUG
 _OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE", "NEEDS", "URL")}
 
 
-def _help(command: Command | None = None) -> int:
+def _help(command: Command | None, *, is_short: bool) -> int:
+    """Print the help of a command, or with None that of `appswitch`."""
     from appswitch.cli.parsing import help  # imported late, to keep the start of `run` fast
 
+    if is_short:
+        return print_result(help.short_overview(COMMANDS) if command is None else help.short_help_text(command))
     return print_result(help.overview(COMMANDS) if command is None else help.help_text(command))
+
+
+def _help_flags(argv: list[str]) -> set[str]:
+    """Return which of `-h` and `--help` occur before any `--`."""
+    own_arguments = argv[: argv.index("--")] if "--" in argv else argv
+    return {options.HELP.short, options.HELP.name}.intersection(own_arguments)
 
 
 def _help_topic(name: str, argv: list[str], wants_help: bool) -> Command | None:
     """Return the command or subcommand whose help is requested, if any, without importing the command's module."""
-    own_arguments = argv[: argv.index("--")] if "--" in argv else argv
-    if not (wants_help or options.HELP.name in own_arguments or options.HELP.short in own_arguments):
+    if not (wants_help or _help_flags(argv)):
         return None
     from appswitch.cli.parsing import catalog  # imported late, to keep the start of `run` fast
 
@@ -100,8 +108,9 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
     argv = sys.argv[1:]
     if wants_help := argv[:1] == ["help"] and len(argv) > 1:
         del argv[0]
+    is_short = _help_flags(argv) == {options.HELP.short}
     if not argv or argv[0] in ("--help", "-h", "help"):
-        return _help()
+        return _help(None, is_short=is_short)
     if argv[0] == "--version":
         argv[0] = "version"
     if argv[0] not in COMMANDS:
@@ -114,12 +123,12 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
         return print_stderr(f"AppSwitch needs {supported}, and this is {sys.platform} on {arch.MACHINE}", failure_code)
     if (topic := _help_topic(argv[0], argv[1:], wants_help)) is not None:
         on_loaded()
-        return _help(topic)
+        return _help(topic, is_short=is_short)
     command = commands.load(argv[0])
     on_loaded()
     try:
         if wants_help or (values := options.read(command, argv[1:])) is None:
-            return _help(command.help_topic(argv[1:]))
+            return _help(command.help_topic(argv[1:]), is_short=is_short)
         _check_sandbox(command)
         _warn_of_unknown_variables(command)
         if notice := which_switch.choose(command.name, values):

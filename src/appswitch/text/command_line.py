@@ -74,7 +74,7 @@ class Values:
 
 
 RUN_DIR = Option("--run-dir", "DIR", "directory of the switch (default: $APPSWITCH_RUN_DIR, else your own switch's)")
-HELP = Option("--help", "", "show this help", short="-h")
+HELP = Option("--help", "", "show a summary (-h), or the full help (--help)", short="-h")
 
 
 def parse(

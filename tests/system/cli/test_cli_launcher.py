@@ -15,6 +15,9 @@ from pathlib import Path
 import build_launcher
 import pytest
 
+from appswitch.cli.commands import load
+from appswitch.cli.main import COMMANDS
+from appswitch.cli.parsing import help
 from appswitch.launch import launcher
 from support import modes
 from support.command import installed_command
@@ -178,3 +181,21 @@ def test_a_stale_launcher_is_removed_if_it_cannot_be_rebuilt(tmp_path: Path, mon
         build_launcher.install(script)
     assert script.read_text().startswith(f"#!{sys.executable}\nimport sys\n")
     assert "not installed" in str(launcher.why_not())
+
+
+@one_mode
+def test_short_and_full_help_are_the_same(switch: Switch) -> None:
+    run = load("run")
+    for arguments, text in (
+        (["-h"], help.short_help_text(run)),
+        (["--name", "web", "-h", "--", "true"], help.short_help_text(run)),
+        (["--help"], help.help_text(run)),
+    ):
+        assert same_on_both_paths(switch, arguments, launched=False) == (0, f"{text}\n", "")
+    assert same_on_both_paths(switch, ["--", "echo", "-h"], launched=True) == (0, "-h\n", "")
+
+
+def test_the_short_help_of_other_commands() -> None:
+    app_up = load("app").subcommands["up"]
+    for arguments, text in (([], help.short_overview(COMMANDS)), (["app", "up"], help.short_help_text(app_up))):
+        assert subprocess.check_output([installed_command(), *arguments, "-h"], text=True) == f"{text}\n"

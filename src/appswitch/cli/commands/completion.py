@@ -166,4 +166,5 @@ The packages install the scripts. Otherwise add a line to the shell's start-up f
     source <(appswitch completion zsh)   # ~/.zshrc, after compinit
     appswitch completion fish | source   # ~/.config/fish/config.fish""",
     takes_args=True,
+    common_options="--help",  # only the scripts use --words
 )

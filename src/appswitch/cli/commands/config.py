@@ -53,6 +53,7 @@ _SHOW = Subcommand(
     "Show each setting of `appswitch up`, its value and its source. It takes the same settings as options.",
     (*SETTINGS.values(), CONFIG, OUTPUT),
     examples=("", "--config test.toml -o json"),
+    common_options="--config --output",
     option_groups=OPTION_GROUPS,
     details="""
 A setting that `up` would reject is an error here too, with its location. FROM is `saved` for what a cluster member

@@ -43,4 +43,5 @@ One standby process remains until the last program exits, or until the next swit
 programs, with its own policy and any --egress given. This needs a few MiB of free space beside the run directory.
 An older version may be unable to adopt them, so stop all programs before you downgrade.
 The switch's log is kept as RUN_DIR.log.""",
+    common_options="--force --run-dir",
 )

@@ -39,4 +39,5 @@ COMMAND = Command(
 `appswitch leave` removes that. A member that has lost the others, because all addresses have changed, finds them again
 with a new token.""",
     takes_args=True,
+    common_options="--node-interface --node-name --advertise --port-range --gossip-port --config",
 )

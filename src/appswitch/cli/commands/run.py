@@ -471,6 +471,9 @@ Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be exe
     takes_args=True,
     mixed=False,
     usage_exit_code=execution.EXIT_FAILURE,
+    common_options=(
+        "--name --ip --tag --wait-for --host-port --open --expose --health --egress-allow --sandbox --profile --trace"
+    ),
     option_groups={
         "Identity": "--name --ip --hostname --tag --user",
         "Reaching other programs": (

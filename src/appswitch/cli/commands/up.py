@@ -88,5 +88,8 @@ is up, one is started.
 A running switch can join a cluster, add --metrics, and change --tunnel-mtu and --tunnel-ports. Any other setting that
 differs from its own is an error (exit code 1), even with --upgrade. Run `appswitch down` and then `up` to apply it.
 Settings can also come from the environment or a file: see `appswitch config --help`.""",
+    common_options=(
+        "--foreground --upgrade --config --node-interface --secure --join --node-name --gateway --metrics --log-level"
+    ),
     option_groups={"Starting": "--foreground --upgrade --keep-settings --reset --config", **OPTION_GROUPS},
 )

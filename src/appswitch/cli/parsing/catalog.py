@@ -21,6 +21,7 @@ _COMMAND_FIELDS = (
     "mixed",
     "program_positions",
     "option_groups",
+    "common_options",
     "brief",
     "examples",
 )

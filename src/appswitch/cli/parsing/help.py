@@ -1,4 +1,7 @@
-"""Formats the `--help` texts to fit a terminal. The man pages and the reference in docs/ use the same parts."""
+"""Formats the help texts: `-h` gives a summary that fits one screen, and `--help` gives everything.
+
+The man pages and the reference in docs/ use the parts of `--help`.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby
 
 from appswitch.cli.commands import load
-from appswitch.cli.parsing.options import Command, Option, all_options
+from appswitch.cli.parsing.options import RUN_DIR, Command, Option, all_options
 
 WIDTH = 80
 #: An option whose name and placeholder are longer than this gets a line of its own.
@@ -28,6 +31,8 @@ GROUPS = {
     "Run containers": ("container", "kubernetes"),
     "Other": ("apparmor", "completion", "version"),
 }
+#: The commands that `appswitch -h` describes. It only names the others.
+_COMMON_COMMANDS = ("run", "app", "ps", "stop", "services", "flows", "ui", "denials", "up", "down", "status", "doctor")
 #: The arguments of each command's examples.
 EXAMPLES = {
     "run": (
@@ -79,11 +84,28 @@ EXAMPLES = {
 
 def overview(commands: Mapping[str, str]) -> str:
     """Return the text of `appswitch --help`. `commands` maps each command to its summary."""
-    lines = ["Usage: appswitch COMMAND ...", "", *_wrap(ABOUT), "", *(f"  {line}" for line in FIRST_STEPS)]
+    lines = _overview_introduction()
     width = max(map(len, commands))
     for title, names in GROUPS.items():
         lines += ["", f"{title}:", *_table(((name, commands[name]) for name in names), width)]
     return "\n".join([*lines, "", "Run `appswitch COMMAND --help` for its options and examples."])
+
+
+def short_overview(commands: Mapping[str, str]) -> str:
+    """Return the text of `appswitch -h`. `commands` maps each command to its summary."""
+    common = [(name, commands[name]) for name in _COMMON_COMMANDS]
+    others = [
+        (title, ", ".join(name for name in names if name not in _COMMON_COMMANDS)) for title, names in GROUPS.items()
+    ]
+    lines = _overview_introduction()
+    lines += ["", "Common commands:", *_table(common, _term_width(common))]
+    lines += ["", "More commands:", *_table(others, _term_width(others))]
+    lines += ["", "Run `appswitch COMMAND -h` for its common options and examples."]
+    return "\n".join([*lines, "Run `appswitch --help` for a description of every command."])
+
+
+def _overview_introduction() -> list[str]:
+    return ["Usage: appswitch COMMAND ...", "", *_wrap(ABOUT), "", *(f"  {line}" for line in FIRST_STEPS)]
 
 
 def topics(names: Iterable[str]) -> Iterator[Command]:
@@ -95,13 +117,10 @@ def topics(names: Iterable[str]) -> Iterator[Command]:
 
 
 def help_text(command: Command) -> str:
-    lines = _wrap(f"Usage: appswitch {command.name} {command.usage}", indent=" " * 4)
-    lines += ["", *_wrap(command.summary), "", "Examples:", *(f"  {line}" for line in examples(command))]
-    if command.subcommands:
-        briefs = [(name, subcommand.brief) for name, subcommand in command.subcommands.items()]
-        lines += ["", "Commands:", *_table(briefs, max(map(len, command.subcommands)))]
+    """Return the text of a command's `--help`."""
+    lines = _introduction(command)
     sections = option_sections(command)
-    width = max(len(term) for rows in sections.values() for term, _ in rows if len(term) <= _MAX_TERM_WIDTH)
+    width = _term_width(row for rows in sections.values() for row in rows)
     for title, rows in sections.items():
         lines += ["", f"{title}:", *_table(rows, width)]
     for verbatim, parts in blocks(command.details):
@@ -110,6 +129,35 @@ def help_text(command: Command) -> str:
     if command.subcommands:
         lines += ["", f"Run `appswitch {command.name} COMMAND --help` for its options and examples."]
     return "\n".join(lines)
+
+
+def short_help_text(command: Command) -> str:
+    """Return the text of a command's `-h`, which leaves out the rarer options and the details."""
+    lines = _introduction(command)
+    if rows := [_option_row(option) for option in _common_options(command)]:
+        lines += ["", "Common options:" if command.common_options else "Options:", *_table(rows, _term_width(rows))]
+    lines.append("")
+    if command.subcommands:
+        lines.append(f"Run `appswitch {command.name} COMMAND -h` for its options and examples.")
+    return "\n".join([*lines, f"Run `appswitch {command.name} --help` for all options and details."])
+
+
+def _common_options(command: Command) -> list[Option]:
+    """Return the options that the command names as common, or else all but the choice of a switch."""
+    if not command.common_options:
+        return [option for option in command.options if option is not RUN_DIR]
+    by_name = {option.name: option for option in all_options(command.options)}
+    return [by_name[name] for name in command.common_options.split()]
+
+
+def _introduction(command: Command) -> list[str]:
+    """Return the lines that both help texts begin with: the usage, the summary, the examples and the subcommands."""
+    lines = _wrap(f"Usage: appswitch {command.name} {command.usage}", indent=" " * 4)
+    lines += ["", *_wrap(command.summary), "", "Examples:", *(f"  {line}" for line in examples(command))]
+    if command.subcommands:
+        briefs = [(name, subcommand.brief) for name, subcommand in command.subcommands.items()]
+        lines += ["", "Commands:", *_table(briefs, max(map(len, command.subcommands)))]
+    return lines
 
 
 def examples(command: Command) -> list[str]:
@@ -142,6 +190,11 @@ def blocks(text: str) -> Iterator[tuple[bool, list[str]]]:
                 yield True, textwrap.dedent(joined).splitlines()
             else:
                 yield False, [part.replace("\n", " ") for part in re.split(r"(?<=\.)\n", joined)]
+
+
+def _term_width(rows: Iterable[tuple[str, str]]) -> int:
+    """Return the width of a table's first column."""
+    return max((len(term) for term, _ in rows if len(term) <= _MAX_TERM_WIDTH), default=_MAX_TERM_WIDTH)
 
 
 def _table(rows: Iterable[tuple[str, str]], width: int) -> Iterator[str]:

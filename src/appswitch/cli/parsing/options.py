@@ -22,8 +22,9 @@ class Command:
 
     `takes_args` allows positional arguments. With `mixed`, options may follow them. `program_positions` maps a
     subcommand to the index of the argument that starts another program's command line, which ends the options.
-    `option_groups` maps headings of the help to the names of their options, separated by spaces. Only subcommands
-    have `brief` and `examples`; those of other commands are in `main.COMMANDS` and `help.EXAMPLES`.
+    `option_groups` maps headings of the help to the names of their options, separated by spaces. `common_options`
+    names those that `-h` shows, where it should not show them all. Only subcommands have `brief` and `examples`;
+    those of other commands are in `main.COMMANDS` and `help.EXAMPLES`.
     """
 
     def __init__(
@@ -41,11 +42,13 @@ class Command:
         option_groups: Mapping[str, str] | None = None,
         brief: str = "",
         examples: tuple[str, ...] = (),
+        common_options: str = "",
     ) -> None:
         self.name, self.usage, self.summary, self.options, self.main = name, usage, summary, options, main
         self.details, self.takes_args, self.usage_exit_code = details, takes_args, usage_exit_code
         self.mixed, self.program_positions = takes_args and mixed, program_positions or {}
         self.option_groups, self.brief, self.examples = option_groups or {}, brief, examples
+        self.common_options = common_options
         self.subcommands: dict[str, Command] = {}
         #: The options that the parser knows, which include those of all subcommands.
         self.accepted_options = options

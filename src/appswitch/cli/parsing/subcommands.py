@@ -30,6 +30,7 @@ class Subcommand(NamedTuple):
     examples: tuple[str, ...] = ("",)
     details: str = ""
     option_groups: Mapping[str, str] = {}
+    common_options: str = ""
 
 
 class ParentCommand(Command):
@@ -111,6 +112,7 @@ class ParentCommand(Command):
             subcommand.details,
             takes_args=bool(subcommand.arguments),
             option_groups=subcommand.option_groups,
+            common_options=subcommand.common_options,
             brief=subcommand.brief + (" (default)" if subcommand.name == self._default else ""),
             examples=subcommand.examples,
         )

@@ -48,6 +48,7 @@ _UP = Subcommand(
         *sandbox.OPTIONS,
     ),
     examples=("", "-d", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
+    common_options="--detach --only --env-file --host-ports --timeout --sandbox --egress-allow --file --as",
     option_groups={
         "Options": "--detach --only --forget-parts --force --all-at-once --timeout --env-file --host-ports",
         "Sandbox options": " ".join(option.name for option in sandbox.OPTIONS),
@@ -181,6 +182,7 @@ _EXEC = Subcommand(
     ),
     examples=("api", "api -- python3 -m pdb api.py"),
     details="The exit code is the command's, or 125 if AppSwitch itself fails.",
+    common_options="--instance --env-file --host-ports --file --as",
 )
 _CHECK = Subcommand(
     "check",
