@@ -7,8 +7,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -113,6 +113,16 @@ class Machine:
                 with switch:
                     return switch.request(ControlRequest(op=command))["result"]
         return json.loads(self.sh(f"appswitch {command} -o json"))
+
+    @contextmanager
+    def delaying(self, to: str) -> Iterator[None]:
+        """Delay the connects to a destination meanwhile, and assert that there were some."""
+        self.sh(f"appswitch fault add --to {to} --connect-delay 1ms")
+        try:
+            yield
+        finally:
+            [fault] = json.loads(self.sh("appswitch fault clear -o json"))
+        assert fault["hits"]
 
     def calls_in_python(self) -> int:
         """The number of trapped calls so far that the core has not answered alone."""

@@ -8,6 +8,7 @@ from external.containers import dockerd
 from external.containers.dockerd import RUN, address
 from external.containers.images import BOX
 from external.containers.machine import Machine
+from external.containers.probing import PROBE
 from support.program import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
@@ -83,8 +84,21 @@ def test_rules_by_owner_hold_for_requests_and_replies(docker: Machine) -> None:
     wait_path(docker, "app", "engine")
     assert ask(docker, "app", "web", "-u 0") == [address(docker, "app")] * 2
     assert ask(docker, "app", "web", seconds=2) == ask(docker, "web", "app", seconds=2) == REFUSED
+    with docker.delaying("web"):
+        assert ask(docker, "app", "web", "-u 0") == [address(docker, "app")] * 2
+        assert ask(docker, "app", "web", seconds=2) == REFUSED
     docker.sh(f"{there} nft delete table ip t")
     wait_path(docker, "app", "direct")
+
+
+def test_an_unmanaged_listener_on_the_same_localhost_is_reached_with_and_without_a_delay(docker: Machine) -> None:
+    there = enter(docker, "app", "engine")
+    docker.sh(f"{there} python3 {PROBE} serve 9 127.0.0.1 &>/dev/null &")
+    docker.until(f"{there} ss -Hltn sport 9 | grep .")
+    question = "docker exec app probe ask tcp 127.0.0.1 9"
+    assert docker.sh(question).split() == ["127.0.0.1"] * 2
+    with docker.delaying("localhost"):
+        assert docker.sh(question).split() == ["127.0.0.1"] * 2
 
 
 @pytest.mark.parametrize("namespace", ["process", "engine"])

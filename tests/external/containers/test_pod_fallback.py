@@ -112,6 +112,15 @@ def test_a_connect_falls_back_to_the_pod_network_and_status_says_so(pods: Pods) 
     pods.block_real_port("drop")
     assert pods.ask() == pods.ask(pods.row["vip"]) == ("web", "egress")
     assert "direct connections to far fail" in pods.near.sh("appswitch status")
+    with pods.near.delaying(SERVER):
+        assert pods.ask() == ("web", "egress")
+
+
+def test_a_delayed_connect_falls_back_too(pods: Pods) -> None:
+    pods.block_real_port("reject with tcp reset")
+    with pods.near.delaying(SERVICE):
+        assert pods.run(endpoint(f"ask {SERVICE} 80 4")) == f"web {SERVER}:8080 {SERVICE}:80 10.99.0.2"
+    assert "direct connections to far fail" in pods.near.sh("appswitch status")
 
 
 @pytest.mark.parametrize("pods", ["--secure"], indirect=True)
@@ -119,3 +128,6 @@ def test_a_secure_cluster_never_falls_back(pods: Pods) -> None:
     pods.block_real_port("reject with tcp reset")
     for address, port in ((SERVER, 8080), (SERVICE, 80), (pods.row["vip"], 8080)):
         assert pods.run(endpoint(f"ask {address} {port} 1")) == "ECONNREFUSED"
+    with pods.near.delaying(SERVICE):
+        assert pods.run(endpoint(f"ask {SERVICE} 80 1")) == "ECONNREFUSED"
+        assert pods.run(endpoint(f"ask {SERVICE} 81 20")) == f"spare 10.99.1.3:8081 {SERVICE}:81 10.99.0.2"

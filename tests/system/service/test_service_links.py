@@ -98,6 +98,23 @@ def test_a_port_without_an_own_server_is_refused_unless_a_link_is_meant(actor: S
 
 
 @pytest.mark.slow
+def test_a_delayed_connect_still_leads_to_the_host_of_its_url(shared: Switch, actor: Start, port: int) -> None:
+    own = site(actor, "slow", port)
+    site(actor, "other", port)
+    without_server = client(actor)
+    shared.cli("fault", "add", f"--to=localhost:{port}", "--connect-delay=1ms")
+    try:
+        assert own(f"visit('other.localhost', {port}, '127.0.0.1')") == "other"
+        assert own(f"visit('localhost', {port}, '127.0.0.1')") == "slow"
+        assert without_server.errno(f"call('127.0.0.1', {port})") == "ECONNREFUSED"
+        assert curl(without_server, f"http://other.localhost:{port}") == "other"
+    finally:
+        shared.cli("fault", "clear")
+    flows = shared.ask("flows")["flows"]
+    assert any(row["service"] == "other" and "injected fault" in (row["rule"] or "") for row in flows)
+
+
+@pytest.mark.slow
 def test_other_protocols_reach_the_own_server_once_each(shared: Switch, actor: Start, port: int) -> None:
     back = client(actor, "back", f"--open={port}")
     back(f"l = listen({port})")
