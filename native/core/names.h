@@ -38,6 +38,8 @@
         AT(Call, ip, 5) AT(Call, a0, 6) AT(Call, a1, 7) AT(Call, a2, 8) AT(Call, a3, 9) AT(Call, a4, 10) \
         AT(Call, a5, 11) \
     CLASS(Decisions) X(_known) X(_plans) \
+    CLASS(CachedDecision) AT(CachedDecision, version, 0) AT(CachedDecision, decision, 1) \
+        AT(CachedDecision, may_meet_fault, 3) AT(CachedDecision, may_be_url, 4) \
     CLASS(EgressPlan) X(entry) X(flow) X(names) X(source) \
     CLASS(NameDependency) AT(NameDependency, stamp, 0) AT(NameDependency, hosts, 1) AT(NameDependency, slots, 2) \
     CLASS(Stamp) AT(Stamp, position, 0) AT(Stamp, value, 1) \

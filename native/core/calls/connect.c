@@ -34,21 +34,31 @@ static bool is_new_socket(const struct attempt *attempt)
            !contains(FINAL(GET(GET(core.worker, table_waiters), held)), attempt->cookie);
 }
 
-/* Return Python's cached route if the table has not changed since, and otherwise ask Python. */
+static bool is_current(Object cached)
+{
+    Object reading = C_CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = C_METHOD(reading, id);
+    C_METHOD(reading, abort);
+    return as_int(version) == as_int(item(cached, CachedDecision_version));
+}
+
+/* Return the routing decision, or None if another step of trap/calls/dispatch.py may apply. Python is asked only if
+ * the table has changed since it cached the decision.
+ */
 static Object decide(Object program, struct name to)
 {
     Object destination = item(name_object(to), 0), port = integer(ntohs(to.port));
     if (IS(GET(program, options), wait_for))
         destination = PYTHON(wait_target, core.worker, program, destination, port);
-    Object known =
-        lookup(FINAL(GET(GET(core.worker, decisions), _known)), TUPLE(GET(program, number), destination, port));
-    if (known) {
-        Object reading = C_CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = C_METHOD(reading, id);
-        C_METHOD(reading, abort);
-        if (as_int(version) == as_int(item(known, 0)))
-            return item(known, 1);
+    Object known = FINAL(GET(GET(core.worker, decisions), _known));
+    Object key = TUPLE(GET(program, number), destination, port), cached = lookup(known, key);
+    if (!cached || !is_current(cached)) {
+        METHOD(core.worker, decide, program, destination, port);
+        cached = lookup(known, key);
     }
-    return METHOD(core.worker, decide, program, destination, port);
+    if (!cached || is_true(item(cached, CachedDecision_may_meet_fault)) ||
+        is_true(item(cached, CachedDecision_may_be_url)))
+        return Py_None;
+    return item(cached, CachedDecision_decision);
 }
 
 static bool is_a(Object object, Object type) { return (Object)Py_TYPE(object) == type; }

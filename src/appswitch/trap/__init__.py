@@ -4,10 +4,10 @@ This is the paper's trap mechanism. Start reading at `loop`, which receives each
 ptrace), and passes it to a handler in `calls/`. `worker` holds the state that all handlers share, and `program` that of
 one program.
 
-For a connect(), `calls/connect.py` executes the route that `decisions` has cached, and `model/routing/balance.py` picks
-an instance. Then one of the `transports/` connects. The program gets the connected socket, so its data never passes
-through the worker. An *end* is our record of one side of a connection, with the virtual addresses that its program
-sees.
+For a connect(), `calls/dispatch.py` has the steps in order. It executes the route that `decisions` has cached, and
+`model/routing/balance.py` picks an instance. Then one of the `transports/` connects. The program gets the connected
+socket, so its data never passes through the worker. An *end* is our record of one side of a connection, with the
+virtual addresses that its program sees.
 
 A listen() creates a listener and a row in the service table (`listeners/`). `inbound/` accepts connections from other
 hosts and from outside, and delivers them to listeners. A call that cannot be answered yet is *parked* until an event

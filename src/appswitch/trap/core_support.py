@@ -61,8 +61,8 @@ from appswitch.trap.answering import answers, new_descriptors, waiting_calls
 from appswitch.trap.answering.backlog_waiters import BacklogWaiters
 from appswitch.trap.answering.table_waiters import TableWaiters
 from appswitch.trap.answering.wake_ups import WakeUps
-from appswitch.trap.calls import accept, connect, listen, wait_for
-from appswitch.trap.decisions import Decisions, EgressPlan, ProgramBalancer, Rotation
+from appswitch.trap.calls import accept, connect, dispatch, instances, listen, wait_for
+from appswitch.trap.decisions import CachedDecision, Decisions, EgressPlan, ProgramBalancer, Rotation
 from appswitch.trap.events import Events
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inbound.arrivals import Arrivals
@@ -104,6 +104,7 @@ CLASSES = (
     sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, frozenset,
     OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket,
     worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp,
+    CachedDecision,
     EgressPlan, NameDependency, Stamp, Grants, ByEngine, ProgramNetwork, RecordLog, OrderedDict, WakeUps,
     EpollsByReader, EpollReader, SlowPaths,
 )  # fmt: skip
@@ -240,8 +241,11 @@ def continue_remote(
         if translation is not None or reach.is_redirected:
             attempt.cluster_ip = given
         if translation is not None:
-            attempt.fallbacks = cluster_ip.later_choices(translation, given, partial(worker.decide, program))
-        connect.try_instances(attempt, reach, rows, note)
+            attempt.next_endpoints = cluster_ip.later_choices(translation, given, partial(worker.decide, program))
+        attempt.handler = connect.connect
+        if code := instances.try_trapped(attempt, reach, rows, note):
+            failed = cluster_ip.Choice(reach.destination, note.server_port, reach)
+            dispatch.fail_over(attempt, attempt.cluster_ip or (failed.address, failed.port), failed, code)
 
 
 def follow_remote(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_loopback
@@ -17,12 +17,13 @@ from appswitch.model.containers.container import grantee
 from appswitch.model.options.health import COMMAND
 from appswitch.model.options.proxy import ProxyServer
 from appswitch.model.routing import balance
-from appswitch.model.routing.cluster_ip import FaultedTranslate, Translate
-from appswitch.model.routing.results import Audited, Decision, Deny, Direct, DirectFirst, Reach
+from appswitch.model.routing.cluster_ip import Translate
+from appswitch.model.routing.results import Decision, Deny, Direct, DirectFirst, Reach
 from appswitch.model.routing.route import Caller, Lookup, route_address
 from appswitch.model.service import TCP, Service
 from appswitch.model.telemetry.flow import Flow
 from appswitch.peer.balancer import Balancer, OpenConnections
+from appswitch.peer.handoff import Note
 from appswitch.peer.hosts import Hosts
 from appswitch.table.outside.outside_names import NameDependency
 from appswitch.table.routes import Dependencies, Routes
@@ -37,18 +38,41 @@ _MAX_DECISIONS = 10_000
 _MAX_ROTATIONS = 512
 #: The maximum number of rows in all orders of one rotation.
 _MAX_ROWS = 1024
-#: The table version of an entry that an injected fault may apply to. Such an entry is never reused.
-_FAULTED = -1
 
-#: A cached decision. It starts with the table version at which it was last valid, and is replaced when that changes.
-CacheEntry = tuple[int, Decision | Translate, Dependencies]
+
+class CachedDecision(NamedTuple):
+    """An entry of the cache. The C extension leaves its connects to Python if one of the two flags is set."""
+
+    #: The table version at which it was last valid. The entry is replaced when that changes.
+    version: int
+    decision: Decision | Translate
+    dependencies: Dependencies
+    #: An injected fault may apply. Faults expire without a change of the table, so such an entry is never reused.
+    may_meet_fault: bool
+    #: The program's own localhost would serve it, but it may be meant for `NAME.localhost`.
+    may_be_url: bool
+
+
+class LocalhostUrls(Protocol):
+    """Routes connections to localhost by the host in their request (`features/apps/worker/program_urls.py`)."""
+
+    def is_read(self, program: TrappedProgram, port: int, own: Reach) -> bool:
+        """Return whether every connect with the route `own` must name its host first."""
+
+    def must_hold(
+        self, program: TrappedProgram, thread: int, destination: bytes, port: int, own: Decision | Translate
+    ) -> bool:
+        """Return whether this thread's connect must name its host first. `own` is its route as plain `localhost`."""
+
+    def hold(self, program: TrappedProgram, delay_rule: str, fd: int, note: Note) -> None:
+        """Keep a copy of the server's end until the request names a host. Its flow shows `delay_rule`, if any."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class EgressPlan:
     """How the C extension connects to an outside address, while `entry` is in the cache and `names` are unchanged."""
 
-    entry: CacheEntry
+    entry: CachedDecision
     names: tuple[NameDependency, ...]
     flow: Flow
     #: The address that the program sees as its own, or None if that is the real one.
@@ -62,11 +86,11 @@ class Decisions:
         self._table = table
         self._routes = routes
         # Both are keyed by program, destination and port.
-        self._known: Final[dict[tuple[int, bytes, int], CacheEntry]] = {}
+        self._known: Final[dict[tuple[int, bytes, int], CachedDecision]] = {}
         self._plans: Final[dict[tuple[int, bytes, int], EgressPlan]] = {}
-        #: Whether the worker's `loopback_router` must see a connect to a port of loopback that has this route. That may
-        #: change with the table's opened ports, whose version at the last decision is `_openings`.
-        self.needs_router: Callable[[TrappedProgram, int, Reach], bool] = lambda *_: False
+        #: Set by the extension for applications.
+        self.localhost_urls: LocalhostUrls | None = None
+        #: The version of the table's opened ports, on which `may_be_url` depends.
         self._openings = 0
 
     def decide(self, program: TrappedProgram, destination: bytes, port: int) -> Decision | Translate:
@@ -81,32 +105,30 @@ class Decisions:
         if is_loopback(destination) and (openings := self._table.openings_version()) != self._openings:
             self._openings = openings
             self._forget_loopback()
-        if (cached := self._known.get(key)) is not None:
-            valid_at_version, decision, dependencies = cached
+        if (cached := self._known.get(key)) is not None and not cached.may_meet_fault:
+            valid_at_version, decision, dependencies, may_meet_fault, may_be_url = cached
             addresses, virtual, names = dependencies
             has_same_names = names is None or self._routes.names.use(names)
             if has_same_names and (virtual is None or virtual == (destination in self._routes.virtual)):
                 if valid_at_version == version:
                     return decision
                 if addresses is not None and max(map(self._table.generation, addresses)) <= valid_at_version:
-                    self._known[key] = version, decision, dependencies
+                    self._known[key] = CachedDecision(version, decision, dependencies, may_meet_fault, may_be_url)
                     return decision
         decision, dependencies = self._routes.connect(program.caller, destination, port)
-        if type(decision) is Reach and is_loopback(destination) and self.needs_router(program, port, decision):
-            decision = _left_to_python(decision)
-        if self._table.has_faults() and self.fault_matcher.may_match(program.linked_caller, destination, port):
-            version = _FAULTED
-            decision = _left_to_python(decision)
-            dependencies = dependencies._replace(addresses=None)
+        urls = self.localhost_urls if is_loopback(destination) else None
+        may_be_url = urls is not None and isinstance(decision, Reach) and urls.is_read(program, port, decision)
+        has_faults = self._table.has_faults()
+        may_meet_fault = has_faults and self.fault_matcher.may_match(program.linked_caller, destination, port)
         if len(self._known) >= _MAX_DECISIONS:
             self.forget()
-        self._known[key] = version, decision, dependencies
+        self._known[key] = CachedDecision(version, decision, dependencies, may_meet_fault, may_be_url)
         return decision
 
-    def is_faulted(self, program: TrappedProgram, destination: bytes, port: int) -> bool:
+    def may_meet_fault(self, program: TrappedProgram, destination: bytes, port: int) -> bool:
         """Return whether an injected fault may apply to the connect that `decide` has just decided."""
         entry = self._known.get((program.number, destination, port))  # the standby process decides without the cache
-        return entry is not None and entry[0] == _FAULTED
+        return entry is not None and entry.may_meet_fault
 
     @cached_property
     def fault_matcher(self) -> FaultMatcher:
@@ -137,7 +159,7 @@ class Decisions:
         decision = self.decide(program, address, port)
         return isinstance(decision, Direct) or (isinstance(decision, Deny) and decision.outside)
 
-    def entry(self, program: TrappedProgram, destination: bytes, port: int) -> CacheEntry:
+    def entry(self, program: TrappedProgram, destination: bytes, port: int) -> CachedDecision:
         """Return the cache's entry for the decision that `decide` has just returned."""
         return self._known[program.number, destination, port]
 
@@ -148,29 +170,18 @@ class Decisions:
     def keep_plan(self, program: TrappedProgram, destination: bytes, port: int, plan: EgressPlan) -> None:
         self._plans[program.number, destination, port] = plan
 
-    def drop_fallback(self, program: TrappedProgram, port: int, decision: DirectFirst) -> Callable[[], object]:
-        """Make a cached decision a plain `Reach`, which the C extension executes. Returns a function that undoes it."""
+    def trust_direct_path(self, program: TrappedProgram, port: int, decision: DirectFirst) -> Callable[[], object]:
+        """Take the pod network out of a cached decision, which leaves a `Reach`. Returns a function that undoes it."""
         key = program.number, decision.destination, port
-        if (cached := self._known.get(key)) is not None and cached[1] is decision:
+        if (cached := self._known.get(key)) is not None and cached.decision is decision:
             plain = Reach(decision.instances, decision.destination, decision.source, decision.client, decision.verdicts)
-            self._known[key] = cached[0], plain, cached[2]
+            self._known[key] = cached._replace(decision=plain)
         return lambda: self._known.pop(key, None)
 
     def forget(self) -> None:
         """Empty the cache, because it is full or a program's tags or allow list have changed."""
         self._known.clear()
         self._plans.clear()
-
-
-def _left_to_python(decision: Decision | Translate) -> Decision | Translate:
-    """Return the decision as a type that the C extension does not execute. For the outside, it also needs a plan."""
-    if type(decision) is Reach:
-        route = decision.instances, decision.destination, decision.source, decision.client, decision.verdicts
-        return Audited(*route, is_redirected=decision.is_redirected)
-    if type(decision) is Translate:
-        to = decision
-        return FaultedTranslate(to.service, to.untranslated, to.by_kube_proxy, to.is_vip, to.listed)
-    return decision
 
 
 class Rotation(NamedTuple):

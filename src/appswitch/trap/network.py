@@ -17,7 +17,6 @@ from typing import Any
 
 from appswitch.linux.process import credentials
 from appswitch.linux.sockets import sock_diag
-from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.options.exposure import PublishedSocket, server_address
 from appswitch.model.service import Service
 from appswitch.table.telemetry.outcomes import Outcomes
@@ -28,6 +27,9 @@ namespaces_in_use: Counter[bytes] = Counter()
 
 class ProgramNetwork:
     """The host's network, and the base class of any other."""
+
+    #: Whether it is a container's network, which its engine has made.
+    is_engine_namespace = False
 
     def __init__(self, diag: socket.socket | None = None, cookie: bytes = b"", first_unprivileged_port: int = 0):
         #: A sock_diag socket in the network's namespace, or None for the host's. The C extension reads it.
@@ -50,7 +52,7 @@ class ProgramNetwork:
         """Return whether firewall rules may match the thread that connects, so that only `create_socket` will do."""
         return False
 
-    def create_socket(self, family: int, uid: int, call: Call) -> _socket.socket:
+    def create_socket(self, family: int, uid: int, caller: Callable[[], credentials.Credentials]) -> _socket.socket:
         """Return a TCP socket of the program's user, for a connect() to the outside. Raises Failure or OSError."""
         return credentials.create_as(uid, partial(_socket.socket, family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC, 0))
 

@@ -178,8 +178,6 @@ class Worker:
         routes = Routes(self.table, settings.virtual_range, self.egress_gateways.all, settings.outside_addresses)
         self.decisions: Final = Decisions(self.table, routes)
         self.decide = self.decisions.decide  # returns where a program's connect() goes
-        #: An extension's function that may answer a connect to loopback. It gets the attempt, address, port and route.
-        self.loopback_router: Callable[[Any, bytes, int, Any], bool] | None = None
         self.blocked_hosts = BlockedHosts(self.table)  # the nodes that only the pod network reaches
         #: The extensions' `is_program_listener`.
         self.listener_checks: list[Callable[[int], bool]] = []

@@ -87,6 +87,13 @@ def test_rules_by_owner_hold_for_requests_and_replies(docker: Machine) -> None:
     with docker.delaying("web"):
         assert ask(docker, "app", "web", "-u 0") == [address(docker, "app")] * 2
         assert ask(docker, "app", "web", seconds=2) == REFUSED
+
+    # A new worker does not know who has called connect(), and must not connect as root in that user's place.
+    docker.sh("appswitch fault add --to web --hang; docker exec app probe ask tcp web 7 &>held.txt &")
+    wait_until(lambda: docker.ask("status")["injected_faults"][0]["hits"], docker.logs)
+    docker.sh("appswitch up --upgrade; appswitch fault clear")
+    docker.until("test -s held.txt")
+    assert docker.sh("cat held.txt") == "ECONNREFUSED"
     docker.sh(f"{there} nft delete table ip t")
     wait_path(docker, "app", "direct")
 

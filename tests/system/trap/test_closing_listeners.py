@@ -14,7 +14,7 @@ from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.switch.supervisor.listeners import listener_sockets, takeover
 from appswitch.table.connections.ends import REMOTE, UNIX
-from appswitch.trap.calls import connect
+from appswitch.trap.calls import instances
 from appswitch.trap.inbound import lingering, successors
 
 WEB = pack("100.64.1.2")
@@ -36,7 +36,7 @@ def test_a_listener_closes_while_a_connect_holds_a_place_in_its_queue(tmp_path, 
         carrier = handoff.open_carrier(OLD.listener)
         old.close()
         attempt, note = SimpleNamespace(worker=worker, program=object()), handoff.Note(UNIX, WEB, 1, WEB, 80)
-        connect._by_carrier(attempt, OLD, carrier, end.fileno(), note)
+        instances._by_carrier(attempt, OLD, carrier, end.fileno(), note)
         carrier.close()
         assert handoff.poll_now(new.fileno())
 

@@ -53,11 +53,6 @@ class Translate:
     listed: str | Deny | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class FaultedTranslate(Translate):
-    """A `Translate` that an injected fault may apply to. The worker's C fast path leaves it to Python."""
-
-
 #: A ClusterIP, and the index of the endpoint that a connect has tried first.
 Translation = tuple[Translate, int]
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import ClassVar
 
 from appswitch.model.policy.groups import Verdict
@@ -122,3 +122,12 @@ class Refuse:
 
 
 Decision = Reach | Direct | ByGateway | ByProxy | ByEngine | Deny | Refuse
+
+
+def with_rule(decision: Decision, rule: str) -> Decision:
+    """Return a decision whose flow shows this rule in place of the policy's, if it allows the connection."""
+    if isinstance(decision, Reach):
+        return replace(decision, verdicts=[verdict._replace(rule=rule) for verdict in decision.verdicts])
+    if isinstance(decision, GoOutside):
+        return replace(decision, verdict=decision.verdict._replace(rule=rule))
+    return decision

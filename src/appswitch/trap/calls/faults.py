@@ -23,24 +23,22 @@ from appswitch.model.routing.results import Deny
 from appswitch.model.service import TCP
 from appswitch.model.telemetry.flow import FAILED, REFUSED
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.transports.attempt import flow_of
-from appswitch.trap.transports.background import DetachedConnect
+from appswitch.trap.transports.attempt import Attempt, flow_of
+from appswitch.trap.transports.background import Connect
+from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.worker import Worker
 
 
-def take(
-    worker: Worker, program: TrappedProgram, address: bytes, port: int, *, thread: int = 0, source_port: int = 0
-) -> InjectedFault | None:
-    """Return the fault that applies to a new connect, after counting and recording its hit. A denial takes none.
-
-    `thread` is the one that connects. If that is unknown, `source_port` identifies its socket.
-    """
+def take(connect: Connect, address: bytes, port: int) -> InjectedFault | None:
+    """Return the fault that applies to a new connect, after counting and recording its hit. A denial takes none."""
+    worker = connect.worker
+    program = connect.program
     matching = worker.decisions.fault_matcher.matching(program.linked_caller, address, port, TCP)
     if not matching or _is_denied(worker, program, address, port):
         return None
     if faults.is_wrong_family(address, partial(_is_served_host_port, worker, program, port)):
         return None
-    if _is_health_command(program, thread, source_port, port):
+    if _is_health_command(connect, port):
         return None
     if (fault := worker.table.faults.take(matching)) is None:
         return None
@@ -51,8 +49,10 @@ def take(
     return fault
 
 
-def holding(worker: Worker, program: TrappedProgram, address: bytes, port: int) -> InjectedFault | None:
+def holding(connect: Connect, address: bytes, port: int) -> InjectedFault | None:
     """Return the fault for which an earlier worker has probably held a pending connect. That is no new hit."""
+    worker = connect.worker
+    program = connect.program
     to = worker.decisions.fault_matcher.dialed(program.linked_caller, address, port, TCP)
     now = time.monotonic()
     for fault in worker.table.faults.all():
@@ -62,8 +62,8 @@ def holding(worker: Worker, program: TrappedProgram, address: bytes, port: int) 
     return None
 
 
-def hold(connect: DetachedConnect, fault: InjectedFault, proceed: Callable[[str], object]) -> None:
-    """Call `proceed` when the delay is over or the fault has ended, with the rule that its flow must show, or ""."""
+def hold(connect: DetachedConnect, fault: InjectedFault, proceed: Callable[[], object]) -> None:
+    """Call `proceed` when the delay is over or the fault has ended."""
     worker = connect.worker
     is_held = True
 
@@ -71,12 +71,14 @@ def hold(connect: DetachedConnect, fault: InjectedFault, proceed: Callable[[str]
         nonlocal is_held
         is_held = False
         timer.cancel()
+        stop_watching()
         worker.table_waiters.recheck()
 
     def release() -> None:
         stop()
         if connect.is_still_wanted():
-            proceed(fault.reason if fault.effect == faults.DELAY else "")
+            connect.delay_rule = fault.reason if fault.effect == faults.DELAY else ""
+            proceed()
 
     def check() -> bool:
         if is_held and all(each.id != fault.id for each in worker.table.faults.in_force()):
@@ -87,18 +89,21 @@ def hold(connect: DetachedConnect, fault: InjectedFault, proceed: Callable[[str]
     timer = Timer(worker.events, release)
     timer.start(min(fault.delay, remaining) if fault.effect == faults.DELAY else remaining)
     connect.abort = stop
+    # A delayed client may have sent its request and shut down. One that hangs has given up by then.
+    stop_watching = connect.watch_client(allow_shutdown=fault.effect == faults.DELAY)
     worker.table_waiters.add(check)
 
 
-def _is_health_command(program: TrappedProgram, thread: int, source_port: int, port: int) -> bool:
+def _is_health_command(connect: Connect, port: int) -> bool:
     """Return whether the program's health command makes a connect, judging by its thread or else by its ports."""
-    if program.options.health is None or program.options.health.kind != COMMAND:
+    health = connect.program.options.health
+    if health is None or health.kind != COMMAND:
         return False
-    if thread:
-        return check_runner.is_descendant(thread)
+    if isinstance(connect, Attempt) or connect.thread:
+        return check_runner.is_descendant(connect.thread)
     for sock in check_runner.command_sockets():
         with suppress(OSError):  # it is not connected
-            if sock.getsockname()[1:2] == (source_port,) and sock.getpeername()[1] == port:
+            if sock.getsockname()[1:2] == connect.end.local[1:] and sock.getpeername()[1] == port:
                 return True
     return False
 

@@ -1,7 +1,6 @@
 """Connects a program to the machine's localhost (`--host-port`), or explains why a connect to localhost is refused.
 
-`model.routing.host_loopback` decides. An `Attempt` is the trapped connect(), which has found no listener at the
-program's own virtual IP.
+`model.routing.host_loopback` decides. The connect has found no listener at the program's own virtual IP.
 """
 
 from __future__ import annotations
@@ -23,8 +22,8 @@ from appswitch.table.own_ports import BOUND, USED
 from appswitch.trap import notices
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports import detached_egress, egress
-from appswitch.trap.transports.attempt import Attempt, flow_of
-from appswitch.trap.transports.background import DetachedConnect
+from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.background import Connect
 from appswitch.trap.worker import Worker
 
 #: The maximum number of refused ports that are explained to one program's user.
@@ -35,37 +34,28 @@ class _NotReached(Exception):
     """Raised before the program gets a socket whose connection has failed, or must not be used."""
 
 
-def connect(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) -> Deny | Refuse | None:
+def connect(client: Connect, destination: bytes, port: int, refusal: Refuse) -> Deny | Refuse | None:
     """Connect to the machine's port and return None, or else return why the caller must reject the connect."""
-    worker = attempt.worker
-    route = _decide(worker, attempt.program, attempt.call.tid, destination, port, refusal)
+    route = _decide(client.worker, client.program, client.thread, destination, port, refusal)
     if isinstance(route, Deny | Refuse):
         return route
     to, decision = route
+    may_use = partial(_may_use, client.worker, client.program, to, decision)
+    flow = client.flow(to.address, to.port)._replace(service=None).decided(decision)
+    if not isinstance(client, Attempt):
+        detached_egress.dial(client, to.address, to.port, flow._replace(rule=client.delay_rule or flow.rule), may_use)
+        return None
 
     def check(sock: _socket.socket, code: int) -> None:
         if code == errno.ECONNREFUSED or (code == errno.EINPROGRESS and to.listener == NOBODY and has_failed(sock)):
             raise _NotReached
-        if not _may_use(worker, attempt.program, to, decision):
+        if not may_use():
             raise _NotReached
 
-    flow = attempt.flow(to.address, to.port)._replace(service=None).decided(decision)
     try:
-        egress.connect(attempt, to.address, to.port, flow, check)
+        egress.connect(client, to.address, to.port, flow, check)
     except _NotReached:
         return refusal
-    return None
-
-
-def dial(detached: DetachedConnect, thread: int, refusal: Refuse, started_at: int) -> Deny | Refuse | None:
-    """Like `connect`, for a connect that has asked the other hosts first."""
-    worker = detached.worker
-    route = _decide(worker, detached.program, thread, *detached.end.peer, refusal)
-    if isinstance(route, Deny | Refuse):
-        return route
-    to, decision = route
-    flow = flow_of(worker, detached.program, to.address, to.port)._replace(service=None).decided(decision)
-    detached_egress.dial(detached, started_at, flow, partial(_may_use, worker, detached.program, to, decision))
     return None
 
 

@@ -21,7 +21,7 @@ from appswitch.table import redirects
 from appswitch.table.containers import name_visibility
 from appswitch.table.own_ports import USED
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.transports.background import DetachedConnect
+from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.worker import Worker
 
 #: Seconds to wait for the relay's answer. The relay gives up on silent hosts sooner, but it may be down itself.
@@ -39,7 +39,7 @@ def address_to_ask(
     table = worker.table
     is_denied_outside = isinstance(decision, Deny) and decision.outside
     if isinstance(decision, DirectUnlessServed | ByGateway | ByProxy) or is_denied_outside:
-        if program.container is not None:  # its way out is the engine's network, which is not dialled in the background
+        if program.container is not None:  # it reaches a host's address over its engine's network
             return None
         host = redirects.find(table, program.identity, None, destination, port, TCP)
         return host.destination if isinstance(host, ToHost) else None

@@ -11,11 +11,11 @@ from __future__ import annotations
 import errno
 import os
 import time
-from collections.abc import Callable
 from functools import partial
 from socket import SO_SNDTIMEO
 
 from appswitch.linux.arch import NR
+from appswitch.linux.events import clock
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import is_v4
@@ -26,14 +26,12 @@ from appswitch.model.routing.results import Refuse
 from appswitch.table import instances, names, redirects
 from appswitch.trap.answering.table_waiters import Key
 from appswitch.trap.answering.waiting_calls import deadline_of
+from appswitch.trap.calls import dispatch
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.signals import exit_requests
 from appswitch.trap.transports.attempt import Attempt, flow_of
 from appswitch.trap.transports.background import BackgroundConnect, unrouted_note
 from appswitch.trap.worker import Handler, Worker
-
-#: Routes a connect that the given thread has begun.
-Route = Callable[[BackgroundConnect, int], None]
 
 #: Seconds between checks for a blocked signal, which does not interrupt a parked call.
 _SIGNAL_INTERVAL = 0.5
@@ -58,10 +56,10 @@ def is_missing(worker: Worker, program: TrappedProgram, destination: bytes, port
     return not _is_up(worker, program, destination, port) and _is_awaited(worker, program, destination, port)
 
 
-def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Handler, route: Route) -> bool:
+def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Handler) -> bool:
     """Make the connect wait and return True if its awaited service is missing. `raw` is its sockaddr.
 
-    When the service is up, `retry` repeats a parked call, and `route` continues a connect in the background.
+    When the service is up, `retry` repeats a parked call.
     """
     worker = attempt.worker
     program = attempt.program
@@ -80,7 +78,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
         return False
     connect = BackgroundConnect.install(attempt, unrouted_note(attempt, destination, port))
     connect.prolong()
-    in_background(connect, deadline, partial(route, connect, call.tid))
+    in_background(connect, deadline)
     connect.promised = call.nr == NR.getsockopt  # SO_ERROR has no value for a connect in progress
     program.fail(call, errno.EINPROGRESS)
     return True
@@ -169,8 +167,8 @@ def _park(attempt: Attempt, key: Key, deadline: float, retry: Handler) -> None:
         waiting.at_end(signal_timer.cancel)
 
 
-def in_background(connect: BackgroundConnect, deadline: float, proceed: Callable[[], object]) -> None:
-    """Call `proceed` when the connect's service is up, or fail the connect at the deadline."""
+def in_background(connect: BackgroundConnect, deadline: float) -> None:
+    """Dispatch the connect when its service is up, or fail it at the deadline."""
     worker = connect.worker
     program = connect.program
     destination, port = connect.end.peer
@@ -187,7 +185,8 @@ def in_background(connect: BackgroundConnect, deadline: float, proceed: Callable
             stop()
             if connect.is_still_wanted():
                 retarget(connect)
-                proceed()
+                connect.started_at = clock.now()
+                dispatch.resume(connect, *connect.end.peer)
         return is_waiting
 
     def give_up() -> None:

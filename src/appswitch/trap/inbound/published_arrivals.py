@@ -92,7 +92,7 @@ class PublishedPorts:
             published.programs.add(program.number)
             published.table_version = -1  # discards the cached backends
             self._update_listening(worker, published)
-        if program.network is not HOST_NETWORK:
+        if program.network.is_engine_namespace:
             for row in worker.table.services(program.number, TCP):
                 self.changed(worker, row)
         if ports:

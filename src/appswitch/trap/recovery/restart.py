@@ -12,13 +12,13 @@ from itertools import chain
 
 from appswitch.table.connections.ends import TCP
 from appswitch.trap.answering import new_descriptors
-from appswitch.trap.calls import detached_route, landlock
+from appswitch.trap.calls import landlock
 from appswitch.trap.extension import WorkerExtension
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.inspection import accepted_sockets
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.recovery import handover, inheritance, open_calls
+from appswitch.trap.recovery import handover, inheritance, open_calls, pending_connects
 from appswitch.trap.recovery.call_state import CallState
 from appswitch.trap.recovery.touched_log import TouchedLog
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -46,7 +46,7 @@ class Recovery:
         #: The descriptors that the supervisor held for the previous worker, by program and key.
         self._stored: dict[int, dict[str, list[int]]] = {}
         #: The placeholders that the previous worker left connecting.
-        self._placeholders = detached_route.left_over(worker)
+        self._placeholders = pending_connects.left_over(worker)
         #: The cookies of the local TCP connections that the previous worker accepted, by program.
         self._accepted_before: dict[int, list[int]] = {}
         for end in worker.ends:
@@ -97,7 +97,7 @@ class Recovery:
         undelivered = handover.take(self._supervisor, stored)
         self._recover_listeners(program, stored)
         worker.retag(program, program.identity.tags)  # the previous worker may have missed new tags
-        events.guard(detached_route.recover, worker, program, self._placeholders)
+        events.guard(pending_connects.recover, worker, program, self._placeholders)
         for fd, data in undelivered:
             events.guard(handover.resume, worker, self._arrivals, self._extensions, fd, data)
         new_descriptors.recover(worker, program)

@@ -173,7 +173,7 @@ class TracingGenerator:
         decision = self._worker.decide(self._program, *address)
         if isinstance(decision, Deny):
             return "denied: --egress deny" if decision == EGRESS_DENIED else f"denied: {decision.rule}"
-        if code and self._worker.decisions.is_faulted(self._program, *address):
+        if code and self._worker.decisions.may_meet_fault(self._program, *address):
             return "an injected fault may apply: see `appswitch fault list`"
         if isinstance(decision, Reach):
             return "all instances failed" if code not in (0, errno.EINPROGRESS) else ""

@@ -3,10 +3,11 @@
 Each works on an `Attempt`, which holds the caller's socket and replaces it. On one host, `unix` replaces the caller's
 socket with one end of a Unix pair, and `tcp` connects it inside its own namespace, which is the default for a program's
 own ports. `remote` reaches another host, and `egress` the outside. `gateway` and `proxy` reach it through one of those.
-`fallback` takes the pod network when another node's real ports are blocked. `full_queue` has the connects that wait for
+`pod_network` serves pods when another node's real ports are blocked. `full_queue` has the connects that wait for
 space in an accept queue.
 
 A connect() that needs an answer from the network first runs in `background`. The program holds a *placeholder*
 meanwhile, a TCP socket that stays in SYN_SENT, and gets the real socket when it asks for the result. If it never asks,
-the gateway process splices the two.
+the gateway process splices the two. Such a connect is `detached` from its call, so a transport has a second form for
+it, named `dial`.
 """

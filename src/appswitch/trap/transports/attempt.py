@@ -15,23 +15,24 @@ import socket
 from collections.abc import Callable, Iterator
 from functools import partial
 from socket import IPPROTO_TCP, SOL_SOCKET, TCP_INFO
+from typing import NoReturn
 
 from appswitch.launch.namespace_setup import MAPPED_LOOPBACK
 from appswitch.linux import libc
 from appswitch.linux.events import clock
-from appswitch.linux.process import epoll, procfs
+from appswitch.linux.process import credentials, epoll, procfs
 from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.sockopt import SO_PROTOCOL, TCP_CLOSE, TCP_LISTEN
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.model.address import ANY, LOOPBACK4, LOOPBACK6, is_any, is_link_local6, is_loopback, pack, unpack
+from appswitch.model.address import ANY, LOOPBACK4, LOOPBACK6, is_any, is_link_local6, is_loopback, is_v4, pack, unpack
 from appswitch.model.routing.cluster_ip import Address, Choice
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import Flow
 from appswitch.peer.handoff import Note
 from appswitch.table import redirects
-from appswitch.table.connections.ends import BOUND, SHARES_PORT, TCP, End, Options
+from appswitch.table.connections.ends import BOUND, SHARES_PORT, TCP, UNIX, End, Options
 from appswitch.trap.addresses import bound_ports
 from appswitch.trap.inspection.epolls import Reading, release_items
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -48,6 +49,8 @@ CLOSED_PORT = 0
 _INET, _INET6 = int(socket.AF_INET), int(socket.AF_INET6)
 _DISCONNECT = bytes(16)  # a sockaddr of AF_UNSPEC
 _MAPPED_LOOPBACK = pack(MAPPED_LOOPBACK)
+#: Errors that come from a native socket's own state. EINVAL means that it was shut down during a connect().
+_SOCKET_STATE_ERRORS = (errno.EINPROGRESS, errno.EISCONN, errno.EINVAL)
 
 
 class Attempt:
@@ -59,7 +62,11 @@ class Attempt:
     reach: Reach  # the routing decision, if it leads to a service
     row: Service | None = None  # the chosen instance on this host
     cluster_ip: Address | None = None  # the address that the program gave, if that is a ClusterIP or is redirected
-    fallbacks: Iterator[Choice] = iter(())  # the ClusterIP's other endpoints
+    next_endpoints: Iterator[Choice] = iter(())  # those of the ClusterIP that have not been tried
+    handler: Callable[..., None]  # repeats the call, given its `started_at`
+    # As in `DetachedConnect`.
+    delay_rule = ""
+    is_established = False
 
     def __init__(self, worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
         self.started_at = clock.now()
@@ -119,6 +126,10 @@ class Attempt:
         return True
 
     @property
+    def thread(self) -> int:
+        return self.call.tid
+
+    @property
     def is_native(self) -> bool:
         return self.previous_end is None or self.previous_end.kind == TCP
 
@@ -135,9 +146,15 @@ class Attempt:
         return self.flags
 
     def bound_source(self, destination: bytes) -> bytes:
-        """Return the address that the program bound, if the destination shares its virtual IP, and otherwise b""."""
-        is_own_vip = is_loopback(destination) or is_link_local6(destination) or destination == self.program.identity.vip
-        return self.bound_address if is_own_vip and not is_any(self.bound_address) else b""
+        return bound_source(self.program, self.bound_address, destination) if self.binding else b""
+
+    def caller(self) -> credentials.Credentials:
+        """Return the user and groups of the thread that connects. Raises OSError."""
+        return credentials.of_thread(self.call.tid)
+
+    def note_for(self, reach: Reach, port: int) -> Note:
+        """Return the addresses of a connection to this service. Raises Failure."""
+        return self.note(UNIX, self.bound_source(reach.destination) or reach.source, reach.destination, port)
 
     def note(self, kind: int, source: bytes, destination: bytes, port: int) -> Note:
         """Return the addresses that both sides will see, with the bound port or else a virtual one. Raises Failure."""
@@ -298,6 +315,20 @@ class Attempt:
             # A previous worker connected it and died before answering, so no program has the other end.
             raw_connect(self.sock.fileno(), _DISCONNECT)
         return raw_connect(self.sock.fileno(), address)
+
+    def refuse(self, destination: bytes) -> NoReturn:
+        """Raise Failure after a real connect() to a closed port, which gives the usual poll events and SO_ERROR."""
+        closed_address = loopback_address(self.family, CLOSED_PORT, v4=is_v4(destination))
+        code = self.connect_native(closed_address) if self.is_native else errno.ECONNREFUSED
+        if code == errno.EINPROGRESS:
+            self.program.refused.add(self.cookie)
+        raise Failure(code if code in _SOCKET_STATE_ERRORS else errno.ECONNREFUSED)
+
+
+def bound_source(program: TrappedProgram, bound: bytes, destination: bytes) -> bytes:
+    """Return the address that the program has bound, if the destination shares its virtual IP, and otherwise b""."""
+    is_own_vip = is_loopback(destination) or is_link_local6(destination) or destination == program.identity.vip
+    return bound if is_own_vip and not is_any(bound) else b""
 
 
 def flow_of(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> Flow:

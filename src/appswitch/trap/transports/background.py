@@ -18,7 +18,6 @@ import os
 import select
 import socket
 import time
-from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from enum import Enum, auto
@@ -26,8 +25,8 @@ from functools import partial
 
 from appswitch.channel import messages
 from appswitch.linux.arch import NR
+from appswitch.linux.events import clock
 from appswitch.linux.events.timers import Timer
-from appswitch.linux.process import credentials
 from appswitch.linux.sockets import placeholder
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.routing.resolve import source_address, vip_and_destination
@@ -39,6 +38,7 @@ from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.sockets import copy_to_remote
 from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.transports.egress import CONNECTED, confirm
 from appswitch.trap.worker import Worker
 
@@ -50,40 +50,8 @@ HANDOVER_TIMEOUT_WITH_DATA, HANDOVER_TIMEOUT = 0.1, 2.0
 ERROR_LIFETIME = 60.0
 
 
-class DetachedConnect(ABC):
-    """A connect that the worker completes on its own socket, outside of any trapped call.
-
-    The code that connects sets `abort`, then calls `succeed` or `fail` once.
-    """
-
-    def __init__(self, worker: Worker, program: TrappedProgram, end: End) -> None:
-        self.worker, self.program, self.end = worker, program, end
-        #: The kind of the `End` that the connection will have.
-        self.kind = REMOTE
-        #: Called if the program gives up first.
-        self.abort: Callable[[], object] = lambda: None
-        #: Called just before the program gets the connection. If it returns an errno, the connect fails instead.
-        self.veto: Callable[[], int] = lambda: 0
-
-    def new_socket(self, family: int) -> _socket.socket:
-        """Return a non-blocking socket of the host's network, with the program's user and options. Raises OSError."""
-        with ExitStack() as on_failure:
-            create = partial(_socket.socket, family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-            sock = on_failure.enter_context(closing(credentials.create_as(self.program.identity.uid, create)))
-            copy_to_remote(self.end.options, sock)
-            on_failure.pop_all()
-        return sock
-
-    def is_still_wanted(self) -> bool:
-        """Return whether the program still waits for the connection. If not, the connect is over."""
-        return True
-
-    @abstractmethod
-    def succeed(self, real: _socket.socket) -> None:
-        """Take ownership of `real`, which is connected, and from now on carries only the program's data."""
-
-    @abstractmethod
-    def fail(self, code: int) -> None: ...
+#: A connect in either of its two forms.
+Connect = Attempt | DetachedConnect
 
 
 class BackgroundState(Enum):
@@ -99,7 +67,7 @@ class BackgroundConnect(DetachedConnect):
     def __init__(
         self, worker: Worker, program: TrappedProgram, end: End, finder: SocketFinder, port: int, peer: _socket.socket
     ) -> None:
-        super().__init__(worker, program, end)
+        super().__init__(worker, program, end, clock.now())
         self.state = BackgroundState.PENDING
         #: SO_ERROR has reported success already.
         self.promised = False
@@ -129,6 +97,7 @@ class BackgroundConnect(DetachedConnect):
     def install(cls, attempt: Attempt, note: Note) -> BackgroundConnect:
         """Install a placeholder in the caller, and leave the call unanswered."""
         worker, program, call = attempt.worker, attempt.program, attempt.call
+        called_by = attempt.caller() if program.container is not None else None
         with ExitStack() as on_failure, closing(_socket.socket(attempt.family, socket.SOCK_STREAM)) as sock:
             peer = on_failure.enter_context(closing(placeholder.new_peer()))
             nonblocking, options = attempt.copy_settings(sock), attempt.options()
@@ -149,7 +118,12 @@ class BackgroundConnect(DetachedConnect):
                     raise
                 os.close(fd)
             on_failure.pop_all()
-            return cls(worker, program, end, finder, sock.getsockname()[1], peer)
+            self = cls(worker, program, end, finder, sock.getsockname()[1], peer)
+        self.started_at = attempt.started_at
+        self.thread = call.tid
+        self.called_by = called_by
+        self.bound_address = attempt.bound_address
+        return self
 
     def is_still_wanted(self) -> bool:
         if self.state is BackgroundState.PENDING and (sock := self._copy_placeholder()) is not None:
@@ -344,11 +318,19 @@ class BackgroundConnect(DetachedConnect):
             self._real = None
 
 
-def unrouted_note(attempt: Attempt, destination: bytes, port: int) -> Note:
-    """Return the addresses of a connect that waits before it is routed."""
+def detach(connect: Connect, destination: bytes, port: int, server: bytes = b"") -> DetachedConnect:
+    """Return the connect in the form that can wait, with the addresses of `unrouted_note`."""
+    if isinstance(connect, Attempt):
+        return BackgroundConnect.begin(connect, unrouted_note(connect, destination, port, server))
+    return connect
+
+
+def unrouted_note(attempt: Attempt, destination: bytes, port: int, server: bytes = b"") -> Note:
+    """Return the addresses of a connect that must wait. `server` is the one that it may be redirected to, if any."""
     identity = attempt.program.identity
     _, visible = vip_and_destination(identity, destination)
-    return attempt.note(REMOTE, attempt.bound_source(visible) or source_address(identity, visible), visible, port)
+    server = server or visible
+    return attempt.note(REMOTE, attempt.bound_source(server) or source_address(identity, server), visible, port)
 
 
 def _has_data(sock: _socket.socket) -> bool:

@@ -1,35 +1,50 @@
-"""Completes a `DetachedConnect` to an address outside AppSwitch, over the host's network."""
+"""Completes a `DetachedConnect` to an address outside AppSwitch, as `egress` does a trapped one."""
 
 from __future__ import annotations
 
+import _socket
 import errno
+import fcntl
+import os
 import select
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 
-from appswitch.model.address import is_v4, unpack
+from appswitch.model.address import is_v4
 from appswitch.model.telemetry.flow import Flow
 from appswitch.peer import tcp
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
 from appswitch.table.connections.ends import EGRESS
-from appswitch.trap.transports.background import DetachedConnect
+from appswitch.trap.program import Failure
+from appswitch.trap.sockets import copy_to_remote, name_of
+from appswitch.trap.transports import egress
+from appswitch.trap.transports.attempt import raw_connect
+from appswitch.trap.transports.detached import DetachedConnect
 
 
-def dial(connect: DetachedConnect, started_at: int, flow: Flow, may_use: Callable[[], bool] = lambda: True) -> None:
-    """Connect to the address that the program gave. Once established, the connection is refused unless `may_use()`."""
+def dial(
+    connect: DetachedConnect, destination: bytes, port: int, flow: Flow, may_use: Callable[[], bool] = lambda: True
+) -> None:
+    """Connect over the program's network. Once established, the connection is refused unless `may_use()`."""
     worker = connect.worker
-    destination, port = connect.end.peer
+    flow = flow._replace(transport=connect.flow_transport or flow.transport)
+
+    def record(code: int) -> None:
+        worker.flows.add(flow.ended(code), connect.started_at)
 
     def finish(code: int) -> None:
         if not code and not may_use():
             code = errno.ECONNREFUSED
-        worker.flows.add(flow.ended(code), started_at)
+        record(code)
         if code:
             sock.close()
             connect.fail(code)
-        else:
-            connect.kind = EGRESS
-            connect.succeed(sock)
+            return
+        worker.counters.add("egress")
+        connect.end.local = egress.shown_source(connect.program, destination) or name_of(sock)[0], connect.end.local[1]
+        connect.kind = EGRESS
+        connect.succeed(sock)
 
     def on_done() -> None:
         stop()
@@ -38,16 +53,31 @@ def dial(connect: DetachedConnect, started_at: int, flow: Flow, may_use: Callabl
     def abort() -> None:
         stop()
         sock.close()
+        record(errno.ETIMEDOUT)
 
     family = connect.end.family if is_v4(destination) else socket.AF_INET6
     try:
-        sock = connect.new_socket(family)
-    except OSError:
-        connect.fail(errno.ENOBUFS)
+        address = egress.encode_address(connect.program.network, family, destination, port)
+        sock = _new_socket(connect, family)
+    except (Failure, OSError) as error:
+        code = error.errno if isinstance(error, Failure) else errno.ENOBUFS
+        record(code)
+        connect.fail(code)
         return
-    address = socket.inet_ntop(family, destination) if family == socket.AF_INET6 else unpack(destination)
-    if (code := sock.connect_ex((address, port))) == errno.EINPROGRESS:
+    if (code := raw_connect(sock.fileno(), address)) == errno.EINPROGRESS:
         stop = worker.wait(sock, select.EPOLLOUT, on_done, DESTINATION_TIMEOUT, on_done)
         connect.abort = abort
     else:
         finish(code)
+
+
+def _new_socket(connect: DetachedConnect, family: int) -> _socket.socket:
+    """Return a non-blocking socket with the program's options. Raises Failure or OSError."""
+    program = connect.program
+    sock = program.network.create_socket(family, program.identity.uid, connect.caller)
+    fcntl.fcntl(sock.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
+    copy_to_remote(connect.end.options, sock)
+    if program.network.is_engine_namespace:  # all ports there are the container's, unlike the host's
+        with suppress(OSError):
+            sock.bind(("", connect.end.local[1]))  # the port that the program sees as its own, unless that is taken
+    return sock

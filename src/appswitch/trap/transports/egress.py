@@ -47,8 +47,8 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow, check: 
     call = attempt.call
     source = shown_source(program, destination)
     attempt.check_unique(source, destination, port)
-    with closing(program.network.create_socket(attempt.family, program.identity.uid, call)) as new:
-        address = _address(program.network, attempt.family, destination, port)
+    with closing(program.network.create_socket(attempt.family, program.identity.uid, attempt.caller)) as new:
+        address = encode_address(program.network, attempt.family, destination, port)
         nonblocking = attempt.copy_settings(new)
         apply_options(new, options := attempt.options())
         fcntl.fcntl(new.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
@@ -81,7 +81,7 @@ def shown_source(program: TrappedProgram, destination: bytes) -> bytes | None:
     return None if is_engine_first or is_loopback(destination) else program.identity.source_for(destination)
 
 
-def _address(network: ProgramNetwork, family: int, destination: bytes, port: int) -> bytes:
+def encode_address(network: ProgramNetwork, family: int, destination: bytes, port: int) -> bytes:
     """Encode the destination. A link-local address gets the network's interface, because the program sees only one."""
     if not is_link_local6(destination):
         return sockaddr.encode(family, destination, port)

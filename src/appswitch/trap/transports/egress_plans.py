@@ -38,7 +38,7 @@ def prepare(worker: Worker, program: TrappedProgram, destination: bytes, port: i
         return decision
 
     decision = decide(destination, port)
-    if decisions.is_faulted(program, destination, port):
+    if decisions.may_meet_fault(program, destination, port):
         return None
     if isinstance(decision, Translate) and decision.by_kube_proxy:
         decision = next(cluster_ip.choices(decision, (destination, port), 0, decide)).decision
@@ -49,7 +49,7 @@ def prepare(worker: Worker, program: TrappedProgram, destination: bytes, port: i
         return None  # each such connect needs an audit entry, or the container's current firewall rules
     plan = EgressPlan(
         entry=entries[0][1],
-        names=tuple(names for _, (_, _, (_, _, names)) in entries if names is not None),
+        names=tuple(entry.dependencies.names for _, entry in entries if entry.dependencies.names is not None),
         flow=flow,
         source=egress.shown_source(program, destination),
     )

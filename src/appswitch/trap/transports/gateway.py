@@ -25,15 +25,15 @@ from appswitch.peer import tcp
 from appswitch.peer.dialer import State
 from appswitch.peer.gateway_dialer import Declined, GatewayDialer
 from appswitch.trap.other_hosts.remote_connect import host_family
-from appswitch.trap.transports.background import DetachedConnect
+from appswitch.trap.transports.detached import DetachedConnect
 
 _EVENTS = select.EPOLLOUT | select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
 
 
 class GatewayConnect(GatewayDialer):
-    """Does the I/O for one connect() through the gateways. `flow` and `started_at` are recorded when it ends."""
+    """Does the I/O for one connect() through the gateways. `flow` is recorded when it ends."""
 
-    def __init__(self, connect: DetachedConnect, decision: ByGateway, flow: Flow, started_at: int) -> None:
+    def __init__(self, connect: DetachedConnect, decision: ByGateway, flow: Flow) -> None:
         destination, port = connect.end.peer
         worker, program = connect.worker, connect.program
         gateways = worker.egress_gateways.order(
@@ -41,7 +41,7 @@ class GatewayConnect(GatewayDialer):
         )
         # The dialer takes each gateway as a `row`: an instance of a service at the destination's address.
         super().__init__(worker.hosts, [replace(row, vip=destination, port=port) for row in gateways])
-        self._connect, self._worker, self._flow, self._flow_started_at = connect, worker, flow, started_at
+        self._connect, self._worker, self._flow, self._flow_started_at = connect, worker, flow, connect.started_at
         self._names = decision.names
         self._sock: _socket.socket | None = None
         self._handle, self._header_sent = 0, False

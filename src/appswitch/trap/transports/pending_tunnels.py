@@ -14,7 +14,7 @@ from appswitch.header.http_connect import ResponseReader
 from appswitch.linux.events.timers import Timers
 from appswitch.peer import tcp
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.transports.background import DetachedConnect
+from appswitch.trap.transports.detached import DetachedConnect
 
 #: Seconds for which an abandoned tunnel waits for the next connect.
 LIFETIME = 1.0

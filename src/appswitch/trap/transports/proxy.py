@@ -29,7 +29,7 @@ from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
 from appswitch.table.connections.ends import EGRESS
 from appswitch.trap.addresses.host_resolver import HostResolver
 from appswitch.trap.transports import detached_egress
-from appswitch.trap.transports.background import DetachedConnect
+from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.transports.pending_tunnels import AbandonedTunnel, PendingTunnels, Target
 from appswitch.trap.worker import Worker
 
@@ -58,15 +58,15 @@ def _tunnels_of(worker: Worker) -> PendingTunnels:
 
 
 class ProxyConnect:
-    """Does the I/O for one connect() through the program's proxy. `flow` and `started_at` are recorded when it ends."""
+    """Does the I/O for one connect() through the program's proxy. `flow` is recorded when it ends."""
 
-    def __init__(self, connect: DetachedConnect, decision: ByProxy, flow: Flow, started_at: int) -> None:
+    def __init__(self, connect: DetachedConnect, decision: ByProxy, flow: Flow) -> None:
         self._connect = connect
         self._worker = connect.worker
         self._program = connect.program
         self._decision = decision
         self._flow = flow
-        self._started_at = started_at
+        self._started_at = connect.started_at
         assert self._program.options.proxies.used is not None
         self._server = self._program.options.proxies.used
         #: The proxy's address that is being tried, and those that are left.
@@ -107,7 +107,7 @@ class ProxyConnect:
         elif self._program.options.enforces_allow_list and self._is_to_proxy(addresses):
             self._deny(Deny(proxy_warnings.PROXY_IS_CLOSED, OUTSIDE, outside=True))
         elif self._decision.is_exempt:
-            detached_egress.dial(self._connect, self._started_at, self._flow)
+            detached_egress.dial(self._connect, *self._connect.end.peer, self._flow)
         else:
             self._untried = [loopback_like(each) if is_any(each) else each for each in addresses[:_MAX_ADDRESSES]]
             self._try_next()

@@ -26,6 +26,7 @@ from appswitch.linux.isolation import namespace
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.address import is_loopback
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.cluster_ip import Choice, Translation, later_choices
 from appswitch.model.routing.results import Reach
@@ -43,7 +44,8 @@ from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, co
 from appswitch.trap.sockets import copy_to_remote
 from appswitch.trap.transports import egress_plans
 from appswitch.trap.transports.attempt import Attempt
-from appswitch.trap.transports.background import BackgroundConnect, DetachedConnect
+from appswitch.trap.transports.background import BackgroundConnect, Connect
+from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.transports.egress import CONNECTED, confirm
 from appswitch.trap.worker import Worker
 
@@ -51,7 +53,7 @@ _FASTOPEN_NO_COOKIE = 34  # linux/tcp.h
 #: Seconds that getsockopt(SO_ERROR) may wait for the next instance. That covers a LAN, and stalls no event loop.
 FAILOVER_GRACE = 0.005
 #: The maximum number of further ClusterIP endpoints that one socket may fail over to.
-MAX_FALLBACKS = 3
+MAX_FAILOVERS = 3
 
 
 def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
@@ -62,10 +64,8 @@ def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> Non
     if attempt.cluster_ip is None:
         dialer = RemoteConnect(worker.hosts, worker.counters, attempt.family, rows, client, server, party.tags, party)
     else:
-        upcoming = list(islice(attempt.fallbacks, MAX_FALLBACKS))
-        attempt.fallbacks = chain(upcoming, attempt.fallbacks)
         family = host_family(attempt.family, rows) if attempt.started_remote else socket.AF_INET6
-        targets = dict.fromkeys(rows, server) | _fallback_targets(upcoming, attempt.reach, family)
+        targets = dict.fromkeys(rows, server) | _failover_targets(_peek_endpoints(attempt), attempt.reach, family)
         dialer = _EndpointsConnect(worker, attempt.family, targets, client, party)
     dialer.recorder = attempt.recorder("remote")
     started, attempt.started_remote = attempt.started_remote, None  # the compiled core's socket and unsent header
@@ -92,7 +92,14 @@ def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> Non
         follow(worker, program, call, dialer, new, end, nonblocking=nonblocking)
 
 
-def _fallback_targets(upcoming: Iterable[Choice], reach: Reach, family: int) -> dict[Service, Address]:
+def _peek_endpoints(connect: Connect) -> list[Choice]:
+    """Return the next few endpoints of a ClusterIP, and leave them in the connect."""
+    upcoming = list(islice(connect.next_endpoints, MAX_FAILOVERS))
+    connect.next_endpoints = chain(upcoming, connect.next_endpoints)
+    return upcoming
+
+
+def _failover_targets(upcoming: Iterable[Choice], reach: Reach, family: int) -> dict[Service, Address]:
     """Return the next endpoints' instances that a socket of `family` reaches directly, each with its endpoint."""
     return {
         row: (address, port)
@@ -105,7 +112,7 @@ def _fallback_targets(upcoming: Iterable[Choice], reach: Reach, family: int) -> 
 
 
 class _EndpointsConnect(RemoteConnect):
-    """A remote connect to a ClusterIP, whose instances each have their own address."""
+    """A remote connect whose instances each have their own address, as those of a ClusterIP do."""
 
     def __init__(
         self, worker: Worker, family: int, targets: dict[Service, Address], client: Address, party: Party
@@ -119,27 +126,27 @@ class _EndpointsConnect(RemoteConnect):
         return super()._open()
 
 
-def dial(
-    connect: DetachedConnect,
-    reach: Reach,
-    port: int,
-    rows: Sequence[Service],
-    started_at: int,
-    transport: str = "remote",
-) -> None:
-    """Like `connect_remote`, for a connect() that already runs in the background."""
-    worker, end, server = connect.worker, connect.end, (reach.destination, port)
+def dial(connect: DetachedConnect, reach: Reach, port: int, rows: Sequence[Service]) -> int:
+    """Like `connect_remote`, for a detached connect. Return 0, or the last errno if all fail immediately."""
+    worker, end = connect.worker, connect.end
+    if connect.is_established and is_loopback(end.local[0]) != is_loopback(reach.destination):
+        end.local = reach.source, end.local[1]  # other hosts refuse such a pair
     party = worker.table.policy.access().party(connect.program.identity)
-    dialer = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, server, party.tags, party)
-    dialer.recorder = partial(worker.flows.ended, end.program, reach, transport, started_at)
+    targets = dict.fromkeys(rows, (reach.destination, port))
+    targets |= _failover_targets(_peek_endpoints(connect), reach, socket.AF_INET6)
+    dialer = _EndpointsConnect(worker, end.family, targets, end.local, party)
+    transport = connect.flow_transport or "remote"
+    dialer.recorder = partial(worker.flows.ended, end.program, reach, transport, connect.started_at)
     try:
         sock = connect.new_socket(dialer.family)
     except OSError:
-        connect.fail(errno.ENOBUFS)
-        return
+        return errno.ENOBUFS
     sock.setsockopt(IPPROTO_TCP, _FASTOPEN_NO_COOKIE, 1)
-    dialer.start(sock)
+    if dialer.start(sock) is State.FAILED:
+        sock.close()
+        return dialer.code
     _BackgroundDial(connect, dialer, sock)
+    return 0
 
 
 def follow(
@@ -180,8 +187,8 @@ def resumed(
     else:
         translate, first = translation
         targets = dict.fromkeys(rows, (reach.destination, translate.service.endpoints[first][1]))
-        upcoming = islice(later_choices(translation, end.peer, partial(worker.decide, program)), MAX_FALLBACKS)
-        targets |= _fallback_targets(upcoming, reach, host_family(end.family, rows))
+        upcoming = islice(later_choices(translation, end.peer, partial(worker.decide, program)), MAX_FAILOVERS)
+        targets |= _failover_targets(upcoming, reach, host_family(end.family, rows))
         dialer = _EndpointsConnect(worker, end.family, targets, end.local, party)
     dialer.recorder = partial(worker.flows.ended, program.number, reach, "remote", started_at)
     dialer.resume(rows[0], attempt_started)

@@ -12,14 +12,17 @@ import errno
 import socket
 from collections.abc import Callable
 
+from appswitch.model.service import Service
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import loopback_pair
 from appswitch.table.connections.ends import REMOTE, TCP
 from appswitch.trap.addresses.bound_ports import allow_rebinding
+from appswitch.trap.listeners.listener_options import read_window
 from appswitch.trap.program import cookie_of
 from appswitch.trap.sockets import name_of
 from appswitch.trap.transports import acceptors, own_port
 from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.background import Connect
 
 
 def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note, *, interrupt: bool = False) -> None:
@@ -38,14 +41,24 @@ def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note, 
     attempt.program.fail(attempt.call, errno.EINTR if interrupt else code)
 
 
-def connect_undecided(attempt: Attempt, hold: Callable[[int, Note], None], note: Note) -> None:
-    """Connect the caller before its server is chosen. `hold` gets an end that any server can take."""
-    if not attempt.is_native:
-        connect_by_pair(attempt, hold, note)
+def connect_undecided(
+    client: Connect, destination: bytes, port: int, likely: Service | None, hold: Callable[[int, Note], None]
+) -> None:
+    """Connect to loopback before the server is chosen. `hold` gets an end for any server, sized for `likely`."""
+    if not isinstance(client, Attempt):
+        with client.local_connection() as (end, complete):
+            hold(end.fileno(), Note(REMOTE, *client.end.local, destination, port))
+            complete()
         return
-    code, theirs = acceptors.connect(attempt, note)
-    _register_and_deliver(attempt, theirs, hold, note, in_progress=False)
-    attempt.program.fail(attempt.call, code)
+    if likely is not None:
+        client.dual, client.window = likely.dual, read_window(likely.cookie)
+    note = client.note(TCP, client.bound_source(destination) or destination, destination, port)
+    if not client.is_native:
+        connect_by_pair(client, hold, note)
+        return
+    code, theirs = acceptors.connect(client, note)
+    _register_and_deliver(client, theirs, hold, note, in_progress=False)
+    client.program.fail(client.call, code)
 
 
 def _register_and_deliver(

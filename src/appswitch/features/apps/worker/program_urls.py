@@ -42,12 +42,9 @@ from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import END_AT_CLOSE, loopback_pair, reset_on_close, socket_of
 from appswitch.table.connections.ends import REMOTE, TCP
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
-from appswitch.trap.listeners.listener_options import read_window
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.recovery.handover import decode_note, encode_note
 from appswitch.trap.supervisor_link import SupervisorLink
-from appswitch.trap.transports import tcp
-from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
 
 #: The maximum number of connections that are held for one program.
@@ -67,6 +64,7 @@ class _Client:
     program: TrappedProgram
     sock: _socket.socket  # the server's end
     note: Note
+    delay_rule: str  # the injected fault that has delayed its connect, if any
     is_web: bool = False  # it speaks HTTP or TLS
     handle: int = 0  # of its watch in the event loop
     timer: int = 0
@@ -74,7 +72,7 @@ class _Client:
 
 
 class ProgramUrls(WorkerExtension):
-    """The connections of this worker's programs that have not named their host yet."""
+    """The connections of this worker's programs that have not named their host yet. It is the `LocalhostUrls`."""
 
     provides = ProgramFeature.OPENED_PORTS
 
@@ -87,26 +85,24 @@ class ProgramUrls(WorkerExtension):
         self._refused = RefusedClients(worker.events)
         #: Oldest first.
         self._held: dict[_Client, None] = {}
-        worker.decisions.needs_router = self._connects.is_read
-        worker.loopback_router = self.connect
+        worker.decisions.localhost_urls = self
 
-    def connect(self, attempt: Attempt, destination: bytes, port: int, own: Decision | Translate) -> bool:
-        """Answer a connect to loopback and return True, if it may be for a URL. `own` is its route otherwise."""
-        program = attempt.program
+    def is_read(self, program: TrappedProgram, port: int, own: Reach) -> bool:
+        return self._connects.is_read(program, port, own)
+
+    def must_hold(
+        self, program: TrappedProgram, thread: int, destination: bytes, port: int, own: Decision | Translate
+    ) -> bool:
         if destination not in (LOOPBACK4, LOOPBACK6):
             return False
         is_read = isinstance(own, Reach) and self._connects.is_read(program, port, own)
         if is_read and self._has_closed(own):
             own = self._worker.decide(program, destination, port)
             is_read = isinstance(own, Reach) and self._connects.is_read(program, port, own)
-        if not (is_read or self._connects.may_be_for_url(program, attempt.call.tid, port, own)):
-            return False
-        if isinstance(own, Reach):  # the connection is most likely for that server
-            attempt.dual, attempt.window = own.instances[0].dual, read_window(own.instances[0].cookie)
-        source = attempt.bound_source(destination) if attempt.binding else b""
-        note = attempt.note(TCP, source or destination, destination, port)
-        tcp.connect_undecided(attempt, lambda fd, note: self._hold(program, os.dup(fd), note), note)
-        return True
+        return is_read or self._connects.may_be_for_url(program, thread, port, own)
+
+    def hold(self, program: TrappedProgram, delay_rule: str, fd: int, note: Note) -> None:
+        self._hold(program, os.dup(fd), note, delay_rule)
 
     def _has_closed(self, own: Decision | Translate) -> bool:
         """Remove the closed listeners of a route, and return whether it had any. A connect to those must be refused."""
@@ -134,11 +130,11 @@ class ProgramUrls(WorkerExtension):
     def _held_for(self, program: TrappedProgram) -> list[_Client]:
         return [client for client in self._held if client.program is program]
 
-    def _hold(self, program: TrappedProgram, fd: int, note: Note) -> None:
+    def _hold(self, program: TrappedProgram, fd: int, note: Note, delay_rule: str = "") -> None:
         """Take ownership of the server's end. If too many are held, the program's oldest is routed as it is."""
         if len(self._held) >= MAX_HELD and len(held := self._held_for(program)) >= MAX_HELD:
             self._peek(held[0], HANGUP)
-        client = _Client(program, socket_of(fd), note)
+        client = _Client(program, socket_of(fd), note, delay_rule)
         if note.kind == TCP:
             reset_on_close(client.sock)  # accept() undoes this
         self._held[client] = None
@@ -192,7 +188,7 @@ class ProgramUrls(WorkerExtension):
         if service.targets and not admitted.targets:
             error = opening_http.unknown_host(host, ())
         else:
-            error = self._delivery.to_url(program, client.sock, client.note, admitted)
+            error = self._delivery.to_url(program, client.sock, client.note, admitted, client.delay_rule)
         if error is None:
             client.sock.close()
         elif is_tls:
@@ -212,7 +208,7 @@ class ProgramUrls(WorkerExtension):
                 self._release(client)
                 return
             self._release(client)
-            row = self._delivery.to_own(client.program, client.sock, client.note)
+            row = self._delivery.to_own(client.program, client.sock, client.note, client.delay_rule)
             if row is not None and client.is_web:
                 self._connects.speaks_first.setdefault(row.cookie, False)
 
@@ -241,7 +237,7 @@ class ProgramUrls(WorkerExtension):
             return
         with theirs:
             theirs.setblocking(True)
-            row = self._delivery.to_own(client.program, theirs, client.note._replace(kind=REMOTE))
+            row = self._delivery.to_own(client.program, theirs, client.note._replace(kind=REMOTE), client.delay_rule)
         if row is None:
             ours.close()
             self._wait(client, TIMEOUT, self._to_own)

@@ -26,7 +26,10 @@ from appswitch.trap.worker import Worker
 
 
 class UrlDelivery:
-    """The methods give the server a copy of `sock`, its end of the connection. `note` is as the client dialed it."""
+    """The methods give the server a copy of `sock`, its end of the connection. `note` is as the client dialed it.
+
+    Unless `rule` is empty, the flow shows it in place of the policy's.
+    """
 
     def __init__(self, worker: Worker, targets: OpenedTargets) -> None:
         self._worker = worker
@@ -39,7 +42,7 @@ class UrlDelivery:
                 return decision
         return None
 
-    def to_own(self, program: TrappedProgram, sock: _socket.socket, note: Note) -> Service | None:
+    def to_own(self, program: TrappedProgram, sock: _socket.socket, note: Note, rule: str) -> Service | None:
         """Deliver to the program's own localhost. Return the listener, or None if there is none on this host."""
         worker = self._worker
         tried: set[int] = set()
@@ -49,7 +52,7 @@ class UrlDelivery:
                 break
             if reach.destination != note.server:
                 note = note._replace(client=reach.source, server=reach.destination)
-            if row := self._offer(program, reach, rows, sock, dict.fromkeys(rows, note).__getitem__):
+            if row := self._offer(program, reach, rows, sock, dict.fromkeys(rows, note).__getitem__, rule):
                 return row
             tried.update(row.cookie for row in rows)
         decision = worker.decide(program, note.server, note.server_port)
@@ -57,7 +60,7 @@ class UrlDelivery:
         return None
 
     def to_url(
-        self, program: TrappedProgram, sock: _socket.socket, note: Note, service: OpenedService
+        self, program: TrappedProgram, sock: _socket.socket, note: Note, service: OpenedService, rule: str
     ) -> HttpError | None:
         """Deliver to a URL's server, if the program may reach it by name. Otherwise return the error to send."""
         worker = self._worker
@@ -72,7 +75,7 @@ class UrlDelivery:
                 break
             allowed = [best[row.cookie] for row in decision.instances]
             ordered = worker.balancer.order_for(allowed, program.identity.vip, program.number)
-            if self._offer(program, decision, ordered, sock, lambda row: _note_for(program, note, row)):
+            if self._offer(program, decision, ordered, sock, lambda row: _note_for(program, note, row), rule):
                 return None
             rows = [row for row in rows if row.cookie not in best]
         self._record(program, note, Refuse(flow.NO_LISTENER, service=service.name))
@@ -87,6 +90,7 @@ class UrlDelivery:
         ordered: Sequence[Service],
         sock: _socket.socket,
         note_for: Callable[[Service], Note],
+        rule: str,
     ) -> Service | None:
         """Return the instance that has taken the connection, or will when its queue has space. None means closed."""
         worker = self._worker
@@ -101,7 +105,8 @@ class UrlDelivery:
             return None
         worker.counters.add("tcp")
         worker.flows.audit_decision(reach, program.number, (reach.destination, row.port))
-        worker.flows.add(flow.reached(program.number, reach, row, "tcp"))
+        reached = flow.reached(program.number, reach, row, "tcp")
+        worker.flows.add(reached._replace(rule=rule or reached.rule))
         return row
 
     def _record(self, program: TrappedProgram, note: Note, decision: Deny | Refuse) -> None:

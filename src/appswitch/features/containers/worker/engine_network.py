@@ -20,7 +20,6 @@ from appswitch.linux.isolation import other_namespace
 from appswitch.linux.process import credentials
 from appswitch.linux.sockets import ports, sock_diag
 from appswitch.linux.sockets.sockopt import DNS_PORT
-from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_loopback, pack
 from appswitch.model.containers import detours
 from appswitch.model.containers.container import DOCKER_DNS, Container
@@ -39,6 +38,7 @@ class EngineNetwork(ProgramNetwork):
     """The handle of program `number` on its engine's network namespace."""
 
     diag: socket.socket
+    is_engine_namespace = True
 
     def __init__(self, worker: Worker, number: int, container: Container, fd: int) -> None:
         """Take over `fd`, a socket in that namespace. It is shared, so this opens its own sock_diag socket instead."""
@@ -81,15 +81,15 @@ class EngineNetwork(ProgramNetwork):
         record = self._record()
         return record is not None and record.detour in detours.FILTERED
 
-    def create_socket(self, family: int, uid: int, call: Call) -> _socket.socket:
+    def create_socket(self, family: int, uid: int, caller: Callable[[], credentials.Credentials]) -> _socket.socket:
         """Create the socket in the namespace. If rules there may match its owner, that is the calling thread's user."""
         if not self.is_filtered():
             with self.entered():
-                return super().create_socket(family, uid, call)
+                return super().create_socket(family, uid, caller)
         self._update_rules()
         create = partial(_socket.socket, family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
         with self.entered():
-            return credentials.call_as(credentials.of_thread(call.tid), create)
+            return credentials.call_as(caller(), create)
 
     def _update_rules(self) -> None:
         """Apply the firewall rules that the container has just added, before the supervisor notices. Raises Failure."""

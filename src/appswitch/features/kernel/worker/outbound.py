@@ -1,9 +1,7 @@
-"""Routes the connects that a program's BPF programs (*hooks*) could not complete, and redirected to the worker.
+"""Dispatches the connects that a program's BPF programs (*hooks*) could not complete, and redirected to the worker.
 
 A server on this host gets the accepted socket itself. For any other, and for a container, the gateway process copies
-the data (`splice`).
-The program's connect() has already succeeded, so it sees a failure as a reset. A `Reach` is the decision to connect to
-a service, and `rows` are its instances.
+the data (`splice`). The program's connect() has already succeeded, so it sees a failure as a reset.
 """
 
 from __future__ import annotations
@@ -13,28 +11,22 @@ import errno
 import os
 import select
 import socket
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
 
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.hooks import Hooks
 from appswitch.features.kernel.worker.inbound import splice
 from appswitch.linux.events import clock
 from appswitch.linux.events.acceptor import Acceptor
-from appswitch.linux.sockets.sockopt import DNS_PORT
-from appswitch.model.address import is_loopback
-from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
-from appswitch.model.telemetry.flow import FALLBACK, Flow
+from appswitch.model.telemetry.flow import FALLBACK
 from appswitch.peer import tcp
-from appswitch.peer.handoff import Note
 from appswitch.table.connections.ends import REMOTE, End
-from appswitch.trap.calls import detached_route
-from appswitch.trap.calls.connect import dns_delivery
-from appswitch.trap.inbound import ingress_delivery
-from appswitch.trap.program import Failure, TrappedProgram
-from appswitch.trap.transports import detached_egress, full_queue, remote
-from appswitch.trap.transports.attempt import flow_of
-from appswitch.trap.transports.background import DetachedConnect
-from appswitch.trap.transports.local_failover import offer
+from appswitch.trap.calls import dispatch
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.worker import Worker
 
 
@@ -64,7 +56,7 @@ class FallbackPort:
             local = (state.peer, state.peer_port)
             peer = (state.local, state.local_port)
             end = End(0, self._program.number, REMOTE, socket.AF_INET, server=False, local=local, peer=peer)
-            _FallbackConnect(self._worker, self._program, end, near).start()
+            dispatch.resume(_FallbackConnect(self._worker, self._program, end, near), *peer)
         else:
             tcp.reset(near)
 
@@ -72,11 +64,12 @@ class FallbackPort:
 class _FallbackConnect(DetachedConnect):
     """One redirected connect. `near` is the worker's side of the program's connection; `end` has its addresses."""
 
+    is_established = True
+    flow_transport = FALLBACK
+
     def __init__(self, worker: Worker, program: TrappedProgram, end: End, near: _socket.socket) -> None:
-        super().__init__(worker, program, end)
+        super().__init__(worker, program, end, clock.now())
         self._near = near
-        self._started_at = clock.now()
-        self._note = Note(REMOTE, *end.local, *end.peer)
 
     def succeed(self, real: _socket.socket) -> None:
         if self.veto():
@@ -88,87 +81,20 @@ class _FallbackConnect(DetachedConnect):
     def fail(self, code: int) -> None:
         tcp.reset(self._near)
 
-    def start(self) -> None:
-        if self.end.peer[1] == DNS_PORT:
-            self._connect_to_resolver()
-        elif not (self.worker.table.has_faults() and self._inject()):
-            self._route()
+    @contextmanager
+    def local_connection(self, servers: Sequence[Service] = ()) -> Iterator[tuple[_socket.socket, Callable[[], None]]]:
+        """Offer the accepted socket itself. A container needs one of the switch's control group, for `socket_guard`."""
+        if any(not row.remote and "sandbox" in (self.worker.table.program(row.program) or ()) for row in servers):
+            with super().local_connection(servers) as connection:
+                yield connection
+        else:
+            yield self._near, self._near.close
 
-    def _route(self, rule: str = "") -> None:
-        detached_route.execute(self, self._started_at, self._connect_to_service, self._dial_outside, rule=rule)
-
-    def _inject(self) -> bool:
-        """Reset or hold the connection, if an injected fault takes it. Otherwise return False."""
-        from appswitch.trap.calls import faults  # imported late, because most switches have no faults
-
-        if (fault := faults.take(self.worker, self.program, *self.end.peer, source_port=self.end.local[1])) is None:
-            return False
-        if not fault.holds:
-            self.fail(errno.ECONNREFUSED)
-            return True
-        events = self.worker.events
-
+    def watch_client(self, *, allow_shutdown: bool) -> Callable[[], object]:
         def on_closed(_events: int) -> None:
-            events.unwatch(self._near, handle)
             self.abort()
             self.fail(errno.ECONNABORTED)
 
-        def proceed(rule: str) -> None:
-            events.unwatch(self._near, handle)
-            self._route(rule)
-
-        # A delayed client may have sent its request and shut down. One that hangs has given up by then.
-        handle = events.watch(self._near.fileno(), on_closed, select.EPOLLERR if fault.delay else select.EPOLLRDHUP)
-        faults.hold(self, fault, proceed)
-        return True
-
-    def _connect_to_resolver(self) -> None:
-        try:
-            with dns_delivery(self.program, self.end.peer[0]) as deliver:
-                deliver(self._near.fileno(), self._note)
-        except (Failure, OSError):
-            tcp.reset_on_close(self._near)
-        self._near.close()
-
-    def _connect_to_service(self, reach: Reach, _routed_port: int) -> None:
-        worker = self.worker
-        port = self.end.peer[1]
-        self._note = self._note._replace(server=reach.destination) if reach.is_redirected else self._note
-        rows = worker.balancer.order(reach, self.program)
-        worker.balancer.count(rows)
-        if any(not row.remote and "sandbox" in (worker.table.program(row.program) or ()) for row in rows):
-            self._replace_socket()
-        taken, full, remote_rows = offer(
-            worker, rows, lambda row: ingress_delivery.deliver_to(worker, row, self._near, self._note)
-        )
-        if taken is not None:
-            self._delivered(reach, taken[0])
-        elif remote_rows:
-            if is_loopback(self.end.local[0]) != is_loopback(reach.destination):  # other hosts refuse such a pair
-                self.end.local = reach.source, self.end.local[1]
-            remote.dial(self, reach, port, remote_rows, self._started_at, FALLBACK)
-        elif full:
-            full_queue.put(worker, full[0], self._near.fileno(), self._note, self.program)
-            self._delivered(reach, full[0])
-        else:
-            worker.counters.add("refused")
-            worker.flows.add(flow_of(worker, self.program, *self.end.peer).refused(), self._started_at)
-            self.fail(errno.ECONNREFUSED)
-
-    def _replace_socket(self) -> None:
-        """Continue on a socket of the switch's control group, because `socket_guard` covers no other."""
-        try:
-            ours, theirs = tcp.loopback_pair()
-        except OSError:
-            self.fail(errno.ENOBUFS)
-            raise
-        splice(self.worker, self._near, ours)
-        self._near = theirs
-
-    def _delivered(self, reach: Reach, row: Service) -> None:
-        self.worker.counters.add("fallback")
-        self.worker.flows.reached(self.program.number, reach, row, FALLBACK, self._started_at)
-        self._near.close()
-
-    def _dial_outside(self, flow: Flow) -> None:
-        detached_egress.dial(self, self._started_at, flow._replace(transport=FALLBACK))
+        events = self.worker.events
+        handle = events.watch(self._near.fileno(), on_closed, select.EPOLLERR if allow_shutdown else select.EPOLLRDHUP)
+        return partial(events.unwatch, self._near, handle)
