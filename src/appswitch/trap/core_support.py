@@ -103,8 +103,7 @@ CLASSES = (
     Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),
     sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, frozenset,
     OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket,
-    worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp,
-    CachedDecision,
+    worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp, CachedDecision,
     EgressPlan, NameDependency, Stamp, Grants, ByEngine, ProgramNetwork, RecordLog, OrderedDict, WakeUps,
     EpollsByReader, EpollReader, SlowPaths,
 )  # fmt: skip

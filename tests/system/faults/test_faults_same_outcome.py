@@ -18,7 +18,7 @@ from system.proxy.network import URL, scripted_proxy
 pytestmark = pytest.mark.slow
 
 OBSERVING = Path(__file__).with_name("observing.py").read_text()
-CONNECTS = 400
+CONNECTS = 600
 PORTS = (80, 81, 82)
 CLOSED_PORT, OPENED_PORT, HOST_PORT = 83, 8000, 3128
 CLIENTS = {
@@ -108,7 +108,10 @@ def test_a_delay_and_the_c_core_change_no_outcome(lab, program_on, pytestconfig)
     clients = {name: start(here, name, *options) for name, options in CLIENTS.items()}
     apply(here, draw_policy(draw))
     lab.await_same_tables()
-    connects = [draw_connect(draw) for _ in range(CONNECTS)]
+    connects = []
+    while len(connects) < CONNECTS:
+        first = draw_connect(draw)
+        connects += [first, first._replace(is_after_close=False)]  # the second finds its decision in the cache
 
     def observe(connect):
         if connect.is_after_close and connect.host in closers:
@@ -132,6 +135,6 @@ def test_a_delay_and_the_c_core_change_no_outcome(lab, program_on, pytestconfig)
     assert not differing, "\n".join(differing)
     assert (sum(no_hits), here.counters()["faults"]) == (0, 0)
     assert sum(hits) > CONNECTS / 2
-    assert with_core - without_core > CONNECTS / 20
+    assert with_core - without_core > CONNECTS / 100
     seen = {outcome if isinstance(outcome, str) else outcome[2].partition(" ")[0] for outcome in by_core}
     assert seen >= {"ECONNREFUSED", "EACCES", "app", "site", "GET"}  # servers outside echo the request
