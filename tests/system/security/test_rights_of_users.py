@@ -1,12 +1,15 @@
 """What a user who is admitted to root's switch may not do, and what root does not do under a user's."""
 
 import json
+import os
 import shutil
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import RegisterProgram, SetOutsideAccess
 from support import modes
 from support.modes import MYSELF, ORDINARY
 from support.program import wait_until
@@ -39,6 +42,7 @@ while True:
     print("asked for", len(client.recv(9999)), "bytes", flush=True)
     client.close()
 """
+_CONTAINER = ["id", "", "", None, []]
 _SERVE = "import socket; s = socket.create_server(('127.0.0.1', 80)); print('ready', flush=True); s.accept()"
 
 
@@ -108,3 +112,30 @@ def test_only_the_owner_changes_the_options_of_the_next_start(switch: Switch, py
         assert asked.wait() == 0, asked
         assert error in asked.output()
     assert switch.ask("settings") == before
+
+
+@only("user-root")
+def test_an_admitted_user_registers_neither_another_user_nor_a_container(switch: Switch, python: str) -> None:
+    def refusal(**fields: object) -> str:
+        message = json.dumps({"op": "register", **fields})
+        asked = switch.start([python, "-c", _ASK, str(switch.run_dir / "control.sock"), message], "ask", ORDINARY)
+        assert asked.wait() == 0, asked
+        return json.loads(asked.output()).get("error", "")
+
+    assert refusal() == ""
+    assert "only root can run a program as another user" in refusal(user=0)
+    assert "containers need an engine and a switch that run as root" in refusal(pid=os.getpid(), container=_CONTAINER)
+
+
+@only("root")
+def test_even_root_is_refused_what_the_switch_could_not_enforce(switch: Switch) -> None:
+    container = {"pid": os.getpid(), "container": _CONTAINER}
+    for request, reason in [
+        (RegisterProgram(pid=os.getpid(), container=_CONTAINER[:2]), "container is malformed"),
+        (RegisterProgram(**container, options={"generator": "ptrace"}), "only use the seccomp generator"),
+        (RegisterProgram(**container, options={"host_port": ["80"]}), "cannot reach this machine's localhost"),
+        (RegisterProgram(options={"egress": "gateway", "egress_proxy": "http://proxy.test:3128"}), "or by a gateway"),
+        (SetOutsideAccess(target="web", entries=[], host_ports=["http"]), "a list of destinations or host ports"),
+    ]:
+        with pytest.raises(SwitchError, match=reason):
+            switch.request(request)

@@ -6,7 +6,7 @@ import pytest
 
 from appswitch.linux.sockets import fd_passing
 from appswitch.model.identity import Refusal
-from appswitch.switch.program_request import MAX_COMMAND_LENGTH, MAX_WAIT_FOR, check_request
+from appswitch.switch.program_request import MAX_COMMAND_LENGTH, MAX_EXPOSURES, MAX_WAIT_FOR, check_request
 from appswitch.switch.registry import Registry
 from support.modes import MYSELF
 from system.switch.claims import RANGE, claim
@@ -57,3 +57,20 @@ def test_a_request_may_go_up_to_its_limits() -> None:
     assert check_request({"options": {"wait_for": ["db"] * MAX_WAIT_FOR}}, [word]).argv == (word,)
     with pytest.raises(Refusal, match="at most"):
         check_request({"options": {"wait_for": ["db"] * (MAX_WAIT_FOR + 1)}})
+
+
+@pytest.mark.parametrize(
+    ("message", "reason"),
+    [
+        ({"options": {"expose": ["8080:80"] * (MAX_EXPOSURES + 1)}}, "--expose: give at most"),
+        ({"options": {"host_port": ["http"]}}, "--host-port"),
+        ({"options": {"forward": True}, "tags": ["app.file=1"]}, "--forward is not for"),
+        (
+            {"options": {"egress_proxy": "http://ann@proxy.test:3128"}, "proxy_password": "x" * 9999},
+            "password has at most",
+        ),
+    ],
+)
+def test_the_switch_repeats_the_checks_of_the_command_line(message: dict[str, object], reason: str) -> None:
+    with pytest.raises(Refusal, match=reason):
+        check_request({"name": "web"} | message)

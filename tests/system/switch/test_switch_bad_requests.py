@@ -353,3 +353,12 @@ def _connects(pid: int) -> bool:
         return Path(f"/proc/{pid}/syscall").read_text().split()[0] in ("42", "203")
     except OSError:
         return False
+
+
+@one_mode
+def test_a_connection_gets_only_one_identity(switch: Switch) -> None:
+    with Caller(switch).connect() as sock:
+        wire.send(sock, {"op": "register", "name": "first"})
+        assert wire.receive(sock)["ok"]
+        wire.send(sock, {"op": "register", "name": "second"})
+        assert "already has an identity" in wire.receive(sock)["error"]

@@ -5,17 +5,22 @@ import socket
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
 
 import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from appswitch.switch.api import routes, web
+from appswitch.control.paths import RunDir
+from appswitch.switch.api import routes, server, web
 from appswitch.text import listen_address
 from support.program import DEADLINE, wait_until
 
 
 def answer(request: web.HttpRequest) -> web.Response:
+    if request.path == "/error":
+        raise RuntimeError("a secret")
     return web.Response(itertools.repeat(b"") if request.path == "/stream" else b"fine")
 
 
@@ -122,3 +127,34 @@ def test_the_listen_address_defaults_to_loopback() -> None:
     assert listen_address.parse("[::]:1") == ("::", 1)
     assert listen_address.parse("0.0.0.0:1") == ("0.0.0.0", 1)
     assert not any(map(listen_address.parse, ("", "0", "65536", "::1", "web:80", "127.0.0.1", "http://127.0.0.1:1")))
+
+
+def test_a_head_request_gets_no_body(address: bytes) -> None:
+    with connect(address) as sock, sock.makefile("rb") as reply:
+        sock.sendall(b"HEAD / HTTP/1.1\r\n\r\n")
+        head, _, body = reply.read().partition(b"\r\n\r\n")
+    assert (b"Content-Length: 4" in head, body) == (True, b"")
+
+
+def test_an_internal_error_is_logged_and_not_shown(address: bytes, caplog: pytest.LogCaptureFixture) -> None:
+    with connect(address) as sock, sock.makefile("rb") as reply:
+        sock.sendall(b"GET /error HTTP/1.1\r\n\r\n")
+        text = reply.read().decode()
+    assert text.startswith("HTTP/1.1 500")
+    assert ("a secret" in text, "a secret" in caplog.text) == (False, True)
+
+
+def test_a_head_is_not_read_after_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(web, "CLIENT_TIMEOUT", 0)
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        theirs.sendall(b"GET / HTTP/1.1\r\n\r\n")
+        with pytest.raises(TimeoutError):
+            web._receive_head(ours)
+
+
+def test_the_metrics_port_tells_strangers_no_cause_of_an_outage(tmp_path: Path) -> None:
+    port = server.MetricsPort(partial(server._ask, RunDir(str(tmp_path)), 0))
+    with pytest.raises(web.HttpRefusal, match=r"^the switch does not answer: see its log$") as caught:
+        port.answer(web.parse(b"GET /metrics HTTP/1.1\r\n\r\n"))
+    assert caught.value.status == 503

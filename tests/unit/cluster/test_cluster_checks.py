@@ -9,6 +9,7 @@ import pytest
 from appswitch.cluster import key_usage, replica, rows, wire
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.replica import Replica
+from appswitch.cluster.ring import Ring, name_of
 from appswitch.cluster.wire import CHANGE, HEAD, pack
 from appswitch.table.store import Table
 
@@ -118,3 +119,21 @@ def test_key_usage_is_broadcast_in_steps_and_merged(tmp_path: Path) -> None:
         mirror.on_broadcast(pack([CHANGE, "b", 1, 1, [[rows.KEY_USAGE, pack(["key", step])]]]))
         mirror.write()
     assert here.count_of("key") == step
+
+
+def test_a_row_cannot_take_its_value_from_what_follows_it() -> None:
+    with pytest.raises(wire.MalformedUpdate, match="no row"):
+        wire.read_states(pack([["b", 1, 1, [[b"k"]]]]) + pack(b"v"), 1, 9)
+
+
+def test_even_a_removed_key_needs_a_valid_name() -> None:
+    secret = bytes(32)
+    primary = name_of(secret)
+
+    def ring_with_removed(name: object) -> Ring:
+        return Ring.of({"keys": [[primary, 1, secret.hex()], [name, 1, None]], "primary": [primary, 1]})
+
+    assert len(ring_with_removed("0" * len(primary)).known) == 2
+    for name in (1, "0", "\x1b" * len(primary)):
+        with pytest.raises(ValueError, match="not a key's name"):
+            ring_with_removed(name)

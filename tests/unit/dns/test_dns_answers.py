@@ -440,3 +440,8 @@ def test_work_is_bounded_by_the_message() -> None:
     for questions in (1, 0xFFFF):
         hostile = struct.pack("!6H", 1, 0x0100, questions, 0, 0, 0) + chain
         assert reply(hostile).header.rcode == dnslib.RCODE.FORMERR
+
+
+@pytest.mark.parametrize("name", ["1.x.100.in-addr.arpa", "1.64.999.in-addr.arpa"])
+def test_a_reverse_name_whose_zone_is_no_address_is_forwarded(name: str) -> None:
+    assert ask(query(name, "PTR")) == Forward()

@@ -331,3 +331,12 @@ TestAnyCourse = pytest.mark.slow(AnyCourse.TestCase)
 TestAnyCourse.settings = settings(
     max_examples=60, stateful_step_count=30, deadline=None, suppress_health_check=list(HealthCheck)
 )
+
+
+def test_a_server_that_truncates_even_over_tcp_is_passed_over() -> None:
+    core = TimedInquiries()
+    effects = core.ask(query(), "web", "a", True, HOST, 0.0)
+    for _ in ("UDP", "TCP"):
+        [sent] = [effect for effect in effects if isinstance(effect, Send)]
+        effects = core.on_response(sent.attempt, answer(sent.wire, tc=1), 0.0)
+    assert [server for server, _ in sends(effects)] == ["192.0.2.2"]

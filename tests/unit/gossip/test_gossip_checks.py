@@ -3,13 +3,15 @@
 import msgpack
 import pytest
 
-from appswitch.gossip import serf, wire
+from appswitch.gossip import digest, serf, wire
 from appswitch.gossip.broadcasts import Broadcasts
+from appswitch.gossip.effect import UserMessage
 from appswitch.gossip.envelope import Envelope, add_crc
 from appswitch.gossip.refused import Rejected
 from appswitch.gossip.seal import OVERHEAD, SealingKeys
 from appswitch.gossip.settings import LAN
-from unit.gossip.alone import Alone
+from unit.gossip.alone import NEW, Alone
+from unit.gossip.simulator import PORT
 
 PLAIN = Envelope("", None, 1400)
 
@@ -70,3 +72,53 @@ def test_a_probe_begins_after_a_while_and_tries_tcp_from_version_3_on(version: i
     assert 0 < began <= LAN.probe_interval
     alone.run(began + LAN.probe_timeout + 0.001)
     assert len(alone.streams) == streams
+
+
+def test_a_field_that_is_no_list_is_not_iterated() -> None:
+    with pytest.raises(Rejected, match="Filters is not a list"):
+        wire.Fields({b"Filters": 1}).list(b"Filters")
+
+
+def test_a_member_with_too_few_versions_is_refused() -> None:
+    with pytest.raises(Rejected, match="not six octets"):
+        wire.decode(wire.encode(wire.Alive(1, "peer", bytes(4), PORT, b"", NEW[:5])))
+
+
+def test_an_error_message_is_malformed_in_a_datagram() -> None:
+    alone = Alone(1)
+    alone.hear(wire.ErrorMessage("no"), 0)
+    assert alone.counts["gossip_malformed"] == 1
+
+
+def test_user_data_may_come_in_a_stream() -> None:
+    assert Alone(0).core.serve(wire.UserData(b"news"), 0.0) == (None, [UserMessage(b"news")])
+
+
+@pytest.mark.parametrize(
+    ("answer", "reason"), [(wire.ErrorMessage("busy"), "it answered: busy"), (wire.Ack(0), "something else")]
+)
+def test_only_its_own_ack_answers_a_probe_over_tcp(answer: wire.Message, reason: str) -> None:
+    alone = Alone(1)
+    began, _ = alone.begin()
+    alone.run(began + LAN.probe_timeout + 0.001)
+    with pytest.raises(Rejected, match=reason):
+        alone.core.stream_done(alone.streams[0].id, answer, alone.now)
+
+
+def test_a_member_with_our_name_is_refuted_once_in_each_interval() -> None:
+    alone = Alone(1)
+    for incarnation in (100, 200):
+        alone.hear(wire.Alive(incarnation, "me", bytes([10, 0, 9, 9]), PORT, b"", NEW), 0)
+    alone.run(LAN.probe_interval / 2)
+    assert {alive.incarnation for *_, alive in alone.of(wire.Alive)} == {101}
+    assert alone.counts["gossip_conflict"] == 1
+
+
+def test_a_peer_cannot_prolong_a_comparison_beyond_the_trees_depth() -> None:
+    tree = digest.Tree(bytes(digest.SALT_SIZE), [])
+    comparison = digest.Comparison(tree)
+    one_child_differs = (b"other", *[tree.digest("")] * 15)
+    for _ in range(digest.DEPTH):
+        comparison.on_answer([one_child_differs])
+    with pytest.raises(Rejected, match="does not end"):
+        comparison.on_answer([one_child_differs])

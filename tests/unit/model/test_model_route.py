@@ -6,11 +6,13 @@ from dataclasses import replace
 import pytest
 
 from appswitch.model.address import ANY4, pack
+from appswitch.model.apps import app_tags
 from appswitch.model.cluster.gateway import ALL_DRAINED
 from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Identity
 from appswitch.model.policy.document.reader import read
+from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing.cluster_ip import found_service
 from appswitch.model.routing.egress import Virtual, refusal_reason
@@ -179,3 +181,16 @@ def test_a_sandbox_needs_an_entry_for_a_container_at_its_engine_address(rows):
     assert from_sandbox("none", *rows, address=NEIGHBOUR, target=TARGET) == UNLISTED
     assert type(from_sandbox("", *rows, address=NEIGHBOUR, target=TARGET)) is Deny
     assert type(from_sandbox("web", *rows, address=NEIGHBOUR, target=TARGET)) in (Reach, Direct)
+
+
+def test_a_real_link_local_address_is_not_reached_by_a_gateway():
+    to = Lookup(pack("169.254.7.7"), 80, TCP, gateways=[UP])
+    assert type(route(Caller(CLIENT, "allow"), to, Access(None))) is Direct
+    assert type(route(Caller(CLIENT, "gateway"), to, Access(None))) is Deny
+
+
+def test_two_folders_applications_stay_apart_although_they_share_a_virtual_ip():
+    one, other = (Party("shop", WEB.vip, ((app_tags.FILE, digest),), host="a") for digest in ("1", "2"))
+    access = Access(read("default = 'allow'").policy("policy"))
+    assert access.verdict(one, one, 80, TCP).allowed
+    assert access.verdict(one, other, 80, TCP).rule == "it belongs to another folder's application"

@@ -11,9 +11,10 @@ import pytest
 from appswitch.cli.commands.policy.command import _read_policy
 from appswitch.cli.settings import file
 from appswitch.control.errors import SwitchError
-from appswitch.model.policy.document import review
+from appswitch.model.policy.document import reader, review
 from appswitch.model.policy.document.reader import Invalid, read, read_stored
 from appswitch.model.policy.party import Party
+from appswitch.model.policy.versions import Version
 from support.policies import rule
 
 PAGE = (Path(__file__).parents[3] / "docs/guides/policy.md").read_text()
@@ -66,6 +67,12 @@ def test_a_file_without_end_is_refused():
         (rule("deny") + "default = 'deny'", (5, 1), "to the top"),
         (rule("deny", "", "port = [80, 65536]"), (3, 20), "not a port"),
         (rule("deny", "", "port = true"), (3, 8), "not a port"),
+        (rule("deny", "tag = 'a b'"), (2, 10), "not a tag"),
+        (rule("deny", "host = 'a b'"), (2, 10), "not a host's name"),
+        (rule("deny", "user = -1"), (2, 10), "not a user's name"),
+        (rule("deny", "ip = '10.0.0.256'"), (2, 10), "10.0.0.256. is not"),
+        ("[[rule]]\naction = 'deny'\nfrom = 'web'", (3, 1), "write from = "),
+        ("[[owner]]\nname = 'shop/db'\nby.host = 'a'", (2, 1), "a part of an application"),
         (rule("allow", "name = []"), (2, 10), "empty list"),
         (rule("allow", "name = 'a, b'"), (2, 10), "as a list"),
         (rule("deny", "user = 'ww\u200bw'"), (2, 10), "invisible"),
@@ -151,3 +158,24 @@ def test_any_change_to_a_document_is_read_or_refused():
             seen["no TOML" if "TOML" in str(invalid) else "no policy"] += 1
         assert all(1 <= column <= len(text.split("\n")[line - 1]) + 1 for line, column, _ in problems), text
     assert min(seen[kind] for kind in ("read", "no TOML", "no policy")) > 20
+
+
+def test_the_number_of_rules_is_limited(monkeypatch):
+    monkeypatch.setattr(reader, "MAX_RULES", 2)
+    assert len(read(rule("deny") * 2).rules) == 2
+    with pytest.raises(Invalid, match="at most 2 rules"):
+        read(rule("deny") * 3)
+
+
+@pytest.mark.parametrize("field", Version._fields[:-1])
+def test_another_hosts_version_is_refused_if_a_field_has_the_wrong_type(field):
+    version = Version(1, "", False, "2026-01-01T00:00:00Z", "ann", "a", "")
+    assert Version.unpack(version.pack()) == version
+    with pytest.raises(ValueError, match="not a version"):
+        Version.unpack(version._replace(**{field: []}).pack())
+
+
+@pytest.mark.parametrize("document", [None, [], ["web", "100.64.0.2", [], "root", None, "a", False]])
+def test_another_hosts_malformed_party_is_refused(document):
+    with pytest.raises(ValueError, match="not the attributes"):
+        Party.from_document(document)
