@@ -67,6 +67,12 @@ def pytest_collection() -> Generator[None, object, object]:
 _OWNERSHIP = ("security", "cli", "switch", "hostile")
 
 
+def _shares_switch(item: pytest.Item) -> bool:
+    """Return whether the test takes its file's mode, because each change of mode would restart their shared switch."""
+    is_slow = item.get_closest_marker("slow") is not None
+    return is_slow and item.path.parent.name in ("service", "health") and "shared_mode" in item.fixturenames
+
+
 def _in_other_modes(items: list[pytest.Item]) -> list[pytest.Item]:
     """All variants but one of each test that runs in several modes. Which one stays differs from test to test."""
     variants: dict[tuple[str, ...], list[pytest.Item]] = {}
@@ -76,7 +82,8 @@ def _in_other_modes(items: list[pytest.Item]) -> list[pytest.Item]:
             rest = [word for word in item.nodeid.replace("[", "-").rstrip("]").split(f"-{mode}") if word]
             variants.setdefault(tuple(rest), []).append(item)
     for test, same in variants.items():
-        del same[zlib.crc32(repr(test).encode()) % len(same)]
+        key = same[0].path.name if _shares_switch(same[0]) else repr(test)
+        del same[zlib.crc32(key.encode()) % len(same)]
     return [item for same in variants.values() for item in same]
 
 

@@ -83,6 +83,10 @@ class Namespace:
         """Run ip(8)."""
         return self.do(need("ip"), *words.split())
 
+    def ip_batch(self, *commands: str) -> None:
+        """Run several commands of ip(8) in one process."""
+        self.do(need("ip"), "-batch", "-", text="".join(f"{command}\n" for command in commands))
+
     def sysctl(self, name: str, value: object) -> None:
         """Set one of the namespace's own settings, such as net/ipv4/tcp_fastopen."""
         # Which namespace's /proc/sys shows is decided by who opens the file.
@@ -260,14 +264,14 @@ class Hosts:
 
     def _plug_in(self, host: Host, network: int, bridge: Namespace, family: int) -> None:
         port, device, number = f"port{host.number}", f"eth{network}", host.number
-        bridge.ip(f"link add {port} type veth peer name {device} netns {host.namespace.path}")
-        bridge.ip(f"link set {port} master lab0 up")
-        host.namespace.ip(f"link set {device} up")
+        bridge.ip(f"link add {port} master lab0 up type veth peer name {device} netns {host.namespace.path}")
+        commands = [f"link set {device} up"]
         four, six = f"10.{77 + network}.0.{number}", f"fd{77 + network}::{number:x}"
         if family != 6:
-            host.namespace.ip(f"addr add {four}/24 dev {device}")
+            commands.append(f"addr add {four}/24 dev {device}")
         if family != 4:
-            host.namespace.ip(f"addr add {six}/64 dev {device} nodad")
+            commands.append(f"addr add {six}/64 dev {device} nodad")
+        host.namespace.ip_batch(*commands)
         host.addresses.append(six if family == 6 else four)
         if network == 0:
             host._port = bridge
