@@ -189,7 +189,7 @@ test-no-core: core
 test-all: test test-slow test-no-core test-extended
 
 # The lines and branches that tests reach in all processes, with Python alone; writes build/coverage/html.
-coverage: bpf $(INSTALLED)-tests
+coverage: bpf $(INSTALLED)-slow-tests
 	@left_out="$$(tools/debian-packages.sh $(if $(subst not slow,,$(COVERAGE_TESTS)),--for-tests,--for-quick-tests))" && \
 	  PYTHONPATH=tools $(VENV_PYTHON) -m branch_coverage $(COVERAGE_ARGS) -- \
 	  env -u PYTHONPATH APPSWITCH_LEFT_OUT="$$left_out" APPSWITCH_WITHOUT=core,launcher \

@@ -8,7 +8,7 @@ import pytest
 from external.compat.cannot import IMPOSSIBLE, IN_KERNEL
 from support.switch import Switch
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 SOURCE = Path(__file__).with_name("src") / "cannot.py"
 

@@ -10,11 +10,12 @@ from external.compat.scene import Scene
 from support import modes
 from support.command import installed_command
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 CALLS = "1000"
 
 
+@pytest.mark.extended
 def test_no_call_of_grpc_is_trapped(tmp_path: Path) -> None:
     """`make compat` tries the other transports."""
     if modes.MYSELF.uid != 0:

@@ -13,6 +13,7 @@ from support.needs import need
 pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 LESS = Effort(one_after_the_other=10, at_once=5)
+IN_CI = ("nginx", "memcached")
 CHOSEN = [
     ("nginx", "reload under load, curl", "one host", ["nginx", "curl"]),
     ("HAProxy", "HTTP mode with health checks, curl", "one host, tcp", ["haproxy", "nginx", "curl"]),
@@ -25,7 +26,8 @@ CHOSEN = [
 
 
 @pytest.mark.parametrize(
-    ("program", "case", "lane", "commands"), CHOSEN, ids=[" ".join((*words[:3],)) for words in CHOSEN]
+    ("program", "case", "lane", "commands"),
+    [pytest.param(*row, id=" ".join(row[:3]), marks=[] if row[0] in IN_CI else pytest.mark.extended) for row in CHOSEN],
 )
 def test_a_program_works_as_natively(program: str, case: str, lane: str, commands: list[str], tmp_path: Path) -> None:
     if modes.MYSELF.uid != 0:

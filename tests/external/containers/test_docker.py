@@ -11,7 +11,7 @@ from external.containers.dockerd import HTTPD, RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 GROUP = "--label appswitch.tag.group"
 PAGE = (Path(__file__).parents[3] / "docs/guides/compose.md").read_text()

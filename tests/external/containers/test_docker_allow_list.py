@@ -9,7 +9,7 @@ from external.containers.dockerd import RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 GATEWAY, CLIENT, SITE, GIVEN = "10.91.0.1", "10.91.0.10", "192.0.2.1", "192.0.2.53"
 LIST = "-l appswitch.egress-allow=good.test:7"
@@ -88,6 +88,7 @@ def test_the_engines_resolver_and_network_are_no_way_out(machine: Machine) -> No
         assert "cannot be enforced with CAP_NET_ADMIN" in machine.refusal(f"{command} true")
 
 
+@pytest.mark.extended
 def test_aliases_need_no_entry_and_extra_hosts_can_be_listed(machine: Machine) -> None:
     upstream, added, forged, bridge = "192.0.2.54", "192.0.2.7", "192.0.2.8", "172.17.0.1"
     machine.sh(f"for each in {upstream} {added} {forged}; do ip address add $each/32 dev lo; done")

@@ -11,7 +11,7 @@ from external.containers.machine import Machine
 from external.containers.probing import PROBE
 from support.program import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 SERVE = f"{BOX} sh -c 'while :; do probe serve 7; done'"  # a reset ends the probe
 #: Prints, for TCP and UDP, the client's address as the server sees it, or else `no`.

@@ -17,7 +17,7 @@ from support.hosts import Hosts
 from support.modes import Person
 from support.program import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 CLIENT, RUNC, DB, DB2, API, LEFT, RIGHT = (f"10.91.0.{number}" for number in range(10, 17))
 GATEWAY, BLOG_DB = "10.91.0.1", "10.92.0.12"

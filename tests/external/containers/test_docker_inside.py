@@ -12,7 +12,7 @@ from external.containers.images import BOX
 from support import needs
 from support.modes import ORDINARY
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 CHECKOUT = Path(__file__).parents[3]
 PAGE = (CHECKOUT / "docs/installing.md").read_text()

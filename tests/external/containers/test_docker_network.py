@@ -202,6 +202,7 @@ def test_containers_outlive_dockerd(docker: Machine) -> None:
     reach_loopback(docker, "echo", 7)
 
 
+@pytest.mark.extended
 def test_an_engine_that_is_up_before_the_switch(engines: None) -> None:
     with Machine() as docker:
         docker.up()

@@ -16,7 +16,7 @@ from support import needs
 from support.modes import MYSELF, Person
 from support.released import Versions
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ from external.containers.images import BOX
 from external.containers.machine import Machine
 from support.program import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 SERVE = f"{BOX} sh -c 'while :; do probe serve 7; done'"  # a reset ends the probe
 WEB, APP = "10.92.0.10", "10.92.0.11"

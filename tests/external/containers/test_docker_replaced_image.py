@@ -6,7 +6,7 @@ from external.containers import dockerd, images
 from external.containers.dockerd import RUN
 from external.containers.machine import Machine
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.extended
 
 IMAGE = "localhost/replaced:1"
 #: What an image would carry to pass for a service of Compose.

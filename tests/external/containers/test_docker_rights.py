@@ -15,7 +15,7 @@ from external.containers.machine import Machine
 from external.containers.probing import PROBE
 from system.kernel.using import need_hooks
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 
 def rights(docker: Machine, run: str, options: str) -> list[str]:

@@ -261,6 +261,7 @@ def test_wait_for_holds_a_connect_to_a_service_of_the_project(docker: Machine) -
     assert [len(docker.until(f"grep . {file}").split()) for file in ("waited", "waited-by-address")] == [2, 2]
 
 
+@pytest.mark.extended
 def test_flat_and_scoped_projects_do_not_get_each_others_names(docker: Machine) -> None:
     docker.install("docker", "--wait 80 --names flat")
     try:
@@ -367,6 +368,7 @@ def test_a_released_host_cannot_reach_a_containers_loopback(
         assert far.sh(f"{old} run --name db.shop -- {PROBE} ask tcp 127.0.0.1 7") in ("ECONNRESET", "EPIPE", "")
 
 
+@pytest.mark.extended
 def test_networks_survive_a_new_supervisor(docker: Machine) -> None:
     docker.sh("appswitch up --upgrade")
     before = docker.ask("status")["counters"]["egress"]

@@ -11,7 +11,7 @@ import pytest
 from appswitch.features.containers import install
 from appswitch.features.containers.engines.settings import cri_runtimes
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("engines"), pytest.mark.starts_first]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("engines")]
 
 CONTAINERD = os.environ.get("CONTAINERD", "containerd")
 CRI = 'plugins."io.containerd.grpc.v1.cri".containerd'
@@ -49,6 +49,7 @@ def node(tmp_path: Path) -> Path:
     return tmp_path
 
 
+@pytest.mark.extended
 def test_the_runtime_copies_the_default_one_even_if_a_drop_in_arrives_later(node: Path) -> None:
     before = contents(node)
     assert container(node, "install").returncode == 0

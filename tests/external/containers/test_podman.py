@@ -68,6 +68,7 @@ def test_an_images_annotations_give_no_identity_and_bypass_nothing(machine: Mach
     assert "Permission denied" in machine.sh(f"{run} --rm {GROUP}= {get}", 1)
 
 
+@pytest.mark.extended
 def test_containers_of_a_pod_share_their_loopback(machine: Machine, run: str) -> None:
     infra = f"--infra-image {BOX} --infra-command 'sleep inf' --cgroup-parent {machine.cgroup}"
     machine.sh(f"podman pod create {infra} -p 8082:80 pod; podman pod start pod")
@@ -85,6 +86,7 @@ def test_on_the_hosts_network_it_runs_natively_and_has_no_identity(machine: Mach
     assert "leave --network" in machine.refusal(f"{run} --rm --network {network} {GROUP}=1 {BOX} true")
 
 
+@pytest.mark.extended
 def test_labels_and_published_ports(machine: Machine, run: str) -> None:
     machine.sh(f"{run} -d --name labelled -p 8081:80 --label appswitch.tag.group=secret {HTTPD}")
     assert "group=secret" in machine.wait_service("labelled")[0]["tags"]
@@ -98,6 +100,7 @@ def test_an_images_labels_give_no_identity(machine: Machine, run: str) -> None:
     assert "the image has the label" in machine.refusal(f"{run} --rm localhost/labels:1 true")
 
 
+@pytest.mark.extended
 def test_networks_and_compose_projects(machine: Machine, run: str) -> None:
     labels = "-l com.docker.compose.project=shop -l com.docker.compose.service=db -l io.podman.compose.config-hash=1"
     machine.sh("podman network create --internal back")
@@ -109,6 +112,7 @@ def test_networks_and_compose_projects(machine: Machine, run: str) -> None:
     assert learned.facts(machine, "inner", engine="podman")["internal"]
 
 
+@pytest.mark.extended
 def test_a_container_without_keys_has_its_engines_device_address_and_resolver(machine: Machine, run: str) -> None:
     machine.sh("podman network create --subnet 10.89.7.0/24 shop")
     look = "ip -o link | cut -d: -f2 | cut -d@ -f1; hostname -i; cat /etc/resolv.conf"
@@ -130,6 +134,7 @@ def _with_crun(machine: Machine, run: str) -> Iterator[None]:
     machine.install("podman")
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("_with_crun")
 def test_crun(machine: Machine, run: str) -> None:
     machine.sh(
@@ -164,6 +169,7 @@ def test_a_service_that_was_only_created_is_recorded_for_this_host(machine: Mach
     assert machine.sh("appswitch container forget db.shop").startswith("db.shop may now lead")
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("_with_crun")
 def test_without_control_groups(machine: Machine, run: str) -> None:
     (machine.folder / "nocgroup.conf").write_text('[engine]\nruntime_supports_nocgroup = ["crun", "appswitch"]\n')

@@ -66,6 +66,7 @@ def test_containers_of_a_pod_share_address_and_loopback_with_no_other(
     assert "refused" in kubelet.exec(stranger, "wget -qO- http://127.0.0.1/")
 
 
+@pytest.mark.extended
 def test_pods_may_have_containers_of_one_name_only_with_scoped_names(machine: Machine, kubelet: Kubelet) -> None:
     for name in ("a", "b"):
         kubelet.start(kubelet.pod(name, {}), "main", "httpd -f -h /www")
@@ -119,6 +120,7 @@ def test_only_root_on_its_node_reaches_a_closed_port_of_a_pod(machine: Machine, 
     assert "appswitch.ports" in machine.sh("appswitch denials")
 
 
+@pytest.mark.extended
 def test_a_pods_network_outlives_its_first_container(machine: Machine, kubelet: Kubelet) -> None:
     port = 51820  # in the ephemeral range, so it is a service only because it was bound explicitly
     pod, stoppable = kubelet.pod("pair", {"appswitch.name": "pair"}), "sh -c 'trap exit TERM; {} & wait'"

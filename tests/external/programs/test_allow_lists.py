@@ -12,7 +12,7 @@ from support.internet import RESOLVER, Internet, destinations
 from support.needs import need
 from support.program import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 #: ssh and PostgreSQL need a user with an entry in /etc/passwd.
 NOBODY = modes.Person(65534, 65534)
@@ -113,6 +113,7 @@ def test_real_clients_work_in_a_sandbox(internet, python, go_http):
     assert succeeded == list(commands), errors
 
 
+@pytest.mark.extended
 def test_real_clients_pass_squid_on_a_network_without_dns(internet, python, go_http, monkeypatch):
     host = internet[0]
     names = "www.site.test", "git.test", "db.test", "api.site.test"

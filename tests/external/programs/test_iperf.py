@@ -7,7 +7,7 @@ import pytest
 from support.needs import need
 from support.switch import Switch
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 SIZE = 16 << 20
 

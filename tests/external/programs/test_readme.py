@@ -9,7 +9,7 @@ from support.needs import need
 
 __all__ = ["follow"]
 
-pytestmark = as_readers
+pytestmark = [as_readers, pytest.mark.starts_first]
 
 
 def test_the_readme_works_as_documented(follow: Callable[[list[str]], list[str]]) -> None:

@@ -39,6 +39,7 @@ def test_redis_sees_virtual_addresses(switch: Switch, cache: str) -> None:
         assert facts["addr"].startswith("100.64.200.8:")
 
 
+@pytest.mark.extended
 def test_redis_benchmark_runs_through(switch: Switch, cache: str) -> None:
     command = [
         need("redis-benchmark"),

@@ -32,6 +32,7 @@ def folder(host, name):
     return path
 
 
+@pytest.mark.extended
 def test_prometheus_scrapes_each_instance(trio):
     programs = []
     for host in trio:

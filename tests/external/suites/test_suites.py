@@ -14,7 +14,7 @@ from suites.outcomes import Outcome, differences
 from support import needs
 from support.modes import Mode, Person, possible
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 #: What takes a second or two each, and has most kinds of calls and of programs in it.
 QUICK = (

@@ -88,7 +88,7 @@ def test_the_docs_name_only_metrics_that_exist(text: str) -> None:
         )
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_prometheus_scrapes_them_and_fills_each_panel(shop: Shop, text: str, tmp_path: Path) -> None:
     targets = [{"targets": [f"127.0.0.1:{shop.metrics_port}"]}]
     job = {"job_name": "appswitch", "scrape_interval": "2s", "static_configs": targets}

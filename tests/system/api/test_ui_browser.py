@@ -71,6 +71,7 @@ def test_a_connection_appears_and_a_refusal_with_its_reason(page: Browser, shop:
     assert set(fetched) == {page.value("location.origin")}
 
 
+@pytest.mark.extended
 def test_an_injected_fault_is_announced_and_its_hits_are_drawn(page: Browser, shop: Shop) -> None:
     shop.switch.cli("fault", "add", "--to=db:5432", "--refuse")
     try:
@@ -181,6 +182,7 @@ def check_readable(browser: Browser) -> None:
             )
 
 
+@pytest.mark.extended
 def test_500_services_are_grouped_and_each_can_be_reached(browser: Browser) -> None:
     api = LargeCluster()
     with served(api) as link:
@@ -208,6 +210,7 @@ def test_500_services_are_grouped_and_each_can_be_reached(browser: Browser) -> N
         wait_until(lambda: browser.texts("#state") == ["live"], lambda: "the page to go on")
 
 
+@pytest.mark.extended
 def test_trouble_outside_names_and_the_table_of_flows(browser: Browser) -> None:
     api = LargeCluster()
     states = [("web", "up"), ("cart", "up"), ("cart", "draining"), ("email", "unhealthy"), ("db", "up")]
@@ -255,6 +258,7 @@ def test_trouble_outside_names_and_the_table_of_flows(browser: Browser) -> None:
         assert browser.errors() == []
 
 
+@pytest.mark.extended
 def test_many_addresses_do_not_crowd_out_a_service(browser: Browser) -> None:
     api = LargeCluster()
     del api.documents["services"][1:]
@@ -269,6 +273,7 @@ def test_many_addresses_do_not_crowd_out_a_service(browser: Browser) -> None:
         assert "2001:db8::0" in browser.texts(NAMES)
 
 
+@pytest.mark.extended
 def test_copies_have_frames_with_links_and_the_page_says_that_it_loads(browser: Browser) -> None:
     api, may_answer = LargeCluster(), threading.Event()
     answer, row = api.get, api.documents["services"][0]
@@ -343,6 +348,7 @@ def two_copies(calls: list[tuple[str, str]]) -> LargeCluster:
     return api
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_visited", [False, True])
 def test_two_copies_fill_the_window_while_the_flows_are_open(browser: Browser, is_visited: bool) -> None:
     calls = [(f"{copy}/{part}", f"{copy}/redis") for copy in COPIES for part in PARTS[:-1]]
@@ -361,6 +367,7 @@ def test_two_copies_fill_the_window_while_the_flows_are_open(browser: Browser, i
         assert browser.value(CROSSED) == []
 
 
+@pytest.mark.extended
 def test_no_arrow_crosses_a_frames_name_or_link(browser: Browser) -> None:
     names = [f"{copy}/{part}" for copy in COPIES for part in PARTS] + ["127.0.0.1", "192.0.2.7", "mail"]
     for seed in (0, 4, 16, 18):
@@ -371,6 +378,7 @@ def test_no_arrow_crosses_a_frames_name_or_link(browser: Browser) -> None:
             assert browser.value(CROSSED) == [], seed
 
 
+@pytest.mark.extended
 def test_each_part_of_an_application_has_a_box(page: Browser, shop: Shop) -> None:
     api, db = (shop.actor("blog", f"app.part=blog/{part}") for part in ("api", "db"))
     db("l = listen(5432)")

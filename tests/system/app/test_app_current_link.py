@@ -51,7 +51,8 @@ def test_a_new_release_replaces_the_parts_of_the_same_copy(own_host, folder_on, 
     shop.app("run", "--", "test", "-e", "../one/app.toml", status=len(options))
 
 
-@pytest.mark.parametrize("file", ["app.toml", pytest.param("Procfile", marks=pytest.mark.extended)])
+@pytest.mark.extended
+@pytest.mark.parametrize("file", FILES)
 def test_a_copy_of_a_released_version_is_found(own_host, folder_on, appswitch_command, public, file):
     shop = site(own_host, folder_on, file[:3].lower(), file)
     units = ("export", "systemd", "--as", "site", "--to", str(shop.path.with_name("units")))

@@ -6,7 +6,7 @@ from support.released import Versions
 from system.app.production import shop
 from system.hosts.conftest import hosts
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 __all__ = ["hosts", "shop"]
 
@@ -23,7 +23,6 @@ def test_only_a_deploy_of_all_at_once_fails_requests(shop):
     assert shop.failures() != []
 
 
-@pytest.mark.extended
 def test_beside_hosts_of_a_released_version(shop, appswitch_command, public):
     shop.start(Versions(appswitch_command, public, "0.5.0").released)
     with shop.load():

@@ -15,7 +15,7 @@ from system.app.deploys import API, MIGRATE, MIGRATED_API, progress, rolled, sit
 from system.app.fixtures import own_host, roots_host
 from system.hosts.conftest import hosts
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 __all__ = ["hosts", "own_host", "roots_host", "site_on"]
 

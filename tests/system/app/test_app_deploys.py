@@ -9,7 +9,7 @@ import pytest
 from system.app.deploys import API, MIGRATED_API, progress, rolled, site_on, wait_said
 from system.app.fixtures import own_host
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 __all__ = ["own_host", "site_on"]
 
@@ -49,6 +49,7 @@ def test_a_bad_release_halts_and_the_same_command_continues(site):
     assert shop.outdated() == []
 
 
+@pytest.mark.extended
 def test_a_failed_step_stops_nothing_and_a_crashed_part_returns_as_it_was(site):
     shop = site("step", MIGRATED_API + 'restart = "always"\n[old]\nrun = "SERVE 81"\nneeds = ["migrate"]')
     shop.app("up", "-d", env={"MODE": "+"})
@@ -67,6 +68,7 @@ def test_a_failed_step_stops_nothing_and_a_crashed_part_returns_as_it_was(site):
     assert len(shop.parts_left()) == 1
 
 
+@pytest.mark.extended
 def test_a_step_outlasts_a_hangup_and_a_second_deploy(site):
     shop = site("second", MIGRATED_API.replace("instances = 2", ""))
     shop.write("pause")
@@ -82,6 +84,7 @@ def test_a_step_outlasts_a_hangup_and_a_second_deploy(site):
     assert shop.steps() == ["begin", "end"] * 2
 
 
+@pytest.mark.extended
 def test_a_kill_is_reported_and_deleted_logs_come_back(site, own_host):
     shop = site("kill", '[job]\nrun = "exec SERVE 80"\nready = 80\nenv = { LINGER = 600 }\nstop-timeout = "1s"')
     shop.app("up", "-d")

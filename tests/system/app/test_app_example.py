@@ -30,7 +30,7 @@ from system.app.laptop import (
     worktrees,
 )
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 __all__ = ["app", "browser", "laptop"]
 

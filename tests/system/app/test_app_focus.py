@@ -178,6 +178,7 @@ def test_localhost_follows_the_focus(new_laptop):
     assert "fix.shop is not running" in fix.app("focus", status=1).stderr
 
 
+@pytest.mark.extended
 def test_copies_of_a_released_switch_get_the_focus(new_laptop, appswitch_command, public):
     laptop = new_laptop(modes.MODES[1])
     host = laptop.host

@@ -179,6 +179,7 @@ def test_no_program_gets_in_through_the_machines_port(host, start, actor_file):
     assert reaches(host, sandboxed, 4008)
 
 
+@pytest.mark.extended
 def test_ports_survive_restarts_and_an_upgrade(host, start):
     actor = start(FORWARD)
     actor("server = listen(4009)")

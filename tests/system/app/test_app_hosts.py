@@ -69,6 +69,7 @@ def test_the_same_file_runs_on_two_hosts(hosts, folder_on, python):
     assert lab[1].ask("ps") == []
 
 
+@pytest.mark.extended
 def test_a_step_stays_finished_after_its_host_has_left(hosts, folder_on):
     text = '[migrate]\nonce = "true"\n[api]\nrun = "SERVE 5000"\nneeds = ["migrate"]\nrestart = "always"\n'
     lab = hosts(2)
@@ -94,6 +95,7 @@ def test_a_step_stays_finished_after_its_host_has_left(hosts, folder_on):
     new.app("down")
 
 
+@pytest.mark.extended
 def test_up_restarts_the_parts_of_a_switch_that_was_killed(hosts, folder_on):
     [host] = hosts(1)
     host.up()

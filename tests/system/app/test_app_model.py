@@ -13,7 +13,7 @@ import pytest
 from support.program import wait_until
 from system.app.workstation import SHELLS, workstation
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 __all__ = ["workstation"]
 

@@ -44,6 +44,7 @@ def test_rename_app(workstation):
     assert workstation.apps() == ["store", "taken.other"]
 
 
+@pytest.mark.extended
 def test_shell_without_runtime_dir(workstation):
     shop = workstation.write(workstation.home / "shop")
     shells = ("login", "other-state")
@@ -63,6 +64,7 @@ def test_shell_without_runtime_dir(workstation):
     assert workstation.parts() == []
 
 
+@pytest.mark.extended
 def test_up_after_logout(workstation):
     one, two = (workstation.write(workstation.home / name, name, lock=name) for name in ("one", "two"))
     for folder in (one, two):
@@ -78,6 +80,7 @@ def test_up_after_logout(workstation):
     assert workstation.apps() == ["one", "two"]
 
 
+@pytest.mark.extended
 def test_worktree_made_again(workstation):
     review, moved = workstation.home / "review", workstation.home / "moved"
     workstation.git(f"worktree add --detach {review}")
@@ -101,6 +104,7 @@ def test_worktree_made_again(workstation):
     assert workstation.apps() == []
 
 
+@pytest.mark.extended
 def test_a_moved_copy_keeps_its_focus_and_host_ports(workstation):
     workstation.app("up -d web", workstation.write(workstation.home / "other", "other", lock="other"))
     shop = workstation.write(workstation.home / "shop")

@@ -204,7 +204,7 @@ def test_down_leaves_no_process(folder, victim):
     assert {row["state"] for row in shop.ps().values()} == {"stopped"}
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("victim", ["command", "runner", "both"])
 def test_a_killed_up_leaves_no_process(folder, victim):
     shop = folder(f"killed-{victim}", CHAIN)
@@ -228,7 +228,7 @@ def test_a_killed_up_leaves_no_process(folder, victim):
     assert shop.events("stopped") == ["web", "api", "db"]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_second_ctrl_c_kills_and_a_part_that_exits_takes_its_daemons_along(folder):
     shop = folder("twice", DAEMON + '[quick]\nonce = "setsid sleep 601 &"')
     up = shop.start("up")
@@ -261,7 +261,7 @@ def test_a_stop_signal_reaches_a_server_behind_a_shell_and_ctrl_c_spares_other_p
     shop.app("down", "--timeout", "1h")  # the shell's child does not wait for its turn
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_status_is_right_when_it_cannot_be_saved(folder, own_host):
     shop = folder("unsaved", '[db]\nrun = "SERVE 80"')
     shop.app("up", "-d")
@@ -376,7 +376,7 @@ def test_a_procfiles_release_reaches_its_database(folder):
     assert shop.events("listening") == ["db", "web"]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_procfiles_release_may_create_its_database(folder):
     shop = folder("archive")
     shop.write("Procfile", "release: mkdir data\ndb: test -d data && SERVE 5432\n")
@@ -384,7 +384,7 @@ def test_a_procfiles_release_may_create_its_database(folder):
     assert shop.events("listening") == ["db"]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_slow_server_that_nothing_needs_is_waited_for_and_a_shared_port_is_reported(folder):
     busy = "timeout 3 sh -c 'while :; do :; done'"
     shop = folder("slow", f'[a]\nrun = "{busy}; exec SERVE 80"\n[b]\nrun = "SERVE 80"')
@@ -392,7 +392,7 @@ def test_a_slow_server_that_nothing_needs_is_waited_for_and_a_shared_port_is_rep
     assert shop.events("listening") == ["b", "a"]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_logs_are_bounded_and_a_stalled_reader_blocks_nothing(folder, own_host):
     flood = "until test -e go; do sleep 0.02; done; yes $(printf %04000d 0) | head -5000; echo last; exec SERVE 80"
     shop = folder("flood", f'[api]\nrun = "echo first; {flood}"\nready = "start"')

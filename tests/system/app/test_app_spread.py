@@ -84,6 +84,7 @@ def test_each_host_keeps_to_its_parts_and_shows_all(hosts, folder_on):
     assert "more than once: shop/db (on a, b)" in str(lab[1].ask("status")["problems"])
 
 
+@pytest.mark.extended
 def test_an_absent_host_keeps_its_singleton(hosts, folder_on):
     lab = cluster(hosts, 3)
     a, b, c = (folder_on(host, "shop", SHOP) for host in lab)
@@ -106,6 +107,7 @@ def test_an_absent_host_keeps_its_singleton(hosts, folder_on):
     assert "db is a singleton" in b.app("exec", "db", status=125).stderr
 
 
+@pytest.mark.extended
 def test_a_lone_host_starts_everything_and_the_set_can_be_forgotten(hosts, folder_on):
     lab = cluster(hosts, 2)
     a, b = (folder_on(host, "shop", SHOP) for host in lab)
@@ -126,6 +128,7 @@ def test_a_lone_host_starts_everything_and_the_set_can_be_forgotten(hosts, folde
     assert "only this host's" not in a.app("up", "-d").stderr
 
 
+@pytest.mark.extended
 def test_beside_and_after_a_released_version(hosts, folder_on, appswitch_command, public):
     lab = hosts(2)
     released.use(lab[1], released.Versions(appswitch_command, public, "0.5.0").released)

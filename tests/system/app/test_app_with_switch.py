@@ -13,6 +13,7 @@ __all__ = ["folder_on", "roots_host"]
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.extended
 def test_a_restarting_part_waits_for_the_next_switch(folder_on, roots_host):
     shop = folder_on(
         roots_host,

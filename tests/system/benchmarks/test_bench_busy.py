@@ -43,6 +43,7 @@ def test_the_page_divides_by_the_bridge_and_by_the_rate_without_idle_clients():
     assert not rows(text, "UDP upload"), "a case that was not run has no row"
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_datagrams_and_lookups_reach_the_outside(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", f"{os.environ['PATH']}:/usr/sbin:/sbin")

@@ -113,6 +113,7 @@ def lab(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Lab:
     return made
 
 
+@pytest.mark.extended
 def test_the_host_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stores, "_database", lambda lab: lambda address, port: ["postgres"])
     monkeypatch.setattr(stores, "postgres_program", lambda name: name)
@@ -134,6 +135,7 @@ def test_a_missing_peer_is_not_measured(lab: Lab, monkeypatch: pytest.MonkeyPatc
     assert list(lab.results.gaps()) == [(peers.CASE, cell, "pasta", "pasta is not installed") for cell in peers.CELLS]
 
 
+@pytest.mark.extended
 def test_every_variant_of_a_store_calls_the_same_way(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """redis-benchmark and pgbench look a name up for each connection, which an address would spare them."""
     by_name: dict[str, list[bool]] = {cell: [] for cell in stores.CELLS}
@@ -172,6 +174,7 @@ def test_the_count_of_requests_of_wrk() -> None:
         web.parse_count("  0 requests in 1.00s, 0B read\n")
 
 
+@pytest.mark.extended
 def test_the_udp_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(udp.sockperf, "measure", lambda *_: None)
     udp.measure(lab, ["all"])

@@ -12,6 +12,8 @@ from bench.report import sandbox, secure
 
 from external.compat import report as compat
 
+pytestmark = pytest.mark.slow
+
 HEADINGS = {
     "__main__": "## TCP and the switch",
     "features.udp": "## UDP",

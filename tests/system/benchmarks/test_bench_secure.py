@@ -40,6 +40,7 @@ def test_the_section_names_its_wireguard(wireguard: str) -> None:
     assert ("through a process" in text) == (wireguard != secure.KERNEL)
 
 
+@pytest.mark.extended
 def test_signatures_are_counted_in_a_small_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     report = signing.report
     monkeypatch.setattr(report, "HOSTS", 10)

@@ -66,6 +66,7 @@ def told(switch: Switch) -> dict[str, str]:
     return {row["feature"]: row["without"] for row in switch.cli("status", "-o", "json")["missing"]}
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("name", DISPENSABLE)
 def test_each_optional_feature_has_a_fallback(new_switch: NewSwitch, python: str, name: str) -> None:

@@ -61,12 +61,14 @@ def test_under_a_foreign_listener(machine: Machine) -> None:
     assert "running switch" in trial(machine, f"{sys.executable} listener.py")["text"]
 
 
+@pytest.mark.extended
 def test_the_demo_prints_the_diagnosis(machine: Machine) -> None:
     demo = Path(__file__).parents[3] / "tools/demo.py"
     said = machine.sh(f"setpriv --bounding-set -sys_admin,-net_admin {sys.executable} {demo}", 1)
     assert "--cap-add SYS_ADMIN --cap-add NET_ADMIN" in said.partition("\nFix: ")[2]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("uid", [0, 65534])
 def test_a_read_only_proc_sys_stops_no_program(machine: Machine, uid: int) -> None:
     (machine.folder / "low.py").write_text(LOW_PORTS)

@@ -100,6 +100,7 @@ def test_the_switch_survives_the_service_that_started_it(new_switch: NewSwitch, 
     wait_until(lambda: not own.exists(), lambda: "the end of the switch's group")
 
 
+@pytest.mark.extended
 @as_root
 @only("root")
 def test_an_earlier_switchs_cgroup_is_removed_by_the_next(new_switch: NewSwitch, service: Path) -> None:
@@ -169,6 +170,7 @@ def test_a_users_switch_is_started_by_systemd_or_its_first_run_says_what_it_depe
     switch.control("down", "--force", status=0)
 
 
+@pytest.mark.extended
 @only("user-own")
 def test_the_first_run_warns_that_logout_removes_the_run_directory(new_switch: NewSwitch) -> None:
     switch = new_switch()

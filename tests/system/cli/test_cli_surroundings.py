@@ -49,6 +49,7 @@ def test_a_list_that_cannot_be_written_is_an_error(switch: Switch) -> None:
         assert (len(head.output()), head.errors()) == (1, "")
 
 
+@pytest.mark.extended
 @one_mode
 def test_text_that_the_locale_cannot_encode_is_still_printed(switch: Switch) -> None:
     switch.run(["sh", "-c", "echo on; exec sleep 60", "né"]).wait_output("on")
@@ -57,6 +58,7 @@ def test_text_that_the_locale_cannot_encode_is_still_printed(switch: Switch) -> 
     assert r"exec sleep 60' 'n\xe9'" in listed.output()
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("files", [7, 11, 14])
 def test_a_low_open_file_limit_is_reported(switch: Switch, files: int) -> None:
@@ -65,6 +67,7 @@ def test_a_low_open_file_limit_is_reported(switch: Switch, files: int) -> None:
     assert program.errors().endswith("(Too many open files): raise the limit of open files (`ulimit -n`)\n")
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("output", ["> /dev/full", "<&- >&- 2>&-"])
 def test_commands_work_when_their_output_cannot_be_written(new_switch: NewSwitch, output: str) -> None:
@@ -99,6 +102,7 @@ def waits_for_an_answer(pid: int) -> bool:
         return False
 
 
+@pytest.mark.extended
 @one_mode
 def test_ctrl_c_silently_ends_any_waiting_command(switch: Switch) -> None:
     """Each has connected, and gets no answer."""
@@ -129,6 +133,7 @@ def test_ctrl_c_silently_ends_any_waiting_command(switch: Switch) -> None:
     wait_until(lambda: not switch.run_dir.exists(), lambda: "what `down` had asked for already")
 
 
+@pytest.mark.extended
 @one_mode
 def test_ctrl_c_during_up_does_not_block_the_next_up(new_switch: NewSwitch) -> None:
     """A lock that is held keeps `up` waiting, with the directory there already."""

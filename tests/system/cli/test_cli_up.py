@@ -92,6 +92,7 @@ def test_a_released_switch(
     assert ("still drained" in said) == (version == "0.2.0")
 
 
+@pytest.mark.extended
 def test_a_unit_restores_flags_but_not_a_variable_that_it_no_longer_sets(new_switch: New) -> None:
     switch, command = new_switch(), str(installed_command())
     words = [command, "up", *cluster_of_one(), "--egress", "deny"]

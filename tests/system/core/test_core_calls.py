@@ -124,6 +124,7 @@ def test_sockets_of_a_program_s_own_namespace_are_left_to_python(switch, actor_o
     assert counted(switch, lambda: program("s.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)"))["by_python"] == 1
 
 
+@pytest.mark.extended
 def test_an_accept_is_woken_for_another_workers_client(two_workers, actor_on):
     server = actor_on(two_workers, ip="10.1.7.1")
     server("l = listen(80)")
@@ -140,6 +141,7 @@ def test_an_accept_is_woken_for_another_workers_client(two_workers, actor_on):
     assert (grown["in_python"], grown["accepted"]) == (0, TIMES)
 
 
+@pytest.mark.extended
 def test_another_workers_receive_buffer_matters_only_for_tcp(two_workers, actor_on):
     server = actor_on(two_workers, ip="10.1.14.1", options=["--transport", "unix"])
     server("l = listen(80); l.setsockopt(SOL_SOCKET, SO_RCVBUF, 9999); l.listen(100)")

@@ -38,6 +38,7 @@ def test_the_core_builds(compiler: list[str]) -> None:
     subprocess.run([*compiler, *flags, *build_core.SOURCES], check=True)
 
 
+@pytest.mark.extended
 def test_the_launcher_and_the_runtime_build(compiler: list[str]) -> None:
     flags = ["-std=gnu11", "-static", "-Wall", "-Wextra", "-Wconversion", "-Werror", '-DBUILD_ID=""']
     subprocess.run([*compiler, *flags, *ROOT.glob("native/launcher/*.c")], check=True)

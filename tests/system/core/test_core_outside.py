@@ -17,7 +17,7 @@ from system.core import sanitizers
 from system.core.counting import TIMES, counted
 from system.grants.world import CDN, GIT4, GIT6, HELPERS, LISTED, world
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 CONNECTS = {
     "blocking": "s = socket(family); s.connect((web, 7))",

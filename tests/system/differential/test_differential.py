@@ -7,7 +7,7 @@ from system.differential.playing import check, play
 from .found import FOUND
 from .lanes import Lanes
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 FEW, SEED = 50, 1
 """Programs a mode in a run of the suite, and from where they are drawn."""

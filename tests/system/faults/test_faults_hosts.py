@@ -96,6 +96,7 @@ def test_other_users_may_only_list_and_a_restart_ends_all_faults(hosts):
     assert (len(host.ask("ps")), host.ask("status")["injected_faults"]) == (1, [])
 
 
+@pytest.mark.extended
 def test_an_older_switch_refuses_faults(hosts, appswitch_command, public):
     [host] = hosts(1)
     use(host, Versions(appswitch_command, public, "0.4.0").released)

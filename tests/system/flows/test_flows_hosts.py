@@ -84,6 +84,7 @@ def test_flows_and_events_of_all_hosts(hosts, program_on):
     wait_until(lambda: arrivals() == [*before[0], "b"], lambda: f"b to go: {arrivals()}")
 
 
+@pytest.mark.extended
 def test_hosts_that_do_not_answer_are_reported(hosts, program_on, appswitch_command, public):
     a, b, old = lab = hosts(3)
     use(old, Versions(appswitch_command, public).released)

@@ -104,7 +104,7 @@ def test_details_of_a_load_travel_apart_from_what_older_hosts_read():
         load.with_details({"denied": "many"})
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_host_of_the_last_release_exchanges_flows_and_traffic(hosts, program_on, appswitch_command, public):
     new, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public, "0.2.0").released)

@@ -182,7 +182,7 @@ def test_the_gateway_stops_when_the_program_gives_up(edge, client):
     assert "no answer before the client gave up" in str(edge.a.ask("flows"))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_the_sockets_own_timeouts_hold(edge, client):
     edge.outside.drop(f"tcp dport {ECHO}")
     client("s = socket(); s.setsockopt(6, TCP_USER_TIMEOUT, 500)")
@@ -202,7 +202,7 @@ def test_a_socket_can_connect_again_after_a_refusal(client):
     assert client("os.get_blocking(s.fileno()) and echoed(s)")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("how", ["upgrade", "kill"])
 def test_pending_connects_survive_their_worker(edge, client, how):
     edge.outside.drop(f"tcp dport {ECHO}")
@@ -219,7 +219,7 @@ def test_pending_connects_survive_their_worker(edge, client, how):
     assert client("[ended(s), echoed(s), thread.join(), echoed(blocking[0])]") == [0, True, None, True]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_ready_connect_survives_an_upgrade(edge, client):
     client("many = [begin_call(FAR, ECHO)[0] for _ in range(3)]; [events(s, select.POLLOUT) for s in many]")
     for pid in workers(edge.a):
@@ -241,7 +241,7 @@ def test_a_new_policy_stops_a_pending_connect(edge, client, cut):
         apply(edge.a, 'default = "group"')
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("default_ttl", [64, 255])
 def test_a_users_own_switch_needs_no_privilege(lab, appswitch_command, actor_on, default_ttl):
     with closing(Edge(appswitch_command, mode=MODES[1])) as own, own.server(OUTSIDE4, BANNER):

@@ -73,7 +73,7 @@ def each_seed(bench, seeds, run):
         bench.listener = bench.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
 
 
-@pytest.mark.parametrize("seeds", [range(100), pytest.param(range(100, 1000), marks=pytest.mark.slow)], ids=str)
+@pytest.mark.parametrize("seeds", [range(100), pytest.param(range(100, 1000), marks=pytest.mark.extended)], ids=str)
 def test_each_call_has_the_same_result(bench, seeds):
     each_seed(bench, seeds, compare_calls)
 
@@ -135,7 +135,7 @@ def compare_streams(bench, seed):
         check_streams(bench, ends, seed)
 
 
-@pytest.mark.parametrize("seeds", [range(15), pytest.param(range(15, 150), marks=pytest.mark.slow)], ids=str)
+@pytest.mark.parametrize("seeds", [range(15), pytest.param(range(15, 150), marks=pytest.mark.extended)], ids=str)
 def test_streams_keep_the_same_guarantees_when_buffers_are_full(bench, monkeypatch, seeds):
     monkeypatch.setattr(splice, "LINGER_TIMEOUT", 1000)
     each_seed(bench, seeds, compare_streams)

@@ -178,7 +178,7 @@ def test_a_program_leaves_a_failed_gateway_without_an_error(edge, actor_on, faul
     assert program("hear(FAR, 7)") == G1
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_connect_outlasts_an_outage_of_the_destination(edge, client):
     client("hear(FAR, 7)")
     before = edge.a.counters()["passed_over"]

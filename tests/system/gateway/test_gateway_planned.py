@@ -71,6 +71,7 @@ def paused(pid):
         os.close(pidfd)
 
 
+@pytest.mark.extended
 def test_an_upgrade_keeps_a_connection_in_a_worker_that_is_slow_to_exit(edge, start):
     start(edge.a, 441, "a")
     with (
@@ -107,6 +108,7 @@ def test_stop_sends_no_signal_while_the_real_port_accepts(edge, start, actor_on)
         stop.result()
 
 
+@pytest.mark.extended
 def test_a_gateway_unaware_of_a_stop_fails_over(edge, start):
     old = start(edge.a, 443, "old")
     start(edge.a, 443, "new")

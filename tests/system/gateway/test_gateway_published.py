@@ -109,6 +109,7 @@ def test_port_53_has_one_server_and_loopback_stays_the_resolvers(edge, actor_on)
     assert server("__import__('socket').gethostbyname('only')") == row["vip"]
 
 
+@pytest.mark.extended
 def test_all_stay_published_over_an_upgrade(edge, actor_on):
     start(actor_on, edge.a, "kept", 4000)
     edge.a.wait_service("kept", count=2 * len(PORTS))

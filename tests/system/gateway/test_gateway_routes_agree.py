@@ -14,7 +14,7 @@ from support.program import wait_until
 from system.gateway.edge import OUTSIDE4, OUTSIDE6, SERVE
 from system.kernel.using import need_hooks
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 SERVICES = {"open": "100.64.7.1", "guarded": "100.64.7.2", "drained": "100.64.7.3"}
 OUTSIDE = [(address, port) for address in (OUTSIDE4, OUTSIDE6) for port in (7, 9)]

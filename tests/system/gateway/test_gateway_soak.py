@@ -18,7 +18,7 @@ from support.program import wait_until
 from system.gateway.edge import GATEWAY
 from system.gateway.traffic import ANSWER, Traffic, published
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 HOSTS, PORT, CLIENTS = ("g1", "a", "b"), 443, 30
 #: A lost packet keeps a connection in the middle of its set-up for 0.2 s or more.

@@ -68,7 +68,7 @@ def send_more_than_the_reader_takes(bench, sender):
     return data
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("size", [1, 50_000], ids=["delivered", "pending"])
 def test_a_stalled_download_outlasts_the_servers_socket(bench, monkeypatch, size):
     monkeypatch.setattr(splice, "LINGER_TIMEOUT", 0)

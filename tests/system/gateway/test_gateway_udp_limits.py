@@ -8,7 +8,7 @@ from support.program import wait_until
 from system.gateway.edge import GATEWAY, OUTSIDE4
 from system.service.acting import source
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 LIMIT = 32
 

@@ -155,6 +155,7 @@ def test_streams_outlast_upgrades_and_killed_processes(edge, program, outside):
         stream.check_source()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("host", "role"), [("g1", "relay"), ("a", "gateway")])
 def test_a_streams_port_stays_open_and_a_new_conversation_gets_its_port_back(edge, program, outside, host, role):
     actor = program(getattr(edge, host))
@@ -241,6 +242,7 @@ def test_only_earlier_peers_of_open_sockets_get_in(edge, program, outside):
     wait_until(is_refused, lambda: "the closed socket's port to be released")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("server", ["127.0.0.1", "192.0.2.53"], ids=["loopback", "device"])
 def test_a_dns_query_that_waits_for_its_server_is_answered(edge, program, server):
     client, query = program(edge.g1), dnslib.DNSRecord.question(f"slow{len(server)}.test")
@@ -263,6 +265,7 @@ def test_a_dns_query_that_waits_for_its_server_is_answered(edge, program, server
     assert client("int.from_bytes(s.recv(512)[:2])") == query.header.id
 
 
+@pytest.mark.extended
 def test_an_ordinary_users_switch_keeps_a_stream(appswitch_command, program):
     with closing(Hosts(2, appswitch_command, mode=MODES[1])) as hosts:
         hosts[0].up()

@@ -96,6 +96,7 @@ def test_a_received_call_has_failed_if_the_next_is_for_another_socket() -> None:
     assert reports == ["connect()"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("interpreter", "script"), SCRIPTS)
 @pytest.mark.parametrize(("when", "tolerated"), [("always", 0), ("auto", 15)])
 def test_scripts_that_start_children(

@@ -118,6 +118,7 @@ def test_set_user_id_files_work_as_without_a_tracer(shared: GeneratorSwitch) -> 
     assert shared.check(command, options=ALWAYS, status=0).stdout == shared.check(command, status=0).stdout
 
 
+@pytest.mark.extended
 def test_the_program_can_start_debuggers(shared: GeneratorSwitch, c_program: Callable[..., Path]) -> None:
     leaky = c_program("leaky", "-fsanitize=leak")
     for prefix in ([], [need("unshare"), "-Urpf", "--mount-proc", "sh", "-c", '"$@"; exit', "sh"]):
@@ -126,6 +127,7 @@ def test_the_program_can_start_debuggers(shared: GeneratorSwitch, c_program: Cal
     assert "exited normally" in shared.check([need("gdb"), "-batch", "-ex", "run", "true"], options=ALWAYS).stdout
 
 
+@pytest.mark.extended
 def test_the_tracer_returns_when_a_debugger_has_exited(shared: GeneratorSwitch, actor: Actors) -> None:
     program = actor(options=ALWAYS)
     tracer = tracer_of(program.pid)
@@ -173,6 +175,7 @@ def test_a_killed_tracer_is_replaced_and_a_stopped_one_resumes(shared: Generator
     wait_until(lambda: not procfs.command(tracer), lambda: "the tracer outlives its program")
 
 
+@pytest.mark.extended
 def test_restarts_of_the_switch(switch: GeneratorSwitch, python: str) -> None:
     traced = Signalled(switch, python, *ALWAYS)
     restarts = (

@@ -61,6 +61,7 @@ def test_programs_without_listeners_and_hosts_out_of_reach(hosts: Callable[..., 
     assert f"{far}: it has failed" in one.control("drain", "job", status=1).stderr
 
 
+@pytest.mark.extended
 def test_a_host_that_misses_a_change_of_keys_is_named(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:

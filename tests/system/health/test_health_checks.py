@@ -126,7 +126,7 @@ def test_an_instance_that_does_not_accept_is_asked_last(switch: Switch, own_acto
     await_states(switch, "web", "up", "up")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_slow_instance_gets_no_more_than_the_others_have_open(shared: Switch, actor: Start) -> None:
     slow, client = actor("slow"), taught(actor())
     slow("l = listen(80, backlog=500)")
@@ -161,7 +161,7 @@ def test_states_and_checks_survive_restarts_of_the_switchs_processes(switch: Swi
     assert checked.program.wait() == -signal.SIGTERM
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_one_failure_after_a_workers_restart_leaves_an_instance_up(switch: Switch, own_actor: Start) -> None:
     options = ["--health", "http:/", "--health-interval", "0.5", "--health-failures", "99", "--health-successes", "1"]
     server = site(own_actor("web", options=options), "a")

@@ -52,6 +52,7 @@ def test_a_host_is_drained_and_a_name_stopped_from_elsewhere(pair: Hosts, actor_
     assert {server.program.wait() for server in (far, later, near)} == {-signal.SIGTERM}
 
 
+@pytest.mark.extended
 def test_a_rolling_replacement_on_another_host_loses_no_request(pair: Hosts, actor_on: Start) -> None:
     one, two = pair
     old, client = [site(actor_on(two, "roll"), label, "0.1") for label in "abc"], taught(actor_on(one))
@@ -63,6 +64,7 @@ def test_a_rolling_replacement_on_another_host_loses_no_request(pair: Hosts, act
     assert set(client("load.stop()")) == set("abcn")
 
 
+@pytest.mark.extended
 def test_clients_leave_their_own_hosts_instance_when_it_hangs(pair: Hosts, actor_on: Start) -> None:
     one, two = pair
     actor_on(one, "hang")("l = listen(80)")
@@ -96,6 +98,7 @@ def test_an_instance_that_refused_is_not_retried_by_every_connect(pair: Hosts, a
     two.namespace.pass_all()
 
 
+@pytest.mark.extended
 def test_the_released_version_reaches_stalled_but_not_drained_instances(
     hosts: Callable[..., Hosts], actor_on: Start, appswitch_command: Callable[[Person], Path], public: Path
 ) -> None:

@@ -12,7 +12,7 @@ from appswitch.model.service import Service
 from appswitch.table import store
 from system.hostile.fuzz import Bench, Step, play, service, step
 
-pytestmark = [pytest.mark.slow, pytest.mark.same_without_core]
+pytestmark = [pytest.mark.slow, pytest.mark.same_without_core, pytest.mark.starts_first]
 
 
 @pytest.fixture(scope="module")

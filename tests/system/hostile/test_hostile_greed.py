@@ -13,7 +13,7 @@ from support.program import wait_until
 from support.switch import Switch
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 Start = Callable[..., Actor]
 SERVICE = ("10.99.0.1", 80)

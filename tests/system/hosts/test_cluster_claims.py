@@ -85,6 +85,7 @@ def colliding(network: str) -> tuple[str, str]:
     raise AssertionError("no collision in so small a range")
 
 
+@pytest.mark.extended
 def test_two_colliding_names_are_kept_apart_on_all_hosts(hosts: Make, actor_on: Start) -> None:
     network = "10.88.0.0/22"
     one, two, three = lab = hosts(3)
@@ -107,6 +108,7 @@ def test_two_colliding_names_are_kept_apart_on_all_hosts(hosts: Make, actor_on: 
         assert [heard(client, name) for name in (first, second)] == ["first", "second"]
 
 
+@pytest.mark.extended
 def test_killing_the_router_drops_no_row_and_no_connection(hosts: Make, actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up()  # with the usual timings: by the fast ones a router that has to wait for its turn is soon thought dead
@@ -158,6 +160,7 @@ def test_a_terminated_switch_leaves_the_cluster_immediately(hosts: Make, actor_o
     wait_until(lambda: not two.run_dir.exists(), lambda: "the switch to end")
 
 
+@pytest.mark.extended
 def test_real_ports_come_from_the_range_and_addresses_as_advertised(hosts: Make, actor_on: Start) -> None:
     one, two = hosts(2)
     one.up("--node-interface", "eth0", "--port-range", "20100-20101")

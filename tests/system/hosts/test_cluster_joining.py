@@ -112,6 +112,7 @@ def test_a_switch_rejoins_after_down_but_not_after_leave(hosts: Make) -> None:
     assert members(two) == []
 
 
+@pytest.mark.extended
 def test_a_cluster_restarts_after_all_members_were_down(hosts: Make) -> None:
     """Nobody is there to take it back: it waits, and the cluster is the same."""
     one, two = lab = hosts(2)
@@ -128,6 +129,7 @@ def test_a_cluster_restarts_after_all_members_were_down(hosts: Make) -> None:
     await_members([one, two])
 
 
+@pytest.mark.extended
 def test_up_reports_why_a_join_failed(hosts: Make) -> None:
     one, two, three = hosts(3)
     one.up(*NODE)
@@ -175,6 +177,7 @@ def test_a_name_belongs_to_one_host(hosts: Make) -> None:
     assert sorted(row["name"] for row in members(one)) == ["elsewhere", "here", "there"]
 
 
+@pytest.mark.extended
 def test_invalid_cluster_settings_are_refused(hosts: Make) -> None:
     one, two = hosts(2)
     for words, sentence in (
@@ -237,6 +240,7 @@ def test_a_router_that_is_killed_comes_back_and_cuts_nothing(hosts: Make) -> Non
     await_members([one, two])
 
 
+@pytest.mark.extended
 def test_a_supervisor_that_is_killed_makes_no_host_leave(hosts: Make) -> None:
     """Its router ends with it, and says no farewell: what the others know of this host stays. (The timings that are
     usual, for a slow machine's router might not be back in time for the fast ones.)
@@ -260,6 +264,7 @@ def test_a_supervisor_that_is_killed_makes_no_host_leave(hosts: Make) -> None:
     assert two.cli("status", "-o", "json")["cluster"]["address"] == two.address
 
 
+@pytest.mark.extended
 def test_settings_come_from_flags_environment_and_file(hosts: Make) -> None:
     [one] = hosts(1)
     path = one.work / "appswitch.toml"

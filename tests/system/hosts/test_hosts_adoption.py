@@ -10,7 +10,7 @@ from support.program import wait_until
 from support.released import Command, Versions, use
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def test_other_hosts_reach_an_adopted_program(

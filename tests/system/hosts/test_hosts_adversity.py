@@ -12,7 +12,7 @@ from support.hosts import PATIENCE, Host, Hosts
 from support.program import wait_until
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 Start = Callable[..., Actor]
 _ports = itertools.count(80)

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.slow
 Start = Callable[..., Actor]
 
 
+@pytest.mark.extended
 def test_a_host_without_its_router(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up()
@@ -40,6 +41,7 @@ def test_a_host_without_its_router(hosts: Callable[..., Hosts], actor_on: Start)
     assert actor_on(two)("hear('local', 80)") == "at home"
 
 
+@pytest.mark.extended
 def test_a_partition_heals(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two, three = lab = hosts(3)
     lab.up()

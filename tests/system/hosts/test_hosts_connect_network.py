@@ -101,6 +101,7 @@ SYNS_WITH_DATA = "tcp flags & (syn | ack) == syn meta length > 120"
 # the network ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("side", ["client", "server", "both"])
 def test_without_fast_open(ab: Hosts, actor_on: Start, side: str, way: str) -> None:
     a, b = ab
@@ -180,6 +181,7 @@ def test_a_header_that_does_not_fit_a_syn(ab: Hosts, actor_on: Start, way: str) 
     exchange(ab, actor_on, f"reach('{way}', vip, 80, lambda s: s.setsockopt(IPPROTO_TCP, TCP_MAXSEG, 88))")
 
 
+@pytest.mark.extended
 def test_the_longest_header_on_a_narrow_network(hosts: Callable[..., Hosts], actor_on: Start, way: str) -> None:
     lab = hosts(2, family=4)
     up_all(lab)
@@ -203,6 +205,7 @@ def exchange(ab: Hosts, actor_on: Start, reach: str, tags: Sequence[str] = ()) -
         assert client("read_all(s)") == "answer"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("family", [4, 6])
 def test_an_underlay_of_one_family_carries_both(
     hosts: Callable[..., Hosts], actor_on: Start, family: int, way: str
@@ -313,6 +316,7 @@ def test_an_instance_that_is_gone_is_passed_over(ab: Hosts, gone_client: Actor, 
     assert time.monotonic() - begun < 60
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("how", list(GONE), ids=lambda how: how.replace(" ", "-"))
 def test_two_that_are_gone_are_passed_over(ab: Hosts, gone_client: Actor, vip: str, how: str, way: str) -> None:
     a, b = ab

@@ -47,6 +47,7 @@ def test_faults_of_a_host(hosts: Callable[..., Hosts]) -> None:
     assert found == {}
 
 
+@pytest.mark.extended
 def test_faults_of_a_cluster(pair: Hosts, python: str) -> None:
     one, two = pair
     two.run([python, "-c", "import socket, time; s = socket.create_server(('', 80)); time.sleep(600)"], name="web")

@@ -125,6 +125,7 @@ def test_policy_applies_as_for_the_name(hosts, actor_on):
     assert client(answers("web-2")) == ["EACCES"]
 
 
+@pytest.mark.extended
 def test_a_member_of_0_4_0_keeps_balancing_until_its_upgrade(hosts, actor_on, appswitch_command, public):
     new, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public, "0.4.0").released)

@@ -127,7 +127,7 @@ def test_gossip_between_members_is_encrypted(hosts: Callable[..., Hosts], actor_
         assert word not in heard
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_joined_hosts_compare_digests_instead_of_full_states(hosts: Callable[..., Hosts]) -> None:
     lab = hosts(2)
     lab.up()

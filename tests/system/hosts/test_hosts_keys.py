@@ -117,6 +117,7 @@ def test_a_key_is_changed_under_load_and_over_restarts(hosts: Callable[..., Host
     lab.await_members()
 
 
+@pytest.mark.extended
 def test_a_host_that_missed_a_key_change_is_named_and_catches_up(hosts: Callable[..., Hosts]) -> None:
     one, two, three = lab = hosts(3)
     lab.up()

@@ -14,7 +14,7 @@ from support.needs import need
 from support.program import DEADLINE, wait_until
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 Start = Callable[..., Actor]
 

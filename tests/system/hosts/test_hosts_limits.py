@@ -28,6 +28,7 @@ def program(actor_on):
     return start
 
 
+@pytest.mark.extended
 def test_no_result_depends_on_the_size_of_a_cache(hosts, program, tmp_path):
     lowered = {each.name: 2 for each in bounds.listed() if each.section == "Caches" and not each.name.endswith("SIZE")}
     environment = environment_with(tmp_path, lowered)

@@ -41,6 +41,7 @@ def power_off(host):
     shutil.rmtree(host.run_dir)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("family", "options"), [(6, ()), (4, ("--secure",))], ids=["ipv6", "secure"])
 def test_a_partition_heals_after_gossip_has_forgotten_the_other_side(hosts, short_day, family, options):
     one, two = lab = hosts(2, env=short_day, family=family)
@@ -80,6 +81,7 @@ def test_all_members_forget_a_host_that_is_removed_or_leaves(hosts, short_day):
     await_missing(one)
 
 
+@pytest.mark.extended
 def test_a_removal_reaches_a_returning_host_although_its_author_has_gone(hosts, short_day):
     one, two, three, four = lab = hosts(4, env=short_day)
     start(lab)
@@ -95,6 +97,7 @@ def test_a_removal_reaches_a_returning_host_although_its_author_has_gone(hosts, 
     wait_until(lambda: "h4" not in three.ask("status")["cluster"]["missing"], three.describe)
 
 
+@pytest.mark.extended
 def test_a_host_finds_a_released_member_although_all_its_seeds_stay_off(hosts, appswitch_command, public):
     """The released version has also written the saved membership."""
     one, two, three = lab = hosts(3)
@@ -113,6 +116,7 @@ def test_a_host_finds_a_released_member_although_all_its_seeds_stay_off(hosts, a
     assert [row["name"] for row in two.members()] == ["h2", "h3"]
 
 
+@pytest.mark.extended
 def test_a_removal_during_a_partition_makes_the_other_side_drop_no_neighbour(hosts):
     one, two, three = lab = hosts(3)
     start(lab)
@@ -126,6 +130,7 @@ def test_a_removal_during_a_partition_makes_the_other_side_drop_no_neighbour(hos
     assert ") left" not in two.describe() + three.describe()
 
 
+@pytest.mark.extended
 def test_secure_hosts_merge_after_they_have_taken_each_others_addresses(hosts):
     lab = hosts(3, family=4)
     start(lab, "--secure")

@@ -60,6 +60,7 @@ def moved(host: Host, name: str, number: int) -> None:
     )
 
 
+@pytest.mark.extended
 def test_a_host_gets_another_address(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up()

@@ -10,7 +10,7 @@ from support.hosts import PATIENCE
 from support.program import wait_until
 from system.secure import using
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def lines_with(text, part):

@@ -5,7 +5,7 @@ import pytest
 from support.modes import MODES
 from system.hosts.placement import Native, Placed, draw, play
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 
 @pytest.mark.parametrize("owner", MODES[:2], ids=str)

@@ -98,6 +98,7 @@ def test_a_new_cluster_takes_another_range_and_all_hosts_have_it(hosts: Callable
             two.up()
 
 
+@pytest.mark.extended
 def test_an_existing_cluster_keeps_its_range_and_host_addresses_work(
     hosts: Callable[..., Hosts], udp_on: Start
 ) -> None:

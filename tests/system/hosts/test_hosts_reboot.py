@@ -46,6 +46,7 @@ def failing_writes(host: Host) -> Iterator[None]:
     obstacle.rmdir()
 
 
+@pytest.mark.extended
 def test_a_cluster_restarts_without_its_founder_and_with_an_outdated_token(hosts: Make) -> None:
     one, two, three = lab = hosts(3)
     one.up(*NODE)
@@ -104,6 +105,7 @@ def test_options_and_the_drain_survive_until_they_are_turned_off(hosts: Make, py
     assert set(saved(host)["options"]) == {"egress", "metrics"}
 
 
+@pytest.mark.extended
 def test_a_failed_save_is_not_reported_as_success(hosts: Make) -> None:
     one, two = lab = hosts(2)
     one.up(*NODE)

@@ -155,6 +155,7 @@ def test_a_udp_port_that_the_kernel_may_assign_is_always_asked_about(pair, udp_o
     assert Application(pair, udp_on, "udp", port=40000).queries_for_refusals(10) >= 10
 
 
+@pytest.mark.extended
 def test_a_released_host_is_always_asked(hosts, udp_on, appswitch_command, public):
     lab = hosts(2)
     use(lab[1], Versions(appswitch_command, public, "0.5.0").released)

@@ -11,7 +11,7 @@ from support.modes import Person
 from support.released import Versions, use
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 Start = Callable[..., Actor]
 
@@ -88,6 +88,7 @@ def test_one_cluster(hosts: Callable[..., Hosts], udp_on: Start, versions: Versi
     assert not one.counters().get("gossip_malformed"), "the released version accepts acks with a checksum"
 
 
+@pytest.mark.extended
 def test_a_host_comes_back_with_the_other_version(
     hosts: Callable[..., Hosts], udp_on: Start, versions: Versions
 ) -> None:

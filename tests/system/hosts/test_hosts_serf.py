@@ -184,7 +184,7 @@ def test_a_large_cluster_is_joined(serf: Serf, hosts: Callable[..., Hosts]) -> N
     await_seen([agent], {name_of(one): "alive"})
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @encrypted
 def test_serf_keys_changes_the_key_on_switches_too(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two, three, four = hosts(4)
@@ -250,7 +250,7 @@ def test_serf_messages_do_not_affect_the_cluster(serf: Serf, hosts: Callable[...
     assert not [*agent.complaints(), *other.complaints()]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @encrypted
 def test_over_ipv6(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two, three = hosts(3, family=6)
@@ -262,7 +262,7 @@ def test_over_ipv6(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     assert "Successfully contacted all live nodes" in agent.command("reachability")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @encrypted
 def test_settings_and_their_error_messages(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two = hosts(2)

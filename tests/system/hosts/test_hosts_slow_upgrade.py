@@ -9,7 +9,7 @@ from appswitch.table.store import Table
 from support.program import wait_until
 from support.released import Versions, use
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 #: A sitecustomize.py with which a supervisor takes as long to resume as with thousands of programs on a busy machine.
 SLOW_RESUME = """
@@ -34,7 +34,6 @@ def test_a_host_is_not_declared_failed_during_its_upgrade(hosts, tmp_path):
         wait_until(lambda: not table.records.get(UPGRADING, "", "slow"), lambda: "the end of the announcement")
 
 
-@pytest.mark.extended
 def test_programs_that_an_older_release_cannot_adopt_are_recovered_as_advised(
     hosts, actor_on, appswitch_command, public
 ):

@@ -192,6 +192,7 @@ def talks(server: Actor, client: Actor) -> bool:
     return (first, second, third) == ("220", "hello", "again")
 
 
+@pytest.mark.extended
 def test_a_network_that_drops_syns_with_data(served: tuple[Host, Host, Actor, Actor]) -> None:
     one, two, server, client = served
     assert talks(server, client)
@@ -217,6 +218,7 @@ def test_a_host_without_fast_open(served: tuple[Host, Host, Actor, Actor], side:
         assert talks(server, client)
 
 
+@pytest.mark.extended
 def test_a_network_with_small_segments(served: tuple[Host, Host, Actor, Actor]) -> None:
     one, two, server, client = served
     for host in (one, two):
@@ -224,6 +226,7 @@ def test_a_network_with_small_segments(served: tuple[Host, Host, Actor, Actor]) 
     assert talks(server, client)
 
 
+@pytest.mark.extended
 def test_a_network_that_loses_packets(served: tuple[Host, Host, Actor, Actor]) -> None:
     one, two, server, client = served
     server("greet(l, 'x' * 50000)")
@@ -238,6 +241,7 @@ def test_a_network_that_loses_packets(served: tuple[Host, Host, Actor, Actor]) -
         transfers += 1
 
 
+@pytest.mark.extended
 def test_a_host_whose_clock_is_an_hour_off(hosts: Callable[..., Hosts], actor_on: Start, public: Path) -> None:
     shim = public / "clock.so"
     compile_c(str(Path(__file__).with_name("src") / "clock.c"), str(shim), "-shared", "-fPIC")

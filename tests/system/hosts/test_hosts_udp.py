@@ -153,6 +153,7 @@ def test_the_largest_datagrams_arrive(
         assert client("comes_back(c, data.encode())"), size
 
 
+@pytest.mark.extended
 def test_the_largest_datagrams_arrive_over_veth_pairs(hosts: Callable[..., Hosts], udp_on: Start) -> None:
     """These take no packet that is longer than their MTU."""
     lab = hosts(2, env={"APPSWITCH_WITHOUT": "tun"})

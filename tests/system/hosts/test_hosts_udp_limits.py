@@ -42,6 +42,7 @@ def evictions(host):
     return counters["udp_evicted"], counters["udp_evicted_unconfirmed"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("address", "client_name", "options"),
     [("127.0.0.1", "shop", ()), ("fd42::1", "client", ("--secure",))],
@@ -99,6 +100,7 @@ def test_a_late_reply_does_not_reach_the_next_socket_with_that_port(hosts, progr
     wait_until(is_dropped, host.describe)
 
 
+@pytest.mark.extended
 def test_a_released_member_keeps_its_active_conversations(hosts, program, tmp_path, appswitch_command, public):
     new, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public, "0.5.0").released)

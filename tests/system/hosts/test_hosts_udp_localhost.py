@@ -222,6 +222,7 @@ def test_a_conversation_survives_both_relays(cluster: Hosts, application) -> Non
         assert received(client, "c") == ["unasked", "::1", 514]
 
 
+@pytest.mark.extended
 def test_routing_rules_stand_in_for_nftables(hosts, udp_on: Start) -> None:
     lab = hosts(2, env={"APPSWITCH_WITHOUT": "nftables"})
     lab.up()
@@ -292,6 +293,7 @@ def test_a_hosts_address_leads_to_the_application_at_its_ports(cluster: Hosts, u
     exchange(client, server, there.address)
 
 
+@pytest.mark.extended
 def test_a_released_member_works_and_takes_part_after_its_upgrade(hosts, udp_on: Start, appswitch_command, public):
     new, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public, "0.4.0").released)

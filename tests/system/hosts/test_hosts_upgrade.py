@@ -13,7 +13,7 @@ from support.released import Versions, use
 from support.upgrading import OURS, install, up
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 Start = Callable[..., Actor]
 
@@ -63,6 +63,7 @@ def test_no_connection_of_another_host_is_refused(hosts: Callable[..., Hosts], a
     assert here.services("web")[0]["address"] == before["address"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
 def test_the_real_ports_of_a_released_version_stay_open(hosts, actor_on, appswitch_command, public, version) -> None:
     [host] = hosts(1)

@@ -33,6 +33,7 @@ def test_outdated_hooks_are_refused(checkout):
         hooks.load()
 
 
+@pytest.mark.extended
 def test_outdated_hooks_are_rebuilt(checkout):
     build_bpf.build(checkout)
     [elf] = objects.read()

@@ -9,7 +9,7 @@ from support.program import wait_until
 from support.upgrading import install, up
 from system.kernel.using import await_flow, group_of
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 
 def everything_works(server, kernel_client, other_client):

@@ -186,6 +186,7 @@ def test_no_answer_outlives_a_crash_or_an_upgrade(host, resolvers):
     assert answers(resolvers, "db") == {FAILED}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("generator", ["seccomp", "kernel"])
 def test_a_hosts_cache_serves_each_resolver_across_an_upgrade(host, resolvers_on, generator):
     if generator == "kernel":
@@ -243,6 +244,7 @@ def test_a_program_gets_only_its_own_answers(start_host, asker_on):
     assert other("replies('alias.appswitch')") == [missing]
 
 
+@pytest.mark.extended
 def test_replies_expire_without_the_relay_and_are_counted(start_host, asker_on):
     host = start_host(lifetime=1)
     asker = asker_on(host, "db")
@@ -254,6 +256,7 @@ def test_replies_expire_without_the_relay_and_are_counted(start_host, asker_on):
     wait_until(lambda: host.counters()["dns_offloaded"], host.describe)
 
 
+@pytest.mark.extended
 def test_the_relay_answers_what_does_not_fit_and_releases_the_map(start_host, asker_on):
     host = start_host(max_replies=1)
     asker = asker_on(host, "db")
@@ -269,6 +272,7 @@ def test_the_relay_answers_what_does_not_fit_and_releases_the_map(start_host, as
     wait_until(lambda: count_maps() == before - 2, host.describe)
 
 
+@pytest.mark.extended
 def test_a_search_that_ends_in_the_kernel_is_no_failed_lookup(host, asker_on):
     asker = asker_on(host, "db")
     await_offload(host, [asker], "query('db.appswitch')", asker("query('db.appswitch')"))

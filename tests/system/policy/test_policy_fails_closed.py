@@ -17,7 +17,7 @@ from system.policy.cluster import DENY, await_policy, own
 from system.policy.fixtures import OWN, only
 from system.policy.slow_load import slow_policy_load
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 NO_OUTSIDE = rule("deny", "", "outside = true")
 
@@ -135,6 +135,7 @@ def test_a_failed_write_is_not_counted_is_shown_and_is_retried(hosts):
     assert "has not synced" in apply(two, DENY, status=3).stderr
 
 
+@pytest.mark.extended
 def test_a_conflict_is_reported_until_the_next_apply(hosts):
     one, two = lab = hosts(2)
     lab.up("--timings", "local")

@@ -29,6 +29,7 @@ pytestmark = [
     pytest.mark.same_without_core,
     pytest.mark.skipif(os.geteuid() != 0, reason="the epoll reader needs root"),
     pytest.mark.parametrize("mode", [modes.MODES[0]], ids=str),
+    pytest.mark.starts_first,
 ]
 
 #: The address that the tests' network namespace has besides loopback.
@@ -132,6 +133,7 @@ def test_with_the_reader_size_costs_nothing_and_no_change_is_lost(
     assert large.switch.ask("status")["counters"]["faults"] == 0
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("without", ["epoll-reader", "epoll-reader,core"], ids=["core", "python"])
 def test_without_the_reader_local_connects_stay_cheap_and_status_names_the_rest(
     start: Callable[[str], LargeServer], without: str
@@ -155,6 +157,7 @@ def test_without_the_reader_local_connects_stay_cheap_and_status_names_the_rest(
     assert large.warnings() == []
 
 
+@pytest.mark.extended
 def test_status_names_what_stays_slow_with_the_reader(start: Callable[[str], LargeServer]) -> None:
     large = start("")
     large("grow")

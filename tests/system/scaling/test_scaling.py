@@ -101,7 +101,7 @@ def test_every_handler_has_an_operation() -> None:
     }
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.same_without_core
 @pytest.mark.parametrize("without", ["", "core"], ids=["core", "python"])
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)

@@ -17,7 +17,7 @@ from system.kernel.using import await_transport
 from system.secure import using
 from system.secure.using import LEAN, await_reached, client, has_marker, in_the_clear, refusal, server
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 _LOAD = """
 outcomes, running = {}, True
@@ -96,6 +96,7 @@ def test_upgrades_and_router_restarts_lose_no_connection(hosts, udp_on, kernel_o
     assert [set(caller("outcomes")) for caller in callers.values()] == [{"True"}] * 2
 
 
+@pytest.mark.extended
 def test_an_interrupted_conversion_is_resumed(hosts, udp_on, appswitch_command, public):
     using.need_wireguard()
     admin, old, away = lab = hosts(3)

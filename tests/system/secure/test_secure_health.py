@@ -51,6 +51,7 @@ def test_a_broken_process_is_named(hosts, udp_on):
         assert any(cause in problem for problem in host.ask("status")["problems"])
 
 
+@pytest.mark.extended
 def test_a_router_that_cannot_start_is_a_problem_everywhere(hosts):
     admin, host = lab = hosts(2)
     using.secure(lab)
@@ -84,6 +85,7 @@ def test_a_router_that_cannot_start_is_a_problem_everywhere(hosts):
     assert probe(host) == (monitor.UP, "", ())
 
 
+@pytest.mark.extended
 def test_a_member_serves_without_its_disk(hosts, udp_on):
     member = Member(hosts, udp_on)
     admin, host = member.admin, member.host

@@ -16,7 +16,7 @@ from support.program import wait_until
 from system.secure import using
 from system.secure.using import LEAN, TUNNEL_PORT, await_reached, client, found, join, refusal, server
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 
 def files(host):
@@ -65,6 +65,7 @@ def test_a_join_replaces_an_identity_only_if_it_succeeds(hosts, udp_on):
     assert "`appswitch members remove h2`" in mover.control("leave", status=0).stdout
 
 
+@pytest.mark.extended
 def test_a_clone_is_reported_and_leaves_without_the_original(hosts, udp_on):
     admin, original, clone = lab = hosts(3)
     found(admin)

@@ -8,7 +8,7 @@ from system.secure import using
 from system.secure.tunnels import await_tunnel, transfers
 from system.secure.using import TUNNEL_PORT, client, server
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 #: A sitecustomize.py with which a tunnel's MTU is measured only for a cause.
 NO_ROUTINE_MEASUREMENTS = """

@@ -8,7 +8,7 @@ from appswitch.linux.firewall import tunnel_rules
 from support.hosts import PATIENCE
 from support.needs import need
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 ADDRESS, OWN, FOREIGN, LOW, CLIENT = "127.0.0.1", 40001, 40002, 22, 50000
 

@@ -16,7 +16,7 @@ from system.secure.using import MARKER, TUNNEL_PORT, await_reached, client, foun
 from unit.gossip.nodes import KEY
 from unit.gossip.serf import stopping
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 
 def reach_each_other(start, one, two):

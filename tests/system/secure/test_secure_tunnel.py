@@ -18,7 +18,7 @@ from system.secure import using
 from system.secure.tunnels import IN_KERNEL, await_tunnel, can_connect, inner, nft, transfers
 from system.secure.using import LEAN, TUNNEL_PORT, await_reached, client, device, refusal, server
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = pytest.mark.slow
 
 
 def test_enforce_refuses_a_firewall_that_rejects_the_ports_of_services(hosts):
@@ -116,6 +116,7 @@ def test_a_cluster_with_its_own_range_runs_over_a_vpn(hosts, udp_on, kernel_on):
         await_tunnel(two, two, mtu=1200)
 
 
+@pytest.mark.extended
 def test_the_mtu_follows_the_path_without_icmp_or_fragments(hosts, udp_on):
     one, two, router = lab = hosts(3)
     for host, other in ((one, two), (two, one)):

@@ -205,7 +205,7 @@ def test_busybox_finds_names(named: Switch, asked: list[tuple[str, str]]) -> Non
     assert "web." not in {name for name, _ in asked}
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_go_finds_names(named: Switch, go_program: Callable[[Path], Path], asked: list[tuple[str, str]]) -> None:
     lookup = go_program(SOURCES / "lookup.go")
 

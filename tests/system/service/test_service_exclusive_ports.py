@@ -100,6 +100,7 @@ def test_a_process_that_is_not_dumpable_keeps_its_ports(start):
     assert second(take) == ["ok"] * 3
 
 
+@pytest.mark.extended
 def test_a_port_stays_taken_when_the_worker_is_replaced(new_switch, actor_file, python):
     switch = new_switch()
     switch.up("--workers", "1")

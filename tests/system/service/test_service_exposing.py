@@ -223,7 +223,7 @@ def test_low_ports_are_roots(switch: Switch) -> None:
         assert "8443:443" in refused(switch, "--expose", "443")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("role", ["worker-0", "supervisor"])
 def test_a_death_loses_no_waiting_client(switch: Switch, own_actor: Start, port: int, role: str) -> None:
@@ -256,7 +256,7 @@ def test_a_death_loses_no_waiting_client(switch: Switch, own_actor: Start, port:
     until_shut(port)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_instances_of_several_workers_share_a_port(
     new_switch: Callable[..., Switch], actor_file: Path, python: str, port: int

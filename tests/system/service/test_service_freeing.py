@@ -55,6 +55,7 @@ def follow_advice(switch, label, port):
     assert advice not in switch.ask("status")["warnings"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("option", ["--expose={0}:{0}", "--open={0}", "--forward"])
 def test_killing_a_ports_processes_harms_no_program(switch, own_actor, port, option):
     server, other, client = own_actor("web", options=[option.format(port)]), own_actor("other"), own_actor()
@@ -88,10 +89,9 @@ def test_the_advice_frees_the_port_of_an_application(switch, python, port, is_op
         switch.control("app", "down", user=user)
 
 
+@pytest.mark.extended
 @one_mode
-@pytest.mark.parametrize(
-    "release", [pytest.param(release, marks=[] if release == "0.5.0" else pytest.mark.extended) for release in RELEASES]
-)
+@pytest.mark.parametrize("release", RELEASES)
 def test_an_upgrade_protects_the_ports_of_a_release(mode, appswitch_command, public, actor_file, python, port, release):
     versions = Versions(appswitch_command, public, release)
     with closing(Switch(mode, versions.released)) as switch:

@@ -65,6 +65,7 @@ def test_the_file_follows_changes_faults_and_a_relay_that_hangs_or_crashes(switc
     await_cached(client, {"db": "10.8.0.2"})
 
 
+@pytest.mark.extended
 def test_the_file_gets_only_a_few_names(switch, own_actor):
     addresses = {f"db{number}": f"10.8.0.{number + 1}" for number in range(MAX_FREQUENT + 1)}
     for name, address in addresses.items():

@@ -19,7 +19,7 @@ from support.program import wait_until
 from support.switch import Switch
 from system.service.loads import Loads, cluster_of_one, roles, status
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 #: A process that dies ten times within ten seconds is started a second later: no role is killed that often.
 _SPELL, _OF_ONE_ROLE = 10.0, 8

@@ -214,7 +214,7 @@ def test_columns_align(shared: Switch, scene: dict[str, Actor]) -> None:
             assert all(cells(line, starts)), f"an empty cell in {line!r}"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_nothing_to_list_is_a_header_and_an_empty_list(new_switch: Callable[..., Switch]) -> None:
     switch = new_switch()
     switch.up()
@@ -223,7 +223,7 @@ def test_nothing_to_list_is_a_header_and_an_empty_list(new_switch: Callable[...,
         assert switch.cli(*command).split() == HEADERS[command].split()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_port_is_free_again_at_once_whatever_is_asked_meanwhile(shared: Switch, actor: Start) -> None:
     """A query's process, just forked, has copies of the supervisor's descriptors."""
     program = actor("reopening")

@@ -216,7 +216,7 @@ def test_errors_are_readable_and_a_full_queue_waits(shared: Switch, actor: Start
             assert time.monotonic() - began < TIMEOUT
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_clients_that_wait_cost_nothing_and_time_out(shared: Switch, actor: Start, port: int) -> None:
     server = actor("idle", options=["--open", f"{port}:80"])
     server("l = listen(80, backlog=0)")

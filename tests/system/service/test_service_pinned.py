@@ -109,6 +109,7 @@ def test_keeper_does_not_load_a_replaced_library(new_switch, up, installation):
     assert_unaffected(switch)
 
 
+@pytest.mark.extended
 @one_mode
 def test_var_tmp_may_be_full(new_switch, up, installation):
     needs.need("unshare")
@@ -121,6 +122,7 @@ def test_var_tmp_may_be_full(new_switch, up, installation):
     assert_unaffected(switch)
 
 
+@pytest.mark.extended
 @one_mode
 def test_without_room_for_a_snapshot_a_lost_module_is_a_problem(new_switch, up, installation):
     (installation.packages / "h11/large.py").write_bytes(b"")
@@ -136,6 +138,7 @@ def test_without_room_for_a_snapshot_a_lost_module_is_a_problem(new_switch, up, 
     forget_tracebacks(switch)
 
 
+@pytest.mark.extended
 @one_mode
 def test_an_overwritten_extension_is_a_problem(new_switch, up, installation):
     switch = up(new_switch())
@@ -150,6 +153,7 @@ def test_an_overwritten_extension_is_a_problem(new_switch, up, installation):
     forget_tracebacks(switch)
 
 
+@pytest.mark.extended
 def test_gateway_and_kernel_generator(hosts, up, installation, kernel_on):
     [host] = hosts(1)
     up(host, "--node-interface", "eth0", "--gateway", "eth0")
@@ -161,6 +165,7 @@ def test_gateway_and_kernel_generator(hosts, up, installation, kernel_on):
     assert_unaffected(host)
 
 
+@pytest.mark.extended
 def test_secure_member(hosts, installation, appswitch_command, tmp_path):
     [host] = hosts(1)
     use(host, installation.command)
@@ -202,6 +207,7 @@ def test_runner_restarts_its_parts(new_switch, installation, appswitch_command, 
     shop.app("down")
 
 
+@pytest.mark.extended
 @unprivileged
 def test_a_moved_installation_serves_the_api_and_restarts_parts(
     new_switch, up, installation, appswitch_command, folder_on
@@ -222,10 +228,9 @@ def test_a_moved_installation_serves_the_api_and_restarts_parts(
     shop.app("down")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
-    ("mode", "options"),
-    [(modes.possible()[0], []), pytest.param(modes.MODES[1], ["--sandbox"], marks=pytest.mark.extended)],
-    ids=["plain", "sandboxed"],
+    ("mode", "options"), [(modes.possible()[0], []), (modes.MODES[1], ["--sandbox"])], ids=["plain", "sandboxed"]
 )
 def test_a_crashed_part_restarts_after_a_move(switch, installation, appswitch_command, folder_on, options):
     shop = folder_on(switch, "shop", '[job]\nrun = "sleep 999"\nready = "start"\nrestart = "on-failure"')
@@ -240,14 +245,15 @@ def test_a_crashed_part_restarts_after_a_move(switch, installation, appswitch_co
     assert shop.runner() == runner
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root's runner has this fault")
 @pytest.mark.parametrize(
     "command",
     [
-        pytest.param("restart", marks=pytest.mark.extended),
+        "restart",
         "restart job",
-        pytest.param("up -d", marks=pytest.mark.extended),
+        "up -d",
     ],
 )
 def test_a_released_runner_without_its_installation_is_replaced(

@@ -106,7 +106,7 @@ for key, value in LATER.items():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("transport", ["unix", "tcp"])
 def test_a_listener_keeps_its_options(switch: Switch, own_actor: Start, transport: str) -> None:
     """HAProxy compares them before it takes a listener over at a reload."""
@@ -147,8 +147,8 @@ def test_waiting_calls_survive_the_worker(switch: Switch, own_actor: Start) -> N
     assert polling.end() == client("s.getsockname()[0]")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("ending", [pytest.param(signal.SIGTERM, marks=pytest.mark.extended), signal.SIGKILL])
+@pytest.mark.extended
+@pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGKILL])
 def test_workers_end_while_many_connect(switch: Switch, own_actor: Start, ending: signal.Signals) -> None:
     server, clients = own_actor("busy"), [own_actor(options=["--transport", kind]) for kind in ("unix", "tcp")]
     server("accepting = Accepting(listen(80))")

@@ -19,7 +19,7 @@ from support.switch import Switch
 from system.service.acting import Actor, start_actor
 from system.service.loads import Loads, cluster_of_one, roles
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 #: Words that commands with JSON need, besides `-o json`.
 _WORDS = {"config": ("show",), "inspect": ("shop",), "key": ("list",), "resolve": ("shop:80", "--tag", "group=1")}

@@ -88,6 +88,7 @@ def test_connections_keep_their_options_while_the_switch_is_down(switch, pair):
     assert client("differences(s, COMMON)") == []
 
 
+@pytest.mark.extended
 def test_connects_keep_waiting_for_room_during_an_upgrade(switch, pair):
     server, client = pair
     server("l = listen(80, backlog=0)")
@@ -107,6 +108,7 @@ def test_connects_keep_waiting_for_room_during_an_upgrade(switch, pair):
     assert client("differences(s, COMMON)") == []
 
 
+@pytest.mark.extended
 def test_a_timeout_does_not_restart_with_the_worker(switch, own_actor):
     server, worker = own_actor("timed"), status(switch)[0]["worker-0"]
     server("l = listen(80); l.settimeout(None); l.setsockopt(SOL_SOCKET, SO_RCVTIMEO, struct.pack('qq', 3, 0))")

@@ -77,6 +77,7 @@ def test_stopping_the_old_program_does_not_drain_its_successor(switch, own_actor
     assert await_owner(switch, new)[0]["state"] == "draining"
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("ip", [None, "10.9.0.1"])
 def test_a_program_without_a_name_takes_over_from_another(switch, own_actor, ip):
@@ -89,6 +90,7 @@ def test_a_program_without_a_name_takes_over_from_another(switch, own_actor, ip)
     assert new("hear('localhost', 80)") == "new"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", modes.possible()[1:2] or modes.possible(), ids=str)
 def test_a_successor_that_is_not_dumpable_is_found_after_an_upgrade(switch, own_actor):
     old, new = own_actor("web"), own_actor("web")
@@ -135,6 +137,7 @@ def test_another_identity_never_serves_the_listener(new_switch, actor_file, pyth
         actor.close()
 
 
+@pytest.mark.extended
 @one_mode
 def test_haproxy_reloads_seamlessly_into_a_new_program(switch, own_actor, port):
     (switch.work / "lb.cfg").write_text(

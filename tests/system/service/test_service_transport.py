@@ -67,6 +67,7 @@ def test_a_server_that_may_pass_connections_on_has_tcp(switch: Switch, own_actor
     assert transport(switch, client, "web") == "tcp"
 
 
+@pytest.mark.extended
 def test_connections_over_tcp_are_forgotten_when_they_are_closed(switch: Switch, own_actor: Start) -> None:
     """Not a minute later, with the kernel's own memory of them (TIME_WAIT)."""
     server, client = own_actor("web"), own_actor(options=["--transport", "tcp"])

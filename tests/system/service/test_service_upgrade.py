@@ -17,6 +17,8 @@ from support.switch import Switch
 from support.upgrading import _COMMAND, OURS, install, up
 from system.service.loads import Loads, cluster_of_one, roles, status
 
+pytestmark = pytest.mark.starts_first
+
 _HERE = modes.possible()[:2]
 
 

@@ -179,6 +179,7 @@ def test_a_supervisor_that_dies_on_its_way_down_does_not_come_up_again(switch: S
     assert not switch.run_dir.exists()
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_keeper_that_does_not_answer_is_replaced(switch: Switch, python: str) -> None:
     """A port that was closed is free when no process has a copy of what held it: the keeper has to say so."""
@@ -281,6 +282,7 @@ def test_denials_show_client_destination_and_rule(switch: Switch, python: str) -
     assert switch.cli("denials").splitlines()[1].endswith(row["rule"])
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_worker_that_keeps_dying_is_not_started_in_a_spin(switch: Switch) -> None:
     """After ten deaths within ten seconds there is a pause of a second (each below it: all within ten)."""

@@ -69,6 +69,7 @@ def assert_served(switch: Switch) -> None:
     switch.check(["curl", "-fsS", "http://web/"], status=0)
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(0)
 def test_memory_stays_flat_over_restarts(switch: Switch, python: str, pytestconfig: pytest.Config) -> None:
     serve(switch, python)
@@ -89,6 +90,7 @@ def test_memory_stays_flat_over_restarts(switch: Switch, python: str, pytestconf
     assert_served(switch)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("role", ["supervisor", "keeper"])
 def test_repeated_kills_are_reported_and_do_not_stop_the_switch(switch: Switch, role: str) -> None:
     restart(switch, *[role] * MAX_CRASHES)
@@ -120,6 +122,7 @@ def test_supervisor_crash_loop_stops_the_switch_and_keeps_the_programs(
     assert "crashed" not in faulty.control("status", status=1).stderr
 
 
+@pytest.mark.extended
 def test_crash_loop_ends_even_if_the_cleanup_crashes(faulty: Switch, tmp_path: Path) -> None:
     line = [faulty.command_line([])[0], "up", "--foreground"]
     foreground = faulty.start(line, "up", faulty.mode.switch_owner)
@@ -134,6 +137,7 @@ def test_crash_loop_ends_even_if_the_cleanup_crashes(faulty: Switch, tmp_path: P
     faulty.up()
 
 
+@pytest.mark.extended
 def test_keeper_crash_loop_is_reported_and_retried(faulty: Switch, python: str, tmp_path: Path) -> None:
     faulty.up()
     serve(faulty, python)
@@ -161,6 +165,7 @@ def test_restart_survives_a_replaced_or_removed_installation(new_switch: NewSwit
     assert status(switch)["version"] == "92"
 
 
+@pytest.mark.extended
 def test_keeper_is_forked_if_it_cannot_be_executed(faulty: Switch, tmp_path: Path) -> None:
     faulty.up()
     (tmp_path / "broken-exec").touch()
@@ -168,6 +173,7 @@ def test_keeper_is_forked_if_it_cannot_be_executed(faulty: Switch, tmp_path: Pat
     assert "the keeper exited with code 4" in faulty.describe()
 
 
+@pytest.mark.extended
 def test_upgrade_waits_for_a_keeper_that_is_starting(faulty: Switch, tmp_path: Path) -> None:
     faulty.up()
     before = roles(faulty)

@@ -125,7 +125,7 @@ def test_a_client_avoids_its_server_beside_a_sleeper(start, actor_on):
     assert [worker_of(switch, actor_on(switch)) for _ in range(2)] == [1, 1]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_client_avoids_the_server_in_its_command_line(start, actor_on):
     switch = start()
     for name in ("web", "db"):
@@ -136,7 +136,7 @@ def test_a_client_avoids_the_server_in_its_command_line(start, actor_on):
         assert worker_of_process(switch, client.pid) == worker
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("without", ["", "launcher"])
 def test_a_client_avoids_the_server_in_its_variables(start, actor_on, without):
     switch = start()
@@ -162,7 +162,7 @@ def test_a_client_avoids_the_server_in_its_variables(start, actor_on, without):
     assert "my-web" not in requests
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_part_avoids_the_part_that_it_needs(start, actor_on):
     switch = start()
     assert [worker_of(switch, actor_on(switch)) for _ in range(2)] == [0, 1], "a worker that is starting gets no part"
@@ -178,7 +178,7 @@ def test_a_part_avoids_the_part_that_it_needs(start, actor_on):
     assert worker["api"] == worker["jobs"] == worker["mail"] != worker["db"]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_server_avoids_a_client_that_waits_for_it(start, actor_on):
     switch = start()
     assert worker_of(switch, actor_on(switch, options=["--wait-for", "web"])) == 0
@@ -186,7 +186,7 @@ def test_a_server_avoids_a_client_that_waits_for_it(start, actor_on):
     assert worker_of(switch, actor_on(switch, "web")) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_program_avoids_a_busy_worker(start, actor_on):
     switch = start(busy_rate=1e-9)
     busy = actor_on(switch)

@@ -84,6 +84,7 @@ def test_each_worker_has_a_closed_network_and_reports_explain_failures(project: 
     assert "AppSwitch output of db" not in output, "it has written nothing since an earlier test"
 
 
+@pytest.mark.extended
 def test_other_plugins_may_serve_the_workers_and_fork(project: Project) -> None:
     shutil.copy(SOURCES / "other_plugins.py", project.path / "conftest.py")
     shutil.copy(SOURCES / "inner_plugins_suite.py", project.path / "test_inner.py")
@@ -99,6 +100,7 @@ def test_applications_are_in_the_closed_network_too(project: Project) -> None:
     assert " 2 passed in " in project.run("--appswitch", status=0)
 
 
+@pytest.mark.extended
 def test_pdb_runs_under_the_switch(project: Project) -> None:
     (project.path / "test_it.py").write_text("import socket\ndef test_it(): assert False\n")
     program = project.start("--appswitch", "--pdb", "-p", "xdist", "-n", "auto", stdin=subprocess.PIPE)
@@ -165,6 +167,7 @@ def test_a_run_that_cannot_be_isolated_is_refused(
     assert "Traceback" not in output
 
 
+@pytest.mark.extended
 def test_under_an_editors_debugger_only_the_fixture_works(project: Project) -> None:
     shutil.copy(SOURCES / "debugger.py", project.path / "pydevd.py")
     (project.path / "test_it.py").write_text("def test_it(appswitch): pass\n")
@@ -197,6 +200,7 @@ def test_killing_an_editors_runner_ends_its_tests(project: Project) -> None:
     wait_until(lambda: not pids_with_environment(f"PROJECT={project.path}"), lambda: "the tests to end")
 
 
+@pytest.mark.extended
 def test_plugin_objects_of_a_caller_are_not_dropped(project: Project) -> None:
     script = "import pytest; raise SystemExit(pytest.main(['-p', 'appswitch', '--appswitch'], [object()]))"
     program = project.execute([sys.executable, "-c", script])
@@ -250,6 +254,7 @@ def test_another_system_builds_a_wheel_without_compiled_parts(project: Project) 
     assert len(list(project.path.glob("dist/appswitch-*-py3-none-any.whl"))) == 1
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("name", "text"),
     [
@@ -288,6 +293,7 @@ def test_reports_name_the_cause_and_have_only_the_tests_own_output(project: Proj
     assert (output.count("GET /earlier"), output.count("GET /current")) == (0, 2), output
 
 
+@pytest.mark.extended
 def test_a_report_names_the_worker_that_has_the_server(project: Project) -> None:
     shutil.copy(SOURCES / "inner_workers_suite.py", project.path / "test_inner.py")
     shutil.copy(SOURCES / "echo_server.py", project.path)

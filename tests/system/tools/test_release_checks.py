@@ -13,7 +13,7 @@ from release.checks import CHECKOUT, Check, all_checks
 
 from support import needs
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 #: Targets that build, generate or measure something, or only repeat the tests of others.
 NOT_CHECKS = re.compile(

@@ -38,6 +38,7 @@ def test_sysfs_lists_the_programs_interfaces_and_a_sandbox_can_mount_its_own(swi
     assert "as0" not in in_sandbox
 
 
+@pytest.mark.extended
 @pytest.mark.same_without_core  # it leaves the sockets of sandboxes to Python
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 @pytest.mark.parametrize("file", FILES)

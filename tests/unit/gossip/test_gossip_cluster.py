@@ -115,6 +115,7 @@ def test_a_member_that_only_tcp_reaches_stays() -> None:
     assert sum(host.counts["gossip_udp_lost"] for host in hosts) > 50
 
 
+@pytest.mark.extended
 def test_a_slow_member_blames_itself() -> None:
     """Lifeguard: one that is always late raises its own time-outs instead of calling all others dead."""
 

@@ -446,6 +446,7 @@ def joined_and_healed(meta: bytes) -> tuple[float, float]:
     return joined, spent() - before
 
 
+@pytest.mark.extended
 def test_joining_one_by_one_and_healing_cost_less_than_with_whole_states() -> None:
     ours, whole = joined_and_healed(META), joined_and_healed(b"")
     assert ours[0] < 3_000

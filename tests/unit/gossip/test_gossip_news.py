@@ -81,6 +81,7 @@ def test_without_bursts_broadcasts_wait_for_the_tick() -> None:
     assert world.now - begun > LAN.gossip_interval * 0.9
 
 
+@pytest.mark.extended
 def test_thousands_of_changes_at_once_arrive_and_the_queue_empties() -> None:
     world = World(22)
     hosts = world.cluster(5)

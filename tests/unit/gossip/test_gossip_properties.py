@@ -109,6 +109,7 @@ def test_tables_converge_to_the_correct_state(seed: int) -> None:
     storm.calm()
 
 
+@pytest.mark.extended
 @settings(max_examples=10, deadline=None, print_blob=True)
 @given(st.integers(0, 1 << 30))
 def test_tables_converge_to_the_correct_state_for_any_seed(seed: int) -> None:
@@ -123,6 +124,7 @@ def digest(seed: int) -> str:
     return storm.world.digest()
 
 
+@pytest.mark.extended
 def test_a_run_is_reproducible_for_any_hash_seed() -> None:
     found = set()
     for hashes in ("1", "2"):
@@ -140,6 +142,7 @@ def test_a_run_is_reproducible_for_any_hash_seed() -> None:
     assert digest(4) not in found
 
 
+@pytest.mark.extended
 def test_a_dependence_on_hash_order_would_be_detected() -> None:
     """Control: another order of what happens is another digest."""
 

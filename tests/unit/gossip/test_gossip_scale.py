@@ -12,7 +12,7 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 from bench.report.scale import SERF_SHARE, SHARES, finite, percentile, serf, suspicion
 from bench.simulation.scale_scenes import play
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 #: Protocol periods until a death is suspected, on average; octets in streams that a newcomer costs each of the others.
 DETECTION, JOINING = 1.6, 250

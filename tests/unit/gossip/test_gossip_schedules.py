@@ -8,7 +8,7 @@ from appswitch.gossip.settings import LAN
 
 from .simulator import Host, World
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 SIZE = 6
 numbers = st.integers(0, SIZE - 1)

@@ -42,9 +42,8 @@ def unfolded(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return found
 
 
-@pytest.mark.parametrize(
-    "encrypted", [True, pytest.param(False, marks=pytest.mark.extended)], ids=["encrypted", "plain"]
-)
+@pytest.mark.extended
+@pytest.mark.parametrize("encrypted", [True, False], ids=["encrypted", "plain"])
 def test_serf_and_appswitch_form_one_cluster(
     encrypted: bool, tmp_path: Path, agents: list[Agent], unfolded: list[str]
 ) -> None:
