@@ -7,7 +7,6 @@ import os
 import select
 import socket
 import subprocess
-import sys
 from typing import Any
 
 import pytest
@@ -15,8 +14,6 @@ import pytest
 from appswitch.linux import libc
 from appswitch.linux.isolation import landlock, namespace
 from system.linux.children import AS_ROOT, in_child
-
-PYTHON = os.path.realpath(sys.executable)  # a virtual environment may lie where others cannot read
 
 pytestmark = pytest.mark.skipif(landlock.abi() < 4, reason="this kernel has no Landlock for TCP (< 6.7)")
 
@@ -73,13 +70,13 @@ def test_connect_is_denied_and_nothing_else(server: socket.socket, drop: bool) -
     }
 
 
-def test_an_executed_program_inherits_it(server: socket.socket) -> None:
+def test_an_executed_program_inherits_it(python: str, server: socket.socket) -> None:
     host, port = server.getsockname()
 
     def work() -> str:
         landlock.deny_tcp_connect()
         script = f"import socket; print(socket.socket().connect_ex(({host!r}, {port})))"
-        return subprocess.run([PYTHON, "-I", "-c", script], capture_output=True, text=True, check=True).stdout
+        return subprocess.run([python, "-I", "-c", script], capture_output=True, text=True, check=True).stdout
 
     assert int(in_child(work, drop=True)) == errno.EACCES
 

@@ -13,7 +13,6 @@ import signal
 import socket
 import struct
 import subprocess
-import sys
 import tempfile
 import traceback
 from collections.abc import Callable, Iterator
@@ -26,12 +25,13 @@ from appswitch.launch import host_files, namespace_setup
 from appswitch.linux import features, libc
 from appswitch.linux.isolation import mounts, namespace
 from appswitch.linux.network import device, netlink, vnet
+from support.command import python_for_everybody
 
 pytestmark = pytest.mark.slow
 
 NOBODY = 65534
 AS_ROOT = os.geteuid() == 0
-PYTHON = os.path.realpath(sys.executable)  # a virtual environment may lie where others cannot read
+PYTHON = python_for_everybody()
 CLONE_NEWNS, MS_BIND, MS_REC, MS_PRIVATE, MS_SHARED = 0x20000, 0x1000, 0x4000, 0x40000, 0x100000
 WAIT = 90.0
 RESOLVER = "100.64.0.53"
