@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import encodings.idna  # noqa: F401  (lookups need it, and an ordinary user may be unable to read this Python)
 import os
 import pickle
 import select
