@@ -44,6 +44,8 @@ def test_a_copy_loses_its_name_to_the_owner_and_gets_it_back(folder_on, roots_ho
     roots = Folder(roots_host, python, "roots", text.format("first"), person=modes.MYSELF)
     users = folder_on(roots_host, "users", text.format("second"))
     try:
+        users.app("up", "-d")  # both have the same home, in which the user must own the folders for logs
+        users.app("down")
         roots.app("up", "-d")
         apply(roots_host, owner("name = 'mall'", f"user = {modes.ORDINARY.uid}"))
         assert "may not claim the name 'mall'" in roots.wait_state("first", "denied")["detail"]
