@@ -22,6 +22,7 @@ _MSG_FASTOPEN = 0x20000000
 _WITH_SYN = int(_MSG_FASTOPEN | socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 _NO_WAIT = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 _UNSPEC = bytes(16)
+_LOOPBACK = {_INET: "127.0.0.1", AF_INET6: "::ffff:127.0.0.1"}
 
 
 def state_of(sock: _socket.socket) -> int:
@@ -104,14 +105,27 @@ def reset(sock: _socket.socket) -> None:
     sock.close()
 
 
-def loopback_pair() -> tuple[socket.socket, socket.socket]:
-    """Return two TCP sockets connected over loopback, where connect() completes the handshake. Raises OSError."""
-    with socket.create_server(("127.0.0.1", 0)) as acceptor, socket.socket() as ours:
-        acceptor.setblocking(False)
-        ours.setblocking(False)
-        ours.connect_ex(acceptor.getsockname())
+def loopback_pair(client_family: int = _INET, server_family: int = _INET) -> tuple[socket.socket, socket.socket]:
+    """Return two TCP sockets connected over loopback, where connect() completes the handshake. Raises OSError.
+
+    A program that expects a socket of AF_INET6 must get one, because any other rejects the options of IPv6. The packets
+    are IPv4 in either case, because the host's loopback may have no IPv6 address.
+    """
+    with _ipv4_capable_socket(server_family) as acceptor, _ipv4_capable_socket(client_family) as ours:
+        acceptor.setsockopt(SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        acceptor.bind((_LOOPBACK[server_family], 0))
+        acceptor.listen()
+        ours.connect_ex((_LOOPBACK[client_family], acceptor.getsockname()[1]))
         theirs, peer = acceptor.accept()
         with theirs:
-            if peer != ours.getsockname():
+            if peer[:2] != (_LOOPBACK[server_family], ours.getsockname()[1]):
                 raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
             return ours.dup(), theirs.dup()
+
+
+def _ipv4_capable_socket(family: int) -> socket.socket:
+    """Return a non-blocking TCP socket that can use IPv4, whatever the host's net.ipv6.bindv6only."""
+    sock = socket.socket(family, _STREAM | socket.SOCK_NONBLOCK)
+    if family == AF_INET6:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    return sock

@@ -11,7 +11,7 @@ import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from socket import IPPROTO_IPV6, IPPROTO_TCP, IPV6_V6ONLY, SOL_SOCKET
+from socket import AF_INET, AF_INET6, IPPROTO_IPV6, IPPROTO_TCP, IPV6_V6ONLY, SOL_SOCKET
 from typing import NamedTuple
 
 from appswitch.header.connection import Header
@@ -21,7 +21,7 @@ from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.libc import libc
 from appswitch.linux.sockets import sockopt
 from appswitch.linux.sockets.sockopt import SO_GENERIC, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, SO_REUSEADDR
-from appswitch.model.address import pack
+from appswitch.model.address import is_v4, pack
 from appswitch.model.service import Service
 from appswitch.table.connections.ends import Options
 from appswitch.trap.answering.waiting_calls import WaitingCall
@@ -70,6 +70,11 @@ def name_of(sock: _socket.socket) -> tuple[bytes, int]:
     """Return the address and port that the kernel reports for a TCP or UDP socket."""
     host, port = sock.getsockname()[:2]
     return pack(host.partition("%")[0]), port
+
+
+def server_family(address: bytes, *, is_dual: bool) -> int:
+    """Return the family of a socket that is accepted at this address. A dual listener has IPv6, and takes IPv4 too."""
+    return AF_INET6 if is_dual or not is_v4(address) else AF_INET
 
 
 def copy_to_remote(options: Options, new: _socket.socket) -> None:

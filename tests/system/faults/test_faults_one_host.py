@@ -177,6 +177,17 @@ def test_a_hang_ends_with_its_fault_and_a_delay_before_it(host, web):
 
 
 @pytest.mark.slow
+def test_both_sides_of_a_delayed_connection_have_the_options_of_their_family(host, db, web):
+    """Java and OpenSSH use the traffic class, and Java has IPv6 sockets for IPv4 too."""
+    traffic_class = "outcome_of(lambda: {}.getsockopt(IPPROTO_IPV6, IPV6_TCLASS))"
+    add(host, "db", "delay", delay=0.001)
+    for address, expected in [(repr(ipv6_of_db(host)), 0), ("'::ffff:' + DB", 0), ("DB", "ENOTSUP")]:
+        web(f"sock = call({address}, 80); round_trip(sock)")
+        assert (web(traffic_class.format("sock")), db(traffic_class.format("accepted[-1]"))) == (expected, 0), address
+    assert clear(host) == [3]
+
+
+@pytest.mark.slow
 def test_a_refusal_reaches_a_non_blocking_client_by_poll(host, web):
     assert add(host, "store")["warnings"] == []  # an alias
     for address in ("DB", repr(ipv6_of_db(host))):

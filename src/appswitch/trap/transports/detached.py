@@ -23,7 +23,7 @@ from appswitch.peer import tcp
 from appswitch.peer.handoff import Note
 from appswitch.table.connections.ends import REMOTE, End
 from appswitch.trap.program import Failure, TrappedProgram
-from appswitch.trap.sockets import copy_to_remote
+from appswitch.trap.sockets import copy_to_remote, server_family
 from appswitch.trap.transports.attempt import bound_source, flow_of
 from appswitch.trap.worker import Worker
 
@@ -78,7 +78,8 @@ class DetachedConnect(ABC):
     @contextmanager
     def local_connection(self, servers: Sequence[Service] = ()) -> Iterator[tuple[_socket.socket, Callable[[], None]]]:
         """Yield a socket for one of these servers on this host, and the function to call once a server has a copy."""
-        ours, theirs = tcp.loopback_pair()
+        is_dual = any(row.dual and not row.remote for row in servers)
+        ours, theirs = tcp.loopback_pair(self.end.family, server_family(self.end.peer[0], is_dual=is_dual))
         with ExitStack() as unless_completed, closing(theirs):
             unless_completed.callback(ours.close)
             copy_to_remote(self.end.options, ours)

@@ -19,7 +19,7 @@ from appswitch.table.connections.ends import REMOTE, TCP
 from appswitch.trap.addresses.bound_ports import allow_rebinding
 from appswitch.trap.listeners.listener_options import read_window
 from appswitch.trap.program import cookie_of
-from appswitch.trap.sockets import name_of
+from appswitch.trap.sockets import name_of, server_family
 from appswitch.trap.transports import acceptors, own_port
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import Connect
@@ -46,7 +46,7 @@ def connect_undecided(
 ) -> None:
     """Connect to loopback before the server is chosen. `hold` gets an end for any server, sized for `likely`."""
     if not isinstance(client, Attempt):
-        with client.local_connection() as (end, complete):
+        with client.local_connection([likely] if likely else []) as (end, complete):
             hold(end.fileno(), Note(REMOTE, *client.end.local, destination, port))
             complete()
         return
@@ -74,7 +74,7 @@ def _register_and_deliver(
 
 def connect_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:
     """Connect over the host's loopback, for an already replaced socket whose server cannot take a Unix socket."""
-    ours, theirs = loopback_pair()
+    ours, theirs = loopback_pair(attempt.family, server_family(note.server, is_dual=attempt.dual))
     with ours, theirs:
         ours.setblocking(True)
         attempt.copy_settings(ours)

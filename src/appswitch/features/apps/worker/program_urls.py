@@ -44,6 +44,7 @@ from appswitch.table.connections.ends import REMOTE, TCP
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.recovery.handover import decode_note, encode_note
+from appswitch.trap.sockets import server_family
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
 
@@ -227,11 +228,12 @@ class ProgramUrls(WorkerExtension):
         elif False in learned and not is_long:
             self._wait(client, PAUSE, partial(self._on_silence, is_long=True))
         else:
-            self._connect_stand_in(client)
+            self._connect_stand_in(client, own)
 
-    def _connect_stand_in(self, client: _Client) -> None:
+    def _connect_stand_in(self, client: _Client, own: Reach) -> None:
+        family = server_family(own.destination, is_dual=any(row.dual and not row.remote for row in own.instances))
         try:
-            ours, theirs = loopback_pair()
+            ours, theirs = loopback_pair(server_family=family)
         except OSError:
             self._to_own(client)
             return
