@@ -134,6 +134,12 @@ class InjectedFault(NamedTuple):
             return True
         return self.client in (str(program), unpack(identity.vip), *names_of(identity.name, identity.tags))
 
+    def shadows(self, other: InjectedFault) -> bool:
+        """Return whether it certainly takes every connect that the other matches, because the oldest fault applies."""
+        takes_all = self.effect in (REFUSE, HANG, DELAY) and self.first is None and self.rate == 1
+        covers_target = self.to in (other.to, FaultTarget(other.to.host))
+        return self.id < other.id and takes_all and covers_target and self.client in (None, other.client)
+
     @property
     def reason(self) -> str:
         """The text that flows show for a hit."""

@@ -188,6 +188,15 @@ def test_both_sides_of_a_delayed_connection_have_the_options_of_their_family(hos
 
 
 @pytest.mark.slow
+def test_a_fault_behind_an_older_one_gets_a_warning(host, web):
+    for to, fields in [("db", {"first": 1}), ("db", {"rate": 0.5}), ("db", {"client": "web"}), ("db:81", {})]:
+        assert add(host, to, **fields)["warnings"] == []
+    older = add(host, "db", "delay", delay=1)
+    [warning] = add(host, "db:80", "hang")["warnings"]
+    assert warning.startswith(f"fault {older['id']} is older")
+
+
+@pytest.mark.slow
 def test_a_refusal_reaches_a_non_blocking_client_by_poll(host, web):
     assert add(host, "store")["warnings"] == []  # an alias
     for address in ("DB", repr(ipv6_of_db(host))):

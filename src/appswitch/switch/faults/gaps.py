@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from appswitch.model import faults
-from appswitch.model.containers import detours
 from appswitch.model.faults import InjectedFault
 from appswitch.model.service import UDP
 from appswitch.switch.queries.view import View
@@ -23,6 +22,7 @@ def warnings(view: View, table: Table, fault: InjectedFault) -> list[str]:
     if fault.effect == faults.DNS_FAIL:
         found += _about_lookups(fault, clients)
     elif fault.effect is not None:
+        found += _about_older_faults(table, fault)
         found += _about_paths(table, fault, clients)
     return found
 
@@ -71,20 +71,19 @@ def _about_paths(table: Table, fault: InjectedFault, clients: Sequence[ProgramEn
     if hooked := [entry for entry in clients if entry.options.generator == "kernel"]:
         result = "the connection is then reset" if fault.effect == faults.REFUSE else "its data waits instead"
         yield f"with the kernel generator ({_labels(hooked)}), connect() succeeds at once, and {result}"
-    if fault.effect != faults.REFUSE and (filtered := [entry for entry in clients if _is_filtered(table, entry)]):
-        yield (
-            f"firewall rules apply to {_labels(filtered)}, so a held connect over the engine's network is refused at "
-            "its end"
-        )
     if fault.effect in faults.UDP_EFFECTS and fault.to.is_local:
         bound = {row.program for row in table.services(proto=UDP) if fault.to.has_port(row.port)}
         if own := [entry for entry in clients if entry.number in bound]:
             yield f"datagrams that a program sends to its own UDP port are not affected ({_labels(own)})"
 
 
-def _is_filtered(table: Table, entry: ProgramEntry) -> bool:
-    namespace = table.engine_namespaces.of(entry.container)
-    return namespace is not None and namespace.detour in detours.FILTERED
+def _about_older_faults(table: Table, fault: InjectedFault) -> Iterator[str]:
+    for older in table.faults.in_force():
+        if older.shadows(fault):
+            yield (
+                f"fault {older.id} is older and takes the same connections, so this one affects them only after "
+                f"that has ended: `appswitch fault clear {older.id}` ends it"
+            )
 
 
 def _names(entry: ProgramEntry) -> set[str]:
