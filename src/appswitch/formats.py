@@ -40,6 +40,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     their index              0.4.0   table/connections/end_index.py
     their socket options     0.4.0   table/connections/option_sets.py
     a worker's open calls    0.1.0   trap/recovery/pending_installs.py
+    connects held by faults  0.6.0   trap/recovery/call_state.py, features/kernel/worker/programs.py
     round-robin positions    0.3.0   trap/decisions.py
     touched socket options   0.4.0   trap/recovery/touched_log.py
     the relay's pins         0.3.0   relay/recovery/pins.py

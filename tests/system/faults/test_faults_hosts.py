@@ -1,7 +1,11 @@
 """Injected faults under root's switch: with another host, the kernel generator, offloaded UDP, and other users."""
 
+import os
+import signal
+
 import pytest
 
+from appswitch.control.requests import ClearFaults
 from support import modes
 from support.program import wait_until
 from support.released import Versions, use
@@ -74,6 +78,43 @@ def test_the_kernel_generator_leaves_faulted_connects_to_a_worker(lab, program_o
 
     add(host, "cache", seconds=0.2)
     wait_until(lambda: is_direct() and client("attempt('cache', 80)") == "ok", host.describe)
+
+
+def test_an_upgrade_leaves_each_held_connect_with_its_own_fault(lab, program_on):
+    need_hooks()
+    host = lab[0]
+    program_on(host, "queue")("serve(80)")
+    trapped, hooked = program_on(host, "trapped"), program_on(host, "hooked", *KERNEL)
+    for name, hits in [("first", 2), ("second", 4)]:
+        last_fault = add(host, "queue", "hang", first=2)
+        for client in (trapped, hooked):
+            client(f"{name}, _ = begin_call(gethostbyname('queue'), 80)")
+        await_hits(host, hits)
+    host.up("--upgrade")
+    host.request(ClearFaults(ids=[last_fault["id"]]))
+    assert (trapped("finish(second), is_silent(first)"), hooked("finish(second)")) == (["ok", True], "ok")
+
+    # A crash loses the connection of the kernel generator, which must not look like the server's close.
+    for process in host.ask("status")["processes"]:
+        if process["role"].startswith("worker"):
+            os.kill(process["pid"], signal.SIGKILL)
+    assert hooked("first.settimeout(60) or outcome_of(lambda: len(first.recv(1)))") == "ECONNRESET"
+    assert (clear(host), trapped("finish(first)")) == ([2], "ok")
+
+
+def test_a_held_connect_survives_an_upgrade_from_a_release_that_saves_no_holds(
+    hosts, program_on, appswitch_command, public
+):
+    [host] = hosts(1)
+    use(host, Versions(appswitch_command, public, "0.5.0").released)
+    host.up()
+    client = program_on(host, "web")
+    add(host, "localhost:80", "hang")
+    client("serve(80); serve(81); sock, _ = begin_call('127.0.0.1', 80)")
+    use(host, appswitch_command)
+    host.up("--upgrade")
+    assert client("attempt('127.0.0.1', 81), is_silent(sock)") == ["ok", True]
+    assert (clear(host), client("finish(sock)")) == ([1], "ok")
 
 
 def test_a_health_command_meets_no_fault_under_the_kernel_generator(lab, program_on):

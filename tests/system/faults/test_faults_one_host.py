@@ -197,6 +197,17 @@ def test_a_fault_behind_an_older_one_gets_a_warning(host, web):
 
 
 @pytest.mark.slow
+def test_a_held_connect_meets_the_next_fault_when_its_own_ends(host, web):
+    older = [add(host, "db", "delay", delay=60), add(host, "db", "hang")]
+    add(host, "db:80", "hang")
+    web("sock, _ = begin_call(DB, 80)")
+    for fault in older:
+        assert host.request(ClearFaults(ids=[fault["id"]]))[0]["hits"] == 1
+        await_hits(host, 1)
+    assert (web("is_silent(sock)"), clear(host), web("finish(sock)")) == (True, [1], "ok")
+
+
+@pytest.mark.slow
 def test_a_refusal_reaches_a_non_blocking_client_by_poll(host, web):
     assert add(host, "store")["warnings"] == []  # an alias
     for address in ("DB", repr(ipv6_of_db(host))):

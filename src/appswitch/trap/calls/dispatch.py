@@ -46,10 +46,11 @@ from appswitch.trap.transports.gateway import GatewayConnect
 class ConnectStage(Enum):
     """What a connect has behind it. A step that makes it wait applies only once."""
 
+    #: It has just begun, or the fault that held it has ended. Another fault may take it then.
     NEW = auto()
     #: An earlier worker has begun it. A fault may still be holding it, which is no new hit.
     RECOVERED = auto()
-    #: A fault has held it.
+    #: It has waited out a fault's delay.
     DELAYED = auto()
     #: It is past the faults, and the other hosts have been asked for its port.
     ASKED = auto()
@@ -269,7 +270,8 @@ def _is_held_by_fault(connect: Connect, destination: bytes, port: int, stage: Co
     if not fault.holds:
         _fail(connect, destination, errno.ECONNREFUSED)
     detached = detach(connect, destination, port)
-    faults.hold(detached, fault, partial(resume, detached, destination, port, ConnectStage.DELAYED))
+    again = partial(resume, detached, destination, port)
+    faults.hold(detached, fault, after_delay=partial(again, ConnectStage.DELAYED), after_fault=again)
     return True
 
 

@@ -50,7 +50,16 @@ def take(connect: Connect, address: bytes, port: int) -> InjectedFault | None:
 
 
 def holding(connect: Connect, address: bytes, port: int) -> InjectedFault | None:
-    """Return the fault for which an earlier worker has probably held a pending connect. That is no new hit."""
+    """Return the fault for which an earlier worker has held a pending connect. That is no new hit."""
+    worker = connect.worker
+    if not worker.has_inherited_holds:
+        return _probably_holding(connect, address, port)
+    fault_id, _ = worker.fault_holds.get(connect.cookie, (None, 0.0))
+    return next((fault for fault in worker.table.faults.all() if fault.id == fault_id), None)
+
+
+def _probably_holding(connect: Connect, address: bytes, port: int) -> InjectedFault | None:
+    """Return the oldest matching fault that has held any connect."""
     worker = connect.worker
     program = connect.program
     to = worker.decisions.fault_matcher.dialed(program.linked_caller, address, port, TCP)
@@ -62,8 +71,10 @@ def holding(connect: Connect, address: bytes, port: int) -> InjectedFault | None
     return None
 
 
-def hold(connect: DetachedConnect, fault: InjectedFault, proceed: Callable[[], object]) -> None:
-    """Call `proceed` when the delay is over or the fault has ended."""
+def hold(
+    connect: DetachedConnect, fault: InjectedFault, after_delay: Callable[[], object], after_fault: Callable[[], object]
+) -> None:
+    """Call `after_delay` when the delay is over, or `after_fault` if the fault ends first."""
     worker = connect.worker
     is_held = True
 
@@ -71,10 +82,11 @@ def hold(connect: DetachedConnect, fault: InjectedFault, proceed: Callable[[], o
         nonlocal is_held
         is_held = False
         timer.cancel()
+        worker.fault_holds.pop(connect.cookie, None)
         stop_watching()
         worker.table_waiters.recheck()
 
-    def release() -> None:
+    def release(proceed: Callable[[], object]) -> None:
         stop()
         if connect.is_still_wanted():
             connect.delay_rule = fault.reason if fault.effect == faults.DELAY else ""
@@ -82,12 +94,13 @@ def hold(connect: DetachedConnect, fault: InjectedFault, proceed: Callable[[], o
 
     def check() -> bool:
         if is_held and all(each.id != fault.id for each in worker.table.faults.in_force()):
-            release()
+            release(after_fault)
         return is_held
 
-    remaining = fault.expires_at - time.monotonic()
-    timer = Timer(worker.events, release)
-    timer.start(min(fault.delay, remaining) if fault.effect == faults.DELAY else remaining)
+    until = time.monotonic() + fault.delay if fault.effect == faults.DELAY else fault.expires_at
+    _, until = worker.fault_holds.setdefault(connect.cookie, (fault.id, until))  # an earlier worker's time stands
+    timer = Timer(worker.events, partial(release, after_delay if until < fault.expires_at else after_fault))
+    timer.start_at(min(until, fault.expires_at))
     connect.abort = stop
     # A delayed client may have sent its request and shut down. One that hangs has given up by then.
     stop_watching = connect.watch_client(allow_shutdown=fault.effect == faults.DELAY)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import time
 from contextlib import suppress
 
 from appswitch.trap.program import TrappedProgram
@@ -14,7 +15,7 @@ from appswitch.trap.worker import Worker
 
 
 class CallState:
-    """Has the deadlines of blocked calls, and the sockets whose repeated connect() must not report success."""
+    """Has the deadlines of blocked calls and held connects, and the sockets whose repeated connect() must fail."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
@@ -27,6 +28,10 @@ class CallState:
             worker.pending.inherited_deadlines = {(tid, cookie): at for tid, cookie, at in state["deadlines"]}
             for end in filter(None, map(worker.ends.get, state["reported"])):
                 end.in_progress = False
+            worker.has_inherited_holds = "holds" in state
+            for cookie, fault_id, until in state.get("holds", ()):
+                if until > time.monotonic():
+                    worker.fault_holds[cookie] = fault_id, until
 
     def restore(self, program: TrappedProgram) -> None:
         program.refused.update(dict.fromkeys(self._refused.pop(str(program.number), ())))
@@ -35,6 +40,7 @@ class CallState:
         worker = self._worker
         state = {
             "deadlines": worker.pending.deadlines(),
+            "holds": [(cookie, *hold) for cookie, hold in worker.fault_holds.items()],
             "refused": {number: list(each.refused) for number, each in worker.programs.items() if each.refused},
             "reported": [end.cookie for end in worker.ends if not (end.server or end.in_progress)],
         }

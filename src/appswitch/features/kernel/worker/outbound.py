@@ -13,7 +13,6 @@ import select
 import socket
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
 
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.hooks import Hooks
@@ -25,7 +24,7 @@ from appswitch.model.telemetry.flow import FALLBACK
 from appswitch.peer import tcp
 from appswitch.table.connections.ends import REMOTE, End
 from appswitch.trap.calls import dispatch
-from appswitch.trap.program import TrappedProgram
+from appswitch.trap.program import TrappedProgram, cookie_of
 from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.worker import Worker
 
@@ -37,6 +36,8 @@ class FallbackPort:
         self._worker = worker
         self._program = program
         self._hooks = hooks
+        #: The accepted sockets that have no server yet. None of their data has been read.
+        self.pending: set[_socket.socket] = set()
         self._acceptor = Acceptor(worker.events, fd, self._on_accept, worker.handle_fd_shortage)
         self._acceptor.start()
 
@@ -49,29 +50,46 @@ class FallbackPort:
         os.close(self._acceptor.fd)
 
     def _on_accept(self, fd: int, _address: object) -> None:
+        self._dispatch(tcp.socket_of(fd), dispatch.ConnectStage.NEW)
+
+    def resume(self, fd: int) -> None:
+        """Take ownership of a socket that was pending in the previous worker."""
         near = tcp.socket_of(fd)
+        near.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, tcp.END_AT_CLOSE)
+        self._dispatch(near, dispatch.ConnectStage.RECOVERED)
+
+    def _dispatch(self, near: _socket.socket, stage: dispatch.ConnectStage) -> None:
         state = self._hooks.state(near)
         if state.path == layout.FALLBACK:
             # `state` describes the accepted socket, so its peer is the program.
             local = (state.peer, state.peer_port)
             peer = (state.local, state.local_port)
             end = End(0, self._program.number, REMOTE, socket.AF_INET, server=False, local=local, peer=peer)
-            dispatch.resume(_FallbackConnect(self._worker, self._program, end, near), *peer)
+            dispatch.resume(_FallbackConnect(self._worker, self._program, end, near, self.pending), *peer, stage)
         else:
             tcp.reset(near)
 
 
 class _FallbackConnect(DetachedConnect):
-    """One redirected connect. `near` is the worker's side of the program's connection; `end` has its addresses."""
+    """One redirected connect. `near` is the worker's side of the program's connection; `end` has its addresses.
+
+    `near` is in the set `pending` until the connect ends.
+    """
 
     is_established = True
     flow_transport = FALLBACK
 
-    def __init__(self, worker: Worker, program: TrappedProgram, end: End, near: _socket.socket) -> None:
+    def __init__(
+        self, worker: Worker, program: TrappedProgram, end: End, near: _socket.socket, pending: set[_socket.socket]
+    ) -> None:
         super().__init__(worker, program, end, clock.now())
+        self.cookie = cookie_of(near)
         self._near = near
+        self._pending = pending
+        pending.add(near)
 
     def succeed(self, real: _socket.socket) -> None:
+        self._pending.discard(self._near)
         if self.veto():
             tcp.reset(real)
             tcp.reset(self._near)
@@ -79,6 +97,7 @@ class _FallbackConnect(DetachedConnect):
             splice(self.worker, self._near, real)
 
     def fail(self, code: int) -> None:
+        self._pending.discard(self._near)
         tcp.reset(self._near)
 
     @contextmanager
@@ -88,13 +107,22 @@ class _FallbackConnect(DetachedConnect):
             with super().local_connection(servers) as connection:
                 yield connection
         else:
-            yield self._near, self._near.close
+            yield self._near, self._on_delivered
+
+    def _on_delivered(self) -> None:
+        self._pending.discard(self._near)
+        self._near.close()
 
     def watch_client(self, *, allow_shutdown: bool) -> Callable[[], object]:
         def on_closed(_events: int) -> None:
             self.abort()
             self.fail(errno.ECONNABORTED)
 
+        def stop() -> None:
+            events.unwatch(self._near, handle)
+            self._near.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, tcp.END_AT_CLOSE)
+
+        tcp.reset_on_close(self._near)  # if this worker dies, the program must not see a clean end
         events = self.worker.events
         handle = events.watch(self._near.fileno(), on_closed, select.EPOLLERR if allow_shutdown else select.EPOLLRDHUP)
-        return partial(events.unwatch, self._near, handle)
+        return stop

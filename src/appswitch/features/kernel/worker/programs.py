@@ -11,10 +11,11 @@ import _socket
 import errno
 import os
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing
 from functools import partial
 from socket import AF_INET, AF_INET6, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
+from typing import Any
 
 from appswitch.channel.messages import AttachProgram
 from appswitch.features.kernel import layout, sockets
@@ -52,6 +53,8 @@ from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Handler, Worker
 
 _IP_BIND_ADDRESS_NO_PORT = 24
+#: Marks the sockets that this extension passes to the next worker.
+_PENDING_CONNECT = "kernel-connect"
 _OnHost = Callable[[TrappedProgram, Call, Borrowed, Hooks], None]
 
 
@@ -102,6 +105,17 @@ class KernelCalls(WorkerExtension):
 
     def is_program_listener(self, inode: int) -> bool:
         return sockets.KernelSockets().is_listener(self._worker.table.directory, inode)
+
+    def save(self) -> Iterator[tuple[int, int, list[Any]]]:
+        for number, port in self._ports.items():
+            for sock in port.pending:
+                yield number, sock.fileno(), [_PENDING_CONNECT, number]
+
+    def resume(self, fd: int, details: list[Any]) -> bool:
+        if details[:1] != [_PENDING_CONNECT] or (port := self._ports.get(details[1])) is None:
+            return False
+        port.resume(fd)
+        return True
 
     def recover(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
         if fds := stored.pop(bound_sockets_key(program.number), None):
