@@ -64,7 +64,7 @@ class LocalhostUrls(Protocol):
     ) -> bool:
         """Return whether this thread's connect must name its host first. `own` is its route as plain `localhost`."""
 
-    def hold(self, program: TrappedProgram, delay_rule: str, fd: int, note: Note) -> None:
+    def hold(self, program: TrappedProgram, delay_rule: str, fd: int, note: Note, *, has_waited: bool) -> None:
         """Keep a copy of the server's end until the request names a host. Its flow shows `delay_rule`, if any."""
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from appswitch.control.requests import ClearFaults
 from support import modes
+from support.constants import environment_with
 from support.program import wait_until
 from support.released import Versions, use
 from system.faults.injecting import REFUSED, add, await_hits, check_health_command, clear
@@ -120,6 +121,23 @@ def test_a_held_connect_survives_an_upgrade_from_a_release_that_saves_no_holds(
 def test_a_health_command_meets_no_fault_under_the_kernel_generator(lab, program_on):
     need_hooks()
     check_health_command(lab[0], program_on, *KERNEL)
+
+
+def test_connects_to_a_url_that_are_released_together_all_arrive(hosts, program_on, tmp_path):
+    [host] = hosts(1)
+    lowered = {"features.apps.worker.program_urls.MAX_HELD": 2}
+    host.up("--workers", "1", env=environment_with(tmp_path, lowered))
+    program_on(host, "site", "--open=8000")("serve(8000)")
+    client = program_on(host, "client")
+    add(host, "localhost:8000", "hang")
+    client("gethostbyname('site.localhost')")
+    client("silent, *socks = [begin_call('127.0.0.1', 8000)[0] for _ in range(5)]")
+    assert clear(host) == [5]
+    client("for sock in (silent, *socks): select.select([], [sock], [], 60); pending_error(sock); sock.settimeout(60)")
+    request = b"GET / HTTP/1.1\r\nHost: site.localhost\r\n\r\n"
+    assert client(f"[sock.send({request}) and sock.recv(3).decode() for sock in socks]") == ["GET"] * 4
+    client("silent.shutdown(SHUT_WR)")
+    assert client("outcome_of(lambda: len(silent.recv(1)))") == "ECONNRESET", "it has reached no server"
 
 
 def test_other_users_may_only_list_and_a_restart_ends_all_faults(hosts):

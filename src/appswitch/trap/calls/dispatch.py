@@ -284,7 +284,8 @@ def _is_held_for_url(connect: Connect, destination: bytes, port: int, own: Decis
         return False
     own = worker.decide(program, destination, port)  # closed listeners have been removed
     likely = own.instances[0] if isinstance(own, Reach) else None
-    tcp.connect_undecided(connect, destination, port, likely, partial(urls.hold, program, connect.delay_rule))
+    hold = partial(urls.hold, program, connect.delay_rule, has_waited=isinstance(connect, DetachedConnect))
+    tcp.connect_undecided(connect, destination, port, likely, hold)
     return True
 
 

@@ -48,7 +48,8 @@ from appswitch.trap.sockets import server_family
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
 
-#: The maximum number of connections that are held for one program.
+#: The maximum number of connections that are held for one program. Those that have waited for a fault or a service do
+#: not count: they are released all at once, and each has had a descriptor in the worker already.
 MAX_HELD = 1024
 
 
@@ -66,6 +67,7 @@ class _Client:
     sock: _socket.socket  # the server's end
     note: Note
     delay_rule: str  # the injected fault that has delayed its connect, if any
+    has_waited: bool  # its connect was detached, or an earlier worker has held it
     is_web: bool = False  # it speaks HTTP or TLS
     handle: int = 0  # of its watch in the event loop
     timer: int = 0
@@ -102,8 +104,10 @@ class ProgramUrls(WorkerExtension):
             is_read = isinstance(own, Reach) and self._connects.is_read(program, port, own)
         return is_read or self._connects.may_be_for_url(program, thread, port, own)
 
-    def hold(self, program: TrappedProgram, delay_rule: str, fd: int, note: Note) -> None:
-        self._hold(program, os.dup(fd), note, delay_rule)
+    def hold(self, program: TrappedProgram, delay_rule: str, fd: int, note: Note, *, has_waited: bool) -> None:
+        if not has_waited:
+            self._make_room(program)
+        self._hold(program, os.dup(fd), note, delay_rule, has_waited=has_waited)
 
     def _has_closed(self, own: Decision | Translate) -> bool:
         """Remove the closed listeners of a route, and return whether it had any. A connect to those must be refused."""
@@ -119,7 +123,7 @@ class ProgramUrls(WorkerExtension):
     def resume(self, fd: int, details: list[Any]) -> bool:
         if not details or (program := self._worker.programs.get(details[0])) is None:
             return False
-        self._hold(program, fd, decode_note(details[1]))
+        self._hold(program, fd, decode_note(details[1]), has_waited=True)
         return True
 
     def detach(self, program: TrappedProgram) -> None:
@@ -131,11 +135,17 @@ class ProgramUrls(WorkerExtension):
     def _held_for(self, program: TrappedProgram) -> list[_Client]:
         return [client for client in self._held if client.program is program]
 
-    def _hold(self, program: TrappedProgram, fd: int, note: Note, delay_rule: str = "") -> None:
-        """Take ownership of the server's end. If too many are held, the program's oldest is routed as it is."""
-        if len(self._held) >= MAX_HELD and len(held := self._held_for(program)) >= MAX_HELD:
-            self._peek(held[0], HANGUP)
-        client = _Client(program, socket_of(fd), note, delay_rule)
+    def _make_room(self, program: TrappedProgram) -> None:
+        """If too many of the program's clients are held, route the oldest as it is."""
+        if len(self._held) < MAX_HELD:
+            return
+        counted = [client for client in self._held_for(program) if not client.has_waited]
+        if len(counted) >= MAX_HELD:
+            self._peek(counted[0], HANGUP)
+
+    def _hold(self, program: TrappedProgram, fd: int, note: Note, delay_rule: str = "", *, has_waited: bool) -> None:
+        """Take ownership of the server's end."""
+        client = _Client(program, socket_of(fd), note, delay_rule, has_waited)
         if note.kind == TCP:
             reset_on_close(client.sock)  # accept() undoes this
         self._held[client] = None
@@ -210,7 +220,9 @@ class ProgramUrls(WorkerExtension):
                 return
             self._release(client)
             row = self._delivery.to_own(client.program, client.sock, client.note, client.delay_rule)
-            if row is not None and client.is_web:
+            if row is None:
+                reset_on_close(client.sock)
+            elif client.is_web:
                 self._connects.speaks_first.setdefault(row.cookie, False)
 
     # silent clients ---------------------------------------------------------------------------------
