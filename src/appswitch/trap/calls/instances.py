@@ -20,7 +20,7 @@ from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.trap.answering import answers
 from appswitch.trap.calls.accept import deliver_established
-from appswitch.trap.inbound.ingress_delivery import deliver_to
+from appswitch.trap.inbound import ingress_delivery
 from appswitch.trap.listeners.listener_options import RECEIVE_BUFFER, read_window
 from appswitch.trap.program import Failure
 from appswitch.trap.sockets import Listener
@@ -68,7 +68,9 @@ def _try_detached(client: DetachedConnect, reach: Reach, ordered: Sequence[Servi
     if ordered[0].remote:
         return remote.dial(client, reach, note.server_port, ordered)
     with client.local_connection(ordered) as (theirs, complete):
-        taken, full, untried = offer(worker, ordered, lambda row: deliver_to(worker, row, theirs, note))
+        taken, full, untried = offer(
+            worker, ordered, lambda row: ingress_delivery.deliver_to(worker, row, theirs, note)
+        )
         if taken is None:
             code = remote.dial(client, reach, note.server_port, untried) if untried else errno.ECONNREFUSED
             if not (code and full):
