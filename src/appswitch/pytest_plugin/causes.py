@@ -54,7 +54,7 @@ def missing_server(flow: Flow, servers: KnownServers) -> str | None:
         if service.is_up(server.services):
             return server.ending
         if not is_running:  # a `with` block may have stopped it only because of the failure
-            was_refused = server.services and flow["rule"] == NO_LISTENER
+            was_refused = server.services and (flow["rule"] or "").startswith(NO_LISTENER)
             return service.reason(server.services, ()) if was_refused else server.ending
     if is_running:
         if service.is_up(servers.services):

@@ -97,6 +97,16 @@ def new_laptop(hosts, folder_on, python, appswitch_command):
     return lambda mode: Laptop(hosts.enter_context(closing(Host(1, mode, appswitch_command))), folder_on, python, hosts)
 
 
+def test_up_warns_of_an_exposed_port_whose_server_listens_only_on_loopback(new_laptop):
+    laptop = new_laptop(modes.MODES[1])
+    laptop.host.up()
+    shop = laptop.folder("shop", '[web]\nrun = "SERVER web:3000"\nexpose = ["8080:3000", "127.0.0.1:8081:3000"]')
+    started = shop.app("up", "-d")
+    [warning] = [line for line in (started.stdout + started.stderr).splitlines() if "nothing answers" in line]
+    assert "port 8080 of the host" in warning
+    assert "have it listen on 0.0.0.0" in warning
+
+
 def test_localhost_follows_the_focus(new_laptop):
     laptop = new_laptop(modes.MODES[2])
     host = laptop.host

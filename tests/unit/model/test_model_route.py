@@ -62,6 +62,7 @@ def test_egress_settings_do_not_affect_a_virtual_ip(egress):
 
     assert to_web(WEB).instances == [WEB]
     assert to_web() == Refuse(NO_LISTENER, errno.ECONNREFUSED)
+    assert "listens only on its own localhost" in to_web(replace(WEB, bound=pack("127.0.0.1"))).reason
     assert to_web(replace(WEB, state=DRAINING)) == Refuse(ALL_DRAINING, errno.ECONNREFUSED, "web")
     assert to_web(WEB, policy="default = 'deny'") == Deny("the default at line 1 of policy", "web", 1)
 

@@ -17,7 +17,10 @@ from appswitch.model.options import profile
 def _add(values: Values, args: list[str]) -> int:
     example = args[0].lower()
     if example not in (examples := files.names_in(files.EXAMPLES)):
-        raise UsageError(f"there is no example {example[:80]!r}{suggestion(example, examples)}: use {either(examples)}")
+        raise UsageError(
+            f"there is no example {example[:80]!r}{suggestion(example, examples)}: use {either(examples)}, "
+            "or write a profile as `appswitch profile --help` shows"
+        )
     name = args[1] if len(args) > 1 else example
     path = Path(files.path_in(files.user_folders().profiles, name))
     if os.path.lexists(path):

@@ -41,7 +41,7 @@ class ObservedProgram(NamedTuple):
     # Older switches send none of these.
     link_host: str | None = None
     localhost: tuple[int, ...] | None = None  # the ports of the host that lead to it without a URL's name
-    port_warnings: tuple[str, ...] | None = None  # about its ports of `expose` that other copies have
+    port_warnings: tuple[str, ...] | None = None  # about its ports of `expose` that do not lead to it
     opens: tuple[int, ...] | None = None  # the host's ports that are opened for it
 
     def corrected_url(self, url: str) -> str:

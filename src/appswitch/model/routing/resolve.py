@@ -15,7 +15,7 @@ from appswitch.model.routing import balance
 from appswitch.model.routing.results import Audited, Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
-from appswitch.model.telemetry.flow import refusal_reason
+from appswitch.model.telemetry.flow import ONLY_ON_LOOPBACK, refusal_reason
 
 
 def vip_and_destination(client: Identity, destination: bytes) -> tuple[bytes, bytes]:
@@ -48,7 +48,8 @@ def resolve(
     if len(instances) > 1:
         instances = _most_specific(instances)
     if not instances:
-        return Refuse(refusal_reason(rows), service=rows[0].label if rows else None)
+        is_private = rows and not is_loopback(visible) and all(is_loopback(row.bound) for row in rows)
+        return Refuse(ONLY_ON_LOOPBACK if is_private else refusal_reason(rows), service=rows[0].label if rows else None)
     # Programs of several groups may share a virtual IP, so policy applies within it too.
     party = access.party(client)
     verdicts = [access.verdict(party, access.party(row), port, row.proto) for row in instances]

@@ -28,6 +28,7 @@ KERNEL, FALLBACK = "kernel", "fallback"
 #: The transports of flows to the outside.
 OUTBOUND = "egress", "gateway", "proxy"
 ALL_DRAINING = "all instances are draining"
+ONLY_ON_LOOPBACK = f"{NO_LISTENER}; it listens only on its own localhost, so have it listen on 0.0.0.0"
 
 
 class Flow(NamedTuple):

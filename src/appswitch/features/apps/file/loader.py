@@ -95,7 +95,7 @@ def _release_warnings(source: Source, release: Path) -> Iterator[str]:
             yield (
                 f"{source.document.path}:{entry.line}: {entry.name} runs in a release's folder, so each deploy "
                 "restarts it without the files that it has written there: set its `dir` to a folder outside the "
-                'releases, or to "." if it keeps no data there'
+                'releases. If it runs code of the release, move its data out of that folder, and set `dir` to "."'
             )
     for included in source.included.values():
         yield from _release_warnings(included, release)

@@ -6,6 +6,7 @@ An application is a set of programs that one file describes. Each has the tag `a
 from __future__ import annotations
 
 import socket
+from collections.abc import Iterable
 from contextlib import closing, suppress
 
 from appswitch.control.requests import CheckNamespace, ForgetPorts, GetApp
@@ -16,7 +17,8 @@ from appswitch.model.apps import app_tags, singletons
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.apps.url_names import assigned_host
 from appswitch.model.marks import CHECK
-from appswitch.model.service import PROTOCOLS, UDP
+from appswitch.model.options.exposure import unserved_port_warning
+from appswitch.model.service import PROTOCOLS, TCP, UDP, Service
 from appswitch.switch import published_ports
 from appswitch.switch.policy import owners
 from appswitch.switch.queries.view import Row, View
@@ -41,8 +43,7 @@ def application(view: View, table: Table, request: GetApp) -> Row:
         "host": view.host,
         "parts": [(part.label, part.host) for part in parts if app_tags.split(part.label)[0] in vips],
         "programs": [
-            _program_row(table, entry, focus)
-            | {"port_warnings": list(published_ports.withheld(entry, focus, view.entries).values())}
+            _program_row(table, entry, focus) | {"port_warnings": _port_warnings(entry, focus, view.entries, rows)}
             for entry in view.entries
             if entry.identity.name in vips or (app_tags.FILE, request.file) in entry.identity.tags
         ],
@@ -95,6 +96,19 @@ def _localhost_ports(entry: ProgramEntry, focus: FocusState) -> list[int]:
     if (key := entry.copy) is None:
         return []
     return sorted({place.host_port for place in entry.places if not place.by_host or not focus.rival(key, [place])})
+
+
+def _port_warnings(
+    entry: ProgramEntry, focus: FocusState, entries: Iterable[ProgramEntry], rows: Iterable[Service]
+) -> list[str]:
+    """Explain each port of `expose` that another copy has, or at which the program listens only on loopback."""
+    warnings = list(published_ports.withheld(entry, focus, entries).values())
+    own_rows = [row for row in rows if not row.remote and row.program == entry.number and row.proto == TCP]
+    for item in entry.options.expose:
+        is_on_loopback = any(row.port == item.port and row.own_only for row in own_rows)
+        if is_on_loopback and (problem := unserved_port_warning([item], own_rows)):
+            warnings.append(f"{problem}; have it listen on 0.0.0.0, or use `open` for this machine's browser")
+    return warnings
 
 
 def _program_row(table: Table, entry: ProgramEntry, focus: FocusState) -> Row:
