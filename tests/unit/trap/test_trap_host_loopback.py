@@ -11,6 +11,7 @@ from appswitch.model.routing.host_loopback import MACHINE, SWITCH, HostRoute, Ma
 from appswitch.model.routing.results import Direct, Refuse
 from appswitch.table.own_ports import BOUND, USED
 from appswitch.trap.calls import host_loopback
+from appswitch.trap.transports.attempt import Attempt
 
 
 @pytest.mark.parametrize(
@@ -19,6 +20,7 @@ from appswitch.trap.calls import host_loopback
 def test_a_port_that_changes_hands_during_the_connect_is_refused(monkeypatch, listener, use, is_delivered):
     to, refusal, delivered = MachinePort(pack("127.0.0.1"), 5432, MACHINE), Refuse("nothing listens"), []
     attempt = MagicMock()
+    attempt.__class__ = Attempt
     attempt.program.container = attempt.program.options.health = None
     attempt.worker.machine_ports.lookup.return_value = to
     attempt.worker.machine_ports.listener.return_value = listener

@@ -5,7 +5,8 @@ One that must wait is *detached*: it continues as a `DetachedConnect`, while the
 connects that the kernel generator leaves to the worker are detached from the start.
 
 `model.routing.route` makes the decisions. A `Reach` leads to a service's instances, and a `GoOutside` to an address
-outside AppSwitch. A `Choice` is an address and a port with their decision.
+outside AppSwitch. A `DirectFirst` is a `Reach` between pods, and a `Translate` has the endpoints of a Kubernetes
+ClusterIP. A `Choice` is an address and a port with their decision.
 """
 
 from __future__ import annotations
@@ -92,15 +93,15 @@ def dispatch(connect: Connect, destination: bytes, port: int, stage: ConnectStag
     if _is_held_by_fault(connect, destination, port, stage):
         return
 
-    # 5. A connect to localhost may be for `NAME.localhost`. Its request then chooses the server.
+    # 5. A connect to localhost may be for `NAME.localhost`. Its request chooses the server, and is judged then.
     if is_loopback(destination) and _is_held_for_url(connect, destination, port, decision):
         return
 
-    # 6. If the table has no listener, one on another host may be too new for it.
+    # 6. If programs on other hosts have the address, one may have a listener that is too new for the table.
     if not isinstance(decision, Reach) and _asks_other_hosts(connect, (destination, port), decision, stage):
         return
 
-    # 7. A Kubernetes ClusterIP becomes a list of endpoints, each with a decision of its own.
+    # 7. A ClusterIP becomes a list of endpoints, each with a decision of its own. Denied ones are skipped.
     if isinstance(decision, Translate):
         choice = _first_endpoint(connect, (destination, port), decision)
     else:
@@ -158,7 +159,10 @@ def _start(connect: Connect, address: bytes, port: int, decision: Decision) -> i
 def fail_over(
     connect: Connect, given: Address, failed: Choice, code: int, stage: ConnectStage = ConnectStage.NEW
 ) -> None:
-    """Continue a connect to the address `given`, after all instances of a choice have failed with this errno."""
+    """Continue a connect to the address `given`, after all instances of a choice have failed with this errno.
+
+    This covers immediate failures. If a handshake with another host fails later, its transport tries the next endpoint.
+    """
     while (choice := next(connect.next_endpoints, None)) is not None:
         if not (code := _start(connect, *choice)):
             return
@@ -197,7 +201,7 @@ def _to_service(connect: Connect, address: bytes, port: int, reach: Reach) -> in
 
 
 def _keep_peer(connect: Connect, given: Address) -> None:
-    """Let the program see the address that it gave, although the connection goes to another. A detached one does."""
+    """Let the program see the address that it gave as its peer. A detached connect has recorded that already."""
     if isinstance(connect, Attempt) and connect.cluster_ip is None:
         connect.cluster_ip = given
 
