@@ -22,7 +22,7 @@ import socket
 from collections.abc import Container, Iterable, Mapping
 
 from appswitch.linux.sockets import ports, wrapped
-from appswitch.model.apps import forwarding
+from appswitch.model.apps import app_tags, forwarding
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.apps.opening import Opening, Url
 from appswitch.model.apps.url_names import assigned_host
@@ -37,6 +37,14 @@ from appswitch.table.store import Table
 _BACKLOG = 1024
 #: Seconds after which a listener that is not forwarded counts as a problem.
 _FORWARDING_DELAY = 1.0
+
+
+class _PortInUse(Refusal):
+    """Raised when a process outside this switch has the port."""
+
+
+def _has_optional_ports(entry: ProgramEntry) -> bool:
+    return app_tags.OPTIONAL_PORTS in dict(entry.identity.tags)
 
 
 def conflicting_programs(entry: ProgramEntry, entries: Iterable[ProgramEntry]) -> list[ProgramEntry]:
@@ -69,6 +77,16 @@ def withheld(entry: ProgramEntry, focus: FocusState, entries: Iterable[ProgramEn
         elif name := rival.name if rival else holder and holder.identity.name:
             warnings[item] = f"{start} leads to {name}: `appswitch app focus` moves it to this copy"
     return warnings
+
+
+def missing_port_warnings(entry: ProgramEntry, focus: FocusState, entries: Iterable[ProgramEntry]) -> list[str]:
+    """Return a warning for each port of the host that a running part of an application lacks."""
+    warnings = {item.host_port: text for item, text in withheld(entry, focus, entries).items()}
+    if _has_optional_ports(entry):
+        for port in (item.host_port for item in entry.declared_ports if item.places()[0] not in entry.places):
+            text = f"port {port} of this host is in use: outside the private network, it leads to another program"
+            warnings.setdefault(port, text)
+    return list(warnings.values())
 
 
 def other_copy_at(
@@ -141,7 +159,8 @@ def has_exited(entry: ProgramEntry) -> bool:
 def problem(entry: ProgramEntry, rows: Iterable[Service], now: float) -> str | None:
     """Return a message if a program still does not listen on a published port some time after its start, or None."""
     # A part of an application gets its ports of `--expose` when they are free, or with the focus.
-    if (entry.options.open or (entry.options.expose and not entry.copy)) and not entry.places:
+    needs_ports = entry.options.open or (entry.options.expose and not entry.copy)
+    if needs_ports and not entry.places and not _has_optional_ports(entry):
         return "its published ports were not available when this switch adopted it: free them, and restart it"
     own_rows = [row for row in rows if row.program == entry.number]
     for row in own_rows:
@@ -162,7 +181,7 @@ def reserve(entry: ProgramEntry, entries: Iterable[ProgramEntry], uid: int, with
     entry.fds["ports"] = []
     try:
         for places in _wanted(entry, without):
-            add(entry, places, entries, uid)
+            add_or_skip(entry, places, entries, uid)
     except Refusal:
         for fd in release(entry, entries):
             os.close(fd)
@@ -185,8 +204,17 @@ def add(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[Pr
         for fd in release(entry, others, keep=already_held):
             os.close(fd)
         if entry.copy:
-            raise Refusal(_with_file_keys(str(refusal))) from None
+            raise type(refusal)(_with_file_keys(str(refusal))) from None
         raise
+
+
+def add_or_skip(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[ProgramEntry], uid: int) -> None:
+    """Like `add`, but skip an optional port that is in use. The switch's programs need no socket to reach its URL."""
+    try:
+        add(entry, places, entries, uid)
+    except _PortInUse:
+        if not _has_optional_ports(entry):
+            raise
 
 
 def _with_file_keys(message: str) -> str:
@@ -282,7 +310,7 @@ def _bind_error(place: PublishedSocket, error: OSError) -> Refusal:
         return _privilege_error(place)
     if error.errno == errno.EADDRINUSE:
         remedy = "choose another with --open HOSTPORT:PORT" if place.by_host else "publish another one with --expose"
-        return Refusal(
+        return _PortInUse(
             f"port {place.host_port} of this host ({place}) is in use: {remedy}, or stop "
             f"what listens there (`ss -ltnp sport = :{place.host_port}` shows it)"
         )

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Sequence
 from typing import Self
 
 from appswitch.control.errors import SwitchError
 from appswitch.testing.process import NotReadyError
+
+#: Matches the last line of a failed `app up`. It does not hold for `Network.up`, which then stops the application.
+_STAYS_UP = re.compile(r"\n\S+ stays up: .*\Z")
 
 
 class RunningApp:
@@ -37,7 +41,7 @@ class RunningApp:
         try:
             self._command("up", "--detach", f"--timeout={timeout}", "--", *parts)
         except SwitchError as error:
-            raise NotReadyError(f"the application is not ready:\n{error}") from None
+            raise NotReadyError(f"the application is not ready:\n{_STAYS_UP.sub('', str(error))}") from None
         self.name = json.loads(self._command("ps", "--output=json"))[0]["app"]
 
     @property

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import socket
 import subprocess
 import sys
+import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from datetime import datetime
@@ -18,6 +20,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RUN_DIR_VARIABLE
 from appswitch.control.requests import AddFault, ListFlows, ManagePolicy
 from appswitch.features.apps import logs
+from appswitch.features.apps.plan import OPTIONAL_PORTS_VARIABLE
 from appswitch.features.apps.state import StateDir
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.telemetry.flow import MAX_LIMIT
@@ -36,6 +39,8 @@ _READY_TIMEOUT = 30.0
 _HEALTH_INTERVAL = 0.5
 #: The times of flows are rounded down to this many seconds.
 _FLOW_TIME_RESOLUTION = 0.001
+#: Matches the warning in an application's log about a Procfile's port that another program has.
+_BUSY_PORT = re.compile(r"port (\d+) is not open to browsers, because .* is in use")
 
 
 class Network:
@@ -237,6 +242,8 @@ class Network:
         """
         selection = [f"--file={os.path.abspath(file)}", *([f"--as={name}"] if name else [])]
         environment = {**(os.environ if env is None else env), "XDG_STATE_HOME": f"{self._manager.private}/state"}
+        if self.is_inside:  # a caller outside would reach the program that has the port instead
+            environment[OPTIONAL_PORTS_VARIABLE] = "1"
         app = RunningApp(lambda verb, *words: self._command(["app", verb, *selection, *words], env=environment))
         try:
             app.start(parts, timeout)
@@ -246,6 +253,9 @@ class Network:
             raise
         self._cleanup.callback(app.stop)
         self.started.append(app)
+        for port in dict.fromkeys(_BUSY_PORT.findall(self._recent_output(app))):
+            advice = f"use `address({app.name!r}, {port})`, or `pytest --appswitch`"
+            warnings.warn(f"port {port} of this host leads to another program: {advice}", RuntimeWarning, stacklevel=2)
         return app
 
     def address(self, name: str, port: int) -> tuple[str, int]:

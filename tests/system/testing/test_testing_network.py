@@ -1,6 +1,7 @@
 """`appswitch.testing.Network`, used from a process outside of AppSwitch."""
 
 import os
+import shlex
 import signal
 import socket
 import subprocess
@@ -168,6 +169,22 @@ def test_an_address_leads_from_outside_to_an_application(network: Network, tmp_p
     assert "api is listening" in app.output
     with pytest.raises(ConnectionResetError), socket.create_connection((host, port), DEADLINE) as sock:
         sock.recv(1)
+
+
+@pytest.mark.slow
+def test_a_caller_outside_is_told_of_a_busy_port(network: Network, tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        command = [*SERVER, str(port), "web"]
+        (tmp_path / "app.toml").write_text(
+            f"[db]\nrun = {[*SERVER, '80', 'db']}\n[web]\nrun = {command}\nopen = {port}\n"
+        )
+        with pytest.raises(NotReadyError, match=f"port {port} of this host .* is in use") as failure:
+            network.up(tmp_path, name="refused")
+        assert "stays up" not in str(failure.value)
+        (tmp_path / "Procfile").write_text(f"web: {shlex.join(command)}\n")
+        with pytest.warns(RuntimeWarning, match=f"port {port} of this host leads to another program"):
+            network.up(tmp_path / "Procfile", name="warned", env=os.environ | {"PORT": str(port)})
 
 
 @pytest.mark.slow

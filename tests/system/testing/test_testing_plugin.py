@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -91,6 +92,20 @@ def test_other_plugins_may_serve_the_workers_and_fork(project: Project) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         project.environment["MARKER_PORT"] = str(server.getsockname()[1])
         assert " 2 passed in " in project.run("-p", "xdist", "-n", "1", "--appswitch", status=0)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root's tests have an address of their own for the outside")
+def test_an_application_needs_no_port_of_the_machine(project: Project) -> None:
+    shutil.copy(SOURCES / "inner_busy_ports_suite.py", project.path / "test_inner.py")
+    with ExitStack() as stack:
+        for name in ("OPENED_PORT", "EXPOSED_PORT", "OTHER_PORT"):
+            server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+            project.environment[name] = str(server.getsockname()[1])
+        reserved = stack.enter_context(socket.socket())  # the switch can bind its port, but no other test gets it
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("", 0))
+        project.environment |= {"OUTSIDE": OUTSIDE, "FREE_PORT": str(reserved.getsockname()[1])}
+        assert " 2 passed in " in project.run("--appswitch", status=0)
 
 
 @pytest.mark.extended

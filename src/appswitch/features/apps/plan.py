@@ -27,6 +27,8 @@ APP_VARIABLE, PART_VARIABLE, INSTANCE_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PAR
 URL_VARIABLE = "APPSWITCH_URL"
 #: Names the parts that a part needs, so that it gets another worker than theirs (`launch.peer_names`).
 NEEDS_VARIABLE = "APPSWITCH_NEEDS"
+#: The pytest plugin sets this for `appswitch app`, which then tags all parts with `app_tags.OPTIONAL_PORTS`.
+OPTIONAL_PORTS_VARIABLE = "PYTEST_APPSWITCH_OPTIONAL_PORTS"
 #: foreman's variable for a process's name and number, such as `web.1`.
 PROCESS_VARIABLE = "PS"
 
@@ -141,6 +143,12 @@ class Plan(NamedTuple):
     def named_fields(self) -> dict[str, dict[str, object]]:
         """Return the fields of each part that `to_json` leaves out."""
         return {key: {name: getattr(part, name) for name in Part._field_defaults} for key, part in self.parts.items()}
+
+    def with_optional_ports(self) -> Plan:
+        """Return the plan in which parts start even if their ports of the host are in use outside the switch."""
+        option = f"--tag={app_tags.OPTIONAL_PORTS}=true"
+        parts = {key: part._replace(options=[*part.options, option]) for key, part in self.parts.items()}
+        return self._replace(parts=parts)
 
     def launch(
         self, options: Sequence[str], folder: str, shell: Mapping[str, str], variables: Mapping[str, str]

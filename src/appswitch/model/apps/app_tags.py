@@ -23,7 +23,9 @@ MANAGED = "app.managed"
 PRIVATE = "app.private"
 #: Marks a part that must run only once in its cluster.
 SINGLETON = "app.singleton"
-KEYS = (PART, NEEDS, FILE, MANAGED, PRIVATE, SINGLETON)
+#: Marks a part that runs without those ports of `open` and `expose` that are in use outside its switch.
+OPTIONAL_PORTS = "app.optional-ports"
+KEYS = (PART, NEEDS, FILE, MANAGED, PRIVATE, SINGLETON, OPTIONAL_PORTS)
 #: The process name of a runner, which is the parent of the programs that `app up` starts.
 RUNNER = "appswitch-app"
 

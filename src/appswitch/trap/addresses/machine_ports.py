@@ -13,8 +13,10 @@ from contextlib import suppress
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sock_diag, wrapped
-from appswitch.model.address import is_loopback
+from appswitch.model.address import is_loopback, unpack
+from appswitch.model.apps import app_tags, focus
 from appswitch.model.identity import Identity
+from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.routing.host_loopback import MACHINE, NOBODY, SWITCH, MachinePort
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.table.own_ports import USED
@@ -35,6 +37,8 @@ class MachinePorts:
         self._is_program_listener = is_program_listener
         #: MACHINE or SWITCH, by the listener's SO_COOKIE.
         self._holders = BoundedDict[int, str](_MAX_CACHED_LISTENERS, evict_all=True)
+        self._optional_places: list[PublishedSocket] = []
+        self._openings_version = 0
 
     def lookup(self, client: Identity, destination: bytes, port: int) -> MachinePort | None:
         """Describe a destination. Return None if it is not on loopback, or if the machine cannot be inspected."""
@@ -45,6 +49,8 @@ class MachinePorts:
             listener = self.listener(address, port)
         except OSError:
             return None
+        if listener == MACHINE and self._is_optional_port(address, port):
+            listener = SWITCH  # as if the port had been free, so that another copy never answers for a test's own
         # The rows come first, because a port is recorded as its row is deleted.
         if rows := self._table.lookup(vip, port, client=client)[0]:
             return MachinePort(address, port, listener, rows[0].label or client.label)
@@ -61,6 +67,20 @@ class MachinePorts:
             is_ours = is_ours or self._is_program_listener(found.inode)
             self._holders[found.cookie] = SWITCH if is_ours else MACHINE
         return self._holders[found.cookie]
+
+    def _is_optional_port(self, address: bytes, port: int) -> bool:
+        """Return whether a running application with `app_tags.OPTIONAL_PORTS` has asked for this port."""
+        if (version := self._table.openings_version()) != self._openings_version:
+            self._optional_places = _optional_places(self._table)
+            self._openings_version = version
+        return any(place.overlaps(PublishedSocket(unpack(address), port, port)) for place in self._optional_places)
+
+
+def _optional_places(table: Table) -> list[PublishedSocket]:
+    programs = ((record["uid"], app_tags.pairs(record["tags"])) for record in table.programs().values())
+    keys = {focus.key_of(uid, tags) for uid, tags in programs if app_tags.OPTIONAL_PORTS in dict(tags)}
+    copies = focus.FocusState.from_document(table.focus()).copies
+    return [place for copy in copies if copy.key in keys for place in copy.places]
 
 
 def _is_held_by_switch(inode: int) -> bool:

@@ -21,7 +21,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.apps import discovery, reconcile, session
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.file import document, env_files, loader, releases
-from appswitch.features.apps.plan import Plan
+from appswitch.features.apps.plan import OPTIONAL_PORTS_VARIABLE, Plan
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.launch import confine
 from appswitch.model.identity import Refusal, check_name
@@ -88,7 +88,8 @@ def _load(values: Values, file: Path, name: str, confiner: Confiner) -> Plan:
         for path in files:
             if _INHERITED_FILE.match(str(path)) or not (os.path.exists(path) or env_files.is_optional(path)):
                 raise SwitchError(f"{name} was started with --env-file {path}, which is gone: give --env-file again")
-    return confiner.load(name, environment(), loader.LoadOptions(files, warn, print_stderr))
+    plan = confiner.load(name, environment(), loader.LoadOptions(files, warn, print_stderr))
+    return plan.with_optional_ports() if OPTIONAL_PORTS_VARIABLE in os.environ else plan
 
 
 def kept_env_files(values: Values, plan: Plan) -> list[Path] | None:

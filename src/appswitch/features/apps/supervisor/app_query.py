@@ -101,8 +101,8 @@ def _localhost_ports(entry: ProgramEntry, focus: FocusState) -> list[int]:
 def _port_warnings(
     entry: ProgramEntry, focus: FocusState, entries: Iterable[ProgramEntry], rows: Iterable[Service]
 ) -> list[str]:
-    """Explain each port of `expose` that another copy has, or at which the program listens only on loopback."""
-    warnings = list(published_ports.withheld(entry, focus, entries).values())
+    """Explain each port of the host that the program lacks, or exposes although it listens only on loopback."""
+    warnings = published_ports.missing_port_warnings(entry, focus, entries)
     own_rows = [row for row in rows if not row.remote and row.program == entry.number and row.proto == TCP]
     for item in entry.options.expose:
         is_on_loopback = any(row.port == item.port and row.own_only for row in own_rows)

@@ -56,7 +56,7 @@ class OpenRequests:
             self._remove(ended)
         held_count = len(entry.places)
         if not is_held:
-            published_ports.add(entry, wanted.places(), entries, uid)
+            published_ports.add_or_skip(entry, wanted.places(), entries, uid)
         try:
             with closing(Table(context.run_dir.table)) as table:
                 table.put_program(entry.number, replace(entry, options=options).record())
@@ -65,6 +65,6 @@ class OpenRequests:
             raise Refusal(f"cannot record the port ({error.strerror}): free space in the run directory") from None
         entry.options = options
         self._save(entry)
-        added = messages.OpenPorts(entry.number, entry.places[held_count:], entry.fds["ports"][held_count:])
+        added = messages.OpenPorts(entry.number, entry.places[held_count:], entry.fds.get("ports", [])[held_count:])
         context.children.send(context.roles.workers[entry.worker], added, entry.number)
         self._on_opened()
