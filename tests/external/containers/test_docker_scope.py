@@ -261,7 +261,6 @@ def test_wait_for_holds_a_connect_to_a_service_of_the_project(docker: Machine) -
     assert [len(docker.until(f"grep . {file}").split()) for file in ("waited", "waited-by-address")] == [2, 2]
 
 
-@pytest.mark.extended
 def test_flat_and_scoped_projects_do_not_get_each_others_names(docker: Machine) -> None:
     docker.install("docker", "--wait 80 --names flat")
     try:

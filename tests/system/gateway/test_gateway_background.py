@@ -202,7 +202,7 @@ def test_a_socket_can_connect_again_after_a_refusal(client):
     assert client("os.get_blocking(s.fileno()) and echoed(s)")
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["upgrade", "kill"])
 def test_pending_connects_survive_their_worker(edge, client, how):
     edge.outside.drop(f"tcp dport {ECHO}")

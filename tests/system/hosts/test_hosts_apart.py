@@ -41,7 +41,6 @@ def test_a_host_without_its_router(hosts: Callable[..., Hosts], actor_on: Start)
     assert actor_on(two)("hear('local', 80)") == "at home"
 
 
-@pytest.mark.extended
 def test_a_partition_heals(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two, three = lab = hosts(3)
     lab.up()

@@ -26,7 +26,6 @@ def up_without_features(host: Host, *options: str) -> None:
     assert command.wait() == 0, command
 
 
-@pytest.mark.extended
 def test_figure_1_runs_on_three_hosts(hosts) -> None:
     one, two, three = lab = hosts(3)
     up_without_features(one, *NODE)

@@ -135,7 +135,6 @@ def test_a_failed_write_is_not_counted_is_shown_and_is_retried(hosts):
     assert "has not synced" in apply(two, DENY, status=3).stderr
 
 
-@pytest.mark.extended
 def test_a_conflict_is_reported_until_the_next_apply(hosts):
     one, two = lab = hosts(2)
     lab.up("--timings", "local")

@@ -65,7 +65,6 @@ def test_a_join_replaces_an_identity_only_if_it_succeeds(hosts, udp_on):
     assert "`appswitch members remove h2`" in mover.control("leave", status=0).stdout
 
 
-@pytest.mark.extended
 def test_a_clone_is_reported_and_leaves_without_the_original(hosts, udp_on):
     admin, original, clone = lab = hosts(3)
     found(admin)

@@ -55,7 +55,6 @@ def follow_advice(switch, label, port):
     assert advice not in switch.ask("status")["warnings"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("option", ["--expose={0}:{0}", "--open={0}", "--forward"])
 def test_killing_a_ports_processes_harms_no_program(switch, own_actor, port, option):
     server, other, client = own_actor("web", options=[option.format(port)]), own_actor("other"), own_actor()

@@ -136,7 +136,7 @@ def test_a_client_avoids_the_server_in_its_command_line(start, actor_on):
         assert worker_of_process(switch, client.pid) == worker
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("without", ["", "launcher"])
 def test_a_client_avoids_the_server_in_its_variables(start, actor_on, without):
     switch = start()
