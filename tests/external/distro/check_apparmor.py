@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from external.distro.machine import DEB_USER, PIPX_USER, Machine
+from external.distro.machine import DEB_USER, PIPX_USER, USERS, Machine
 
 SOURCES = Path(__file__).with_name("src") / "apparmor"
 FOLDER = "/opt/apparmor-checks"
@@ -18,14 +18,14 @@ both_users = pytest.mark.parametrize("user", ["root", PIPX_USER])
 
 @pytest.fixture(scope="module", autouse=True)
 def confined_programs(booted: Machine) -> Iterator[None]:
-    for name in ("profiles", "uses_fixture.py"):
+    for name in ("profiles", "leave-confined.sh", "uses_fixture.py"):
         booted.write(f"{FOLDER}/{name}", (SOURCES / name).read_text())
     booted("cp /bin/sleep /usr/local/bin/confined-sleep; cp /bin/sleep /usr/local/bin/deaf-sleep")
     booted(f"{PARSER} --replace {FOLDER}/profiles")
-    for user in ("root", PIPX_USER):
+    for user in USERS:
         booted("appswitch up --workers 1", user=user)
     yield
-    for user in (PIPX_USER, "root"):
+    for user in reversed(USERS):
         booted("appswitch down --force; rm -rf confined", user=user)
     booted(f"{PARSER} --remove {FOLDER}/profiles; rm -r {FOLDER} /usr/local/bin/*-sleep")
 
@@ -101,6 +101,20 @@ def test_a_program_signals_its_confined_child(machine: Machine, user: str, optio
     machine(f"mkdir -p confined; cd confined; {run} -- timeout --preserve-status 1 confined-sleep 9", 143, user=user)
 
 
+@pytest.mark.parametrize("options", ["--sandbox --leftovers stop", "--profile confined"])
+@pytest.mark.parametrize("user", [DEB_USER, PIPX_USER])
+def test_a_sandbox_ends_its_confined_leftovers(machine: Machine, user: str, options: str) -> None:
+    """These options set no_new_privs, and start the monitor, before `run` leaves AppSwitch's profile."""
+    profile = ".config/appswitch/profiles/confined.toml"
+    machine.write(profile, "sandbox = true\n", user=user)
+    try:
+        run = f"appswitch run {options} -- bash {FOLDER}/leave-confined.sh confined-sleep"
+        assert machine(f"mkdir -p confined; cd confined; {run}", user=user) == "unconfined"
+        machine("! pidof confined-sleep")
+    finally:
+        machine(f"rm {profile}; kill $(pidof confined-sleep)", None, user=user)
+
+
 @pytest.mark.parametrize("without", ["", "launcher"])
 def test_a_program_keeps_a_profile_that_is_not_ours(machine: Machine, without: str) -> None:
     run = f"cp /usr/bin/appswitch {FOLDER}; APPSWITCH_WITHOUT={without} aa-exec -p no-userns -- {FOLDER}/appswitch run"
@@ -115,6 +129,12 @@ def test_a_denied_signal_is_reported(machine: Machine) -> None:
     assert f"has not exited: SIGTERM to {denial}" in machine("appswitch stop confined --drain 0 --timeout 4s", 1)
     assert f"SIGKILL to {denial}" in machine("cd confined; appswitch app down --timeout 1s", 1)
     machine(f"{PYTEST} -k deaf", user=DEB_USER)
+
+
+@pytest.mark.usefixtures("deaf_programs")
+def test_a_sandbox_reports_a_leftover_that_refuses_signals(machine: Machine) -> None:
+    run = f"appswitch run --sandbox --leftovers stop -- bash {FOLDER}/leave-confined.sh deaf-sleep"
+    assert "SIGKILL has not ended deaf-sleep" in machine(f"mkdir -p confined; cd confined; {run}", user=DEB_USER)
 
 
 @pytest.mark.parametrize("options", ["", "--appswitch"])

@@ -18,7 +18,7 @@ from appswitch.features.sandbox.monitor.leftovers import Leftovers
 from appswitch.features.sandbox.monitor.processes import SandboxProcesses
 from appswitch.features.sandbox.monitor.terminal import Terminal
 from appswitch.linux import libc
-from appswitch.linux.isolation import landlock
+from appswitch.linux.isolation import apparmor_label, landlock
 from appswitch.linux.process import companion
 from appswitch.model.sandbox.reports import DiscardRules
 from appswitch.model.sandbox.request import AUTO, STOP, SandboxError
@@ -71,6 +71,7 @@ class Monitor:
         for number in (_signal.SIGHUP, _signal.SIGINT, _signal.SIGTERM):  # `pkill -f CMD` matches this process too
             _signal.signal(number, _signal.SIG_IGN)
         os.chdir("/")
+        apparmor_label.leave_own_profile()  # or a leftover with its own profile would refuse the signals
         _, received, _, _ = channel.recvmsg(1, _socket.CMSG_SPACE(struct.calcsize(self._fds_format)))
         if not received:
             return  # the start has failed
