@@ -16,7 +16,7 @@ from support.switch import PATH
 
 #: The manual's outside sites. Each resolves to one web server, which has this page.
 OUTSIDE_NAMES, OUTSIDE_PAGE = ("git.example.com", "tracker.example"), "Outside"
-_MACHINE, _ROUTER, _WEB_SERVER = "192.0.2.2", "192.0.2.1", "198.51.100.1"
+MACHINE_ADDRESS, _ROUTER, WEB_SERVER = "192.0.2.2", "192.0.2.1", "198.51.100.1"
 
 _KERNEL_ARGUMENTS = (
     "root=/dev/vda rw console=ttyS0 quiet systemd.show_status=1 net.ifnames=0",
@@ -56,7 +56,7 @@ def _network() -> Namespace:
     network = Namespace()
     network.ip("tuntap add tap0 mode tap")
     network.ip(f"address add {_ROUTER}/24 dev tap0")
-    network.ip(f"address add {_WEB_SERVER}/32 dev lo")
+    network.ip(f"address add {WEB_SERVER}/32 dev lo")
     network.ip("link set tap0 up")
     return network
 
@@ -66,11 +66,11 @@ def _outside_servers(folder: Path) -> dict[str, list[str]]:
     (folder / "site").mkdir()
     (folder / "site/index.html").write_text(OUTSIDE_PAGE)
     dns = ["dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/#/"]
-    dns += ["--log-queries", "--log-facility=-", f"--host-record={','.join(OUTSIDE_NAMES)},{_WEB_SERVER}"]
+    dns += ["--log-queries", "--log-facility=-", f"--host-record={','.join(OUTSIDE_NAMES)},{WEB_SERVER}"]
     return {
         "dns": dns,
         "web": [sys.executable, "-m", "http.server", "--directory", f"{folder}/site", "80"],
-        "ssh": ["socat", f"UNIX-LISTEN:{folder}/ssh.sock,fork", f"TCP:{_MACHINE}:22"],
+        "ssh": ["socat", f"UNIX-LISTEN:{folder}/ssh.sock,fork", f"TCP:{MACHINE_ADDRESS}:22"],
     }
 
 
