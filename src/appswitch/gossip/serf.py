@@ -148,10 +148,7 @@ class SerfProtocol:
     # Queries
 
     def _answer(self, query: Fields, ltime: int) -> list[Action]:
-        try:
-            querier = (unpack_address(query.address(b"Addr")), query.number(b"Port", 0xFFFF))
-        except ValueError:
-            raise malformed("a query from nowhere") from None  # its sender's address is invalid
+        querier = (unpack_address(query.address(b"Addr")), query.number(b"Port", 0xFFFF))
         name = query.octets(b"Name", _MAX_FIELD_SIZE).decode(errors="replace")
         common = {"LTime": ltime, "ID": query.number(b"ID", 0xFFFFFFFF), "From": self._name}
         if not all(self._passes_filter(each) for each in query.list(b"Filters")):

@@ -320,11 +320,6 @@ def descriptors_below(process: int | str, directory: str) -> list[int]:
     return numbers
 
 
-def same_socket(tid: int, ours: int) -> list[int]:
-    """Return the descriptor numbers at which the thread has the same socket as our descriptor `ours`."""
-    return descriptors_of_kind(tid, f"socket:[{os.fstat(ours).st_ino}]")
-
-
 def open_files_limit(pid: int) -> int:
     """Return the process's soft RLIMIT_NOFILE, or 0 if it has exited. Unlike prlimit(2), this needs no capability."""
     lines = read_text(f"/proc/{pid}/limits").splitlines()
