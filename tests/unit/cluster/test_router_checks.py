@@ -12,6 +12,7 @@ import pytest
 from appswitch.cluster import rows
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.wire import CHANGE, pack
+from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.gossip import wire
 from appswitch.gossip.queries import Queries
@@ -20,6 +21,7 @@ from appswitch.header.refused import Unauthenticated
 from appswitch.model.service import PeerEndpoint
 from appswitch.peer.source_check import check_source
 from appswitch.router import replication
+from appswitch.router.extension import ClusterSecurity
 from appswitch.router.host_queries import HostQueries
 from appswitch.table.store import Table
 from support.program import DEADLINE
@@ -126,3 +128,21 @@ def test_a_recorded_question_is_not_answered_again():
         with pytest.raises(Rejected, match="another query"):
             asyncio.run(queries.serve(ours, hello, answer))
     assert answered == [b"stop"]
+
+
+@pytest.mark.parametrize("is_remembered", [True, False])
+def test_a_gone_host_is_forgotten_when_the_gossip_forgets_it(mirror, is_remembered):
+    mirror.on_broadcast(relay_of_b("192.0.2.2"))
+    mirror.write()
+    mirror.gone("b")
+    mirror.forget_all_but({"a", "b"} if is_remembered else {"a"})
+    assert (mirror.replica.version("b") == (1, 1)) == is_remembered
+
+
+def test_a_router_without_the_secure_feature_vouches_for_nothing():
+    security = ClusterSecurity(Mock())
+    assert not security.verify_policy(b"authority", "1-0123456789ab", b"proof")
+    assert not asyncio.run(security.use_token("token"))
+    assert not asyncio.run(security.answer_trust({"action": "init"}, []))["ok"]
+    with pytest.raises(SwitchError):
+        asyncio.run(security.release_reservations(Mock()))

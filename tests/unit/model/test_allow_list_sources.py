@@ -7,6 +7,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file import loader
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime.options import decide
+from appswitch.launch import allow_list_file
 from appswitch.launch.allow_list_file import expand
 from appswitch.model.identity import Refusal
 from appswitch.model.options.allow_list_suggestion import suggest
@@ -82,3 +83,19 @@ def test_a_suggestion_does_not_advise_removing_a_lookup_that_the_program_needs()
     _, service, alias = SuggestedList("c", ["_mongodb._tcp.a.test", "edge.test"], [], []).text().splitlines()
     assert service == "_mongodb._tcp.a.test  # a service record, by which it finds servers: needs no ports"
     assert alias.endswith("remove it if the program works without it")
+
+
+@pytest.mark.parametrize(
+    ("contents", "reason"),
+    [
+        (b"a.test b.test c.test", "at most 2 entries: shorten"),
+        (b"#" * 101, "files of at most"),
+        (b"\xff\xfea", "UTF-8"),
+    ],
+)
+def test_a_file_is_refused_rather_than_read_in_part(tmp_path, monkeypatch, contents, reason):
+    monkeypatch.setattr(allow_list_file, "MAX_FILE_SIZE", 100)
+    monkeypatch.setattr(allow_list_file.allow_list, "MAX_ENTRIES", 2)
+    (tmp_path / "list").write_bytes(contents)
+    with pytest.raises(ValueError, match=reason):
+        expand([f"@{tmp_path}/list"])

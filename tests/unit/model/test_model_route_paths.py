@@ -1,5 +1,6 @@
 """The paths that `route()` chooses after its checks: detours, ClusterIPs, the fallback of pods, and redirects."""
 
+from collections import Counter
 from dataclasses import replace
 
 import pytest
@@ -11,7 +12,7 @@ from appswitch.model.containers.engine_namespace import PODS, EngineNamespace
 from appswitch.model.identity import Identity
 from appswitch.model.policy.document.reader import read
 from appswitch.model.policy.verdict import Access
-from appswitch.model.routing.cluster_ip import ClusterIp, Translate
+from appswitch.model.routing.cluster_ip import ClusterIp, Translate, first_index
 from appswitch.model.routing.engine_paths import Servers
 from appswitch.model.routing.results import Deny, Direct, DirectFirst, DirectUnlessServed, Reach
 from appswitch.model.routing.route import Caller, Lookup, route
@@ -120,3 +121,10 @@ def test_a_redirected_address_reaches_its_instances_or_asks_its_host_first():
     outside = Lookup(pack("192.0.2.1"), 80, TCP)
     assert type(route(Caller(CLIENT), outside, Access())) is Direct
     assert type(route(Caller(CLIENT), outside._replace(is_redirected=True), Access())) is DirectUnlessServed
+
+
+@pytest.mark.parametrize("step", [1, 4, 4096])
+def test_sockets_are_spread_over_the_endpoints_however_far_apart_their_cookies_are(step):
+    service = ClusterIp("default/web", tuple((pack("10.0.0.2"), port) for port in range(1, 5)))
+    shares = Counter(first_index(service, number * step) for number in range(1000))
+    assert all(200 < shares[index] < 300 for index in range(4))
