@@ -162,7 +162,9 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     """A failure is told with what every switch that is up has logged, and with how busy the machine was."""
     report = yield
     if report.failed:
-        report.sections += [(f"switch in {switch.base}", switch.describe()) for switch in open_switches]
+        for switch in open_switches:
+            text = switch.describe().encode(errors="backslashreplace").decode()  # pytest-xdist can send only UTF-8
+            report.sections.append((f"switch in {switch.base}", text))
         report.sections.append(("load average", str(os.getloadavg())))
     return report
 

@@ -1,5 +1,6 @@
 """Runs the compiled launcher so that a test sees when it leaves a start to Python."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,8 @@ from . import needs
 
 #: What the stand-in for Python prints first.
 FELL_BACK = "python run"
+#: Marks a test that needs the compiled parts, which `make coverage` switches off.
+with_compiled_parts = pytest.mark.skipif(bool(os.environ.get("APPSWITCH_WITHOUT")), reason="APPSWITCH_WITHOUT is set")
 
 
 def launcher_of(command: Path) -> Path:

@@ -8,6 +8,7 @@ import pytest
 
 from support.command import installed_command
 from support.hosts import Host, Hosts
+from support.launcher import with_compiled_parts
 from support.modes import MYSELF
 
 pytestmark = pytest.mark.slow
@@ -24,6 +25,7 @@ def doctor(host: Host, before: str = ":", **env: str) -> dict[str, str]:
     return problems
 
 
+@with_compiled_parts
 def test_faults_of_a_host(hosts: Callable[..., Hosts]) -> None:
     [host] = hosts(1)
     assert doctor(host) == {}
@@ -48,6 +50,7 @@ def test_faults_of_a_host(hosts: Callable[..., Hosts]) -> None:
 
 
 @pytest.mark.extended
+@with_compiled_parts
 def test_faults_of_a_cluster(pair: Hosts, python: str) -> None:
     one, two = pair
     two.run([python, "-c", "import socket, time; s = socket.create_server(('', 80)); time.sleep(600)"], name="web")

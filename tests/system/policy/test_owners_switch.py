@@ -10,7 +10,7 @@ from appswitch.model.address import unpack
 from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.virtual_ip import derived_vip
 from support import modes
-from support.launcher import FELL_BACK, launcher_of, without_python
+from support.launcher import FELL_BACK, launcher_of, with_compiled_parts, without_python
 from support.policies import ALLOWED, DENIED, SERVE, apply, outcome, owner, rule
 from system.policy.fixtures import SHARED, only
 
@@ -93,6 +93,7 @@ def test_only_the_owner_claims_and_a_program_that_came_first_gives_way(switch, u
 
 @pytest.mark.slow
 @only(SHARED)
+@with_compiled_parts
 def test_the_launcher_starts_only_the_owners_program(switch, appswitch_command):
     program = launcher_of(appswitch_command(modes.MYSELF))
     apply(switch, owner("name = 'db'", "user = 'root'") + owner("name = 'mail'", BY))

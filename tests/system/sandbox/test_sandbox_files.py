@@ -6,7 +6,7 @@ import pytest
 
 from appswitch.model.sandbox import environment
 from support import modes
-from support.launcher import launcher_of, without_python
+from support.launcher import launcher_of, with_compiled_parts, without_python
 from support.program import wait_until
 
 
@@ -244,6 +244,7 @@ def test_root_must_give_a_user(switch):
 
 
 @pytest.mark.slow
+@with_compiled_parts
 def test_the_launcher_starts_a_sandbox(laptop, appswitch_command):
     launcher_of(appswitch_command(modes.ORDINARY))
     before = laptop.switch.ask("status")["launched"]
@@ -252,6 +253,7 @@ def test_the_launcher_starts_a_sandbox(laptop, appswitch_command):
 
 
 @pytest.mark.slow
+@with_compiled_parts
 def test_the_launcher_runs_nothing_if_its_builder_fails(laptop, appswitch_command):
     command = without_python(launcher_of(appswitch_command(modes.ORDINARY)), "--sandbox", "touch", "started")
     program = laptop.switch.start(command, "launcher", modes.ORDINARY, laptop.env, cwd=laptop.project)

@@ -156,6 +156,13 @@ def test_the_switch_validates_its_requests(switch: Switch, appswitch_command) ->
     for changes in wrong:  # the fixture fails on a traceback in the log
         assert not wire.decode(reply(**changes))["ok"], changes
 
+    # The launcher would ignore these, so it must leave them to Python.
+    for option in ("--generator=ptrace", "--allow-renames", "--sandbox\0--leftovers=stop", "--sandbox\0--workdir=."):
+        assert b'"the launcher ' in reply(arguments=f"{option}\0true\0"), option
+    assert b"proxy variables" in reply(
+        op="launch-check", arguments="--egress-allow=a.test\0true\0", has_proxy_variables=True
+    )
+
 
 def test_no_request_makes_the_supervisor_import() -> None:
     """These are what the parsing code imports on use."""

@@ -5,9 +5,12 @@ import socket
 import pytest
 
 from appswitch.linux.sockets import fd_passing
+from appswitch.model.containers import engine_tags
+from appswitch.model.containers.container import Container
 from appswitch.model.identity import Refusal
 from appswitch.switch.program_request import MAX_COMMAND_LENGTH, MAX_EXPOSURES, MAX_WAIT_FOR, check_request
 from appswitch.switch.registry import Registry
+from appswitch.switch.supervisor.programs import tagging
 from support.modes import MYSELF
 from system.switch.claims import RANGE, claim
 
@@ -74,3 +77,12 @@ def test_a_request_may_go_up_to_its_limits() -> None:
 def test_the_switch_repeats_the_checks_of_the_command_line(message: dict[str, object], reason: str) -> None:
     with pytest.raises(Refusal, match=reason):
         check_request({"name": "web"} | message)
+
+
+def test_no_tag_of_an_engine_or_an_application_can_be_set_afterwards() -> None:
+    entry = claim(Registry(RANGE), name="web")
+    entry.container = Container("id", "", "", None)
+    assert tagging._with_changed_tags([entry], ["tier=db"])[0].identity.tags == (("tier", "db"),)
+    for tag, reason in ((engine_tags.ACCESS, "what its engine knows"), ("app.file", "the application's file")):
+        with pytest.raises(Refusal, match=reason):
+            tagging._with_changed_tags([entry], [f"{tag}=1"])

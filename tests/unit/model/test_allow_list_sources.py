@@ -90,7 +90,7 @@ def test_a_suggestion_does_not_advise_removing_a_lookup_that_the_program_needs()
     [
         (b"a.test b.test c.test", "at most 2 entries: shorten"),
         (b"#" * 101, "files of at most"),
-        (b"\xff\xfea", "UTF-8"),
+        (b"\xff\xfea", "cannot read .*/list"),
     ],
 )
 def test_a_file_is_refused_rather_than_read_in_part(tmp_path, monkeypatch, contents, reason):

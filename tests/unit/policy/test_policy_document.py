@@ -72,7 +72,7 @@ def test_a_file_without_end_is_refused():
         (rule("deny", "user = -1"), (2, 10), "not a user's name"),
         (rule("deny", "ip = '10.0.0.256'"), (2, 10), "10.0.0.256. is not"),
         ("[[rule]]\naction = 'deny'\nfrom = 'web'", (3, 1), "write from = "),
-        ("[[owner]]\nname = 'shop/db'\nby.host = 'a'", (2, 1), "a part of an application"),
+        ("[[owner]]\nname = 'shop/db'\nby.host = 'a'", (2, 1), "an application: write tag"),
         (rule("allow", "name = []"), (2, 10), "empty list"),
         (rule("allow", "name = 'a, b'"), (2, 10), "as a list"),
         (rule("deny", "user = 'ww\u200bw'"), (2, 10), "invisible"),

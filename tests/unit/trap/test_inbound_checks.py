@@ -82,7 +82,7 @@ def test_a_connection_of_the_first_release_brings_no_descriptors(data, has_descr
     client, carrier = socket.socketpair()
     with client, carrier, open(os.devnull) as file:
         socket.send_fds(client, [data], [file.fileno()] * has_descriptor)
-        assert receiver.is_connection(carrier.fileno()) != has_descriptor
+        assert receiver.is_connection(carrier.fileno()) == (not has_descriptor)
         client.close()
         assert carrier.recv(9) == data
 
