@@ -22,12 +22,14 @@ from appswitch.features.secure.router.commands import Commands
 from appswitch.features.secure.router.exchange import LedgerSync
 from appswitch.features.secure.router.extension import CertificateSecurity
 from appswitch.features.secure.router.identity import HostCredentials, new_keys
+from appswitch.features.secure.router.reservations import Reservations
 from appswitch.features.secure.router.rotation import AuthorityRotation
 from appswitch.features.secure.trust import certificates, reservation_notices, statements
 from appswitch.features.secure.trust.certificates import CertificateRequest
 from appswitch.features.secure.trust.ledger import ENFORCED
 from appswitch.features.secure.trust.signing import Signer, Untrusted
 from appswitch.features.secure.trust.statements import RotationProposal
+from appswitch.model.secure.reservation import Reservation
 from appswitch.table.store import Table
 from support.program import DEADLINE
 
@@ -296,3 +298,37 @@ def test_a_signature_that_is_not_base64_authorizes_nothing(admin):
     signature = security.sign_request("a", 0, request)
     assert security.verify_request(0, request, signature)
     assert not security.verify_request(0, request, signature[:5])
+
+
+def test_a_host_that_knows_only_the_default_range_cannot_join_another(admin):
+    admin.ledger.authority.network = IPv4Network("192.0.2.0/24")
+    message = {"request": certificates.make_request(Signer.generate(), "c", os.urandom(32))}
+    for is_new, reason in ((False, "too old for a cluster with --tunnel-range"), (True, "only by a token")):
+        with pytest.raises(Untrusted, match=reason):
+            enrollment.admit(admin.identity, message | {"any_range": is_new}, None, ())
+
+
+def test_a_removal_that_a_new_authority_has_undone_is_no_success(admin):
+    successor = HostCredentials.create_authority(admin.path, new_keys("test"), "a")
+    request = CertificateRequest("b", admin.other_key, admin.other_key)
+    successor.ledger.add(successor.ledger.certificate(successor.admin, request, ""))
+    admin.during_the_next_sync(lambda: admin.ledger.replace_with(successor.ledger))
+    with pytest.raises(SwitchError, match="was not removed"):
+        admin.run("remove", name="b")
+
+
+@pytest.mark.parametrize(
+    ("is_active", "host", "reason"),
+    [
+        (False, "b", "not secure"),
+        (True, "", "nothing is reserved"),
+        (True, "c", "nothing is reserved"),
+        (True, "b", "not complete"),
+    ],
+)
+def test_a_release_succeeds_only_if_it_names_a_reservation_and_is_saved(admin, is_active, host, reason):
+    reservations = Reservations(None, None, admin.path, "test")
+    reservations.is_active, reservations.update = is_active, AsyncMock(return_value="cannot save")
+    reservations._reserved[Reservation("b", "db", bytes(16))] = 1
+    with pytest.raises(SwitchError, match=reason):
+        asyncio.run(reservations.release(admin.member, SimpleNamespace(host=host, targets=[])))

@@ -88,8 +88,16 @@ def test_a_connection_of_the_first_release_brings_no_descriptors(data, has_descr
 
 
 def test_a_stranger_who_connects_first_does_not_become_half_of_a_pair(monkeypatch):
-    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()):
-        select.select([listener], [], [], DEADLINE)
-        monkeypatch.setattr(socket, "create_server", lambda _: listener)
-        with pytest.raises(OSError, match="in use"):
-            tcp.loopback_pair()
+    def listen_and_connect(acceptor, listen=socket.socket.listen):
+        listen(acceptor)
+        stranger.connect(acceptor.getsockname())
+        select.select([acceptor], [], [], DEADLINE)
+
+    monkeypatch.setattr(socket.socket, "listen", listen_and_connect)
+    with socket.socket() as stranger, pytest.raises(OSError, match="in use"):
+        tcp.loopback_pair()
+
+
+def test_a_header_that_was_sent_in_part_fails_the_connect():
+    with pytest.raises(OSError, match="no room for the header"):
+        tcp.send_header(Mock(send=lambda data, _: len(data) - 1), b"header")
