@@ -227,5 +227,5 @@ def test_a_switch_starts_cleanly_although_its_command_is_interrupted(new_switch:
     switch = new_switch(env={"PYTHONPATH": str(tmp_path)})
     switch.control("up", status=-signal.SIGKILL)
     (tmp_path / "sitecustomize.py").unlink()
-    wait_until(lambda: switch.control("status").returncode == 0, switch.describe)
+    wait_until(lambda: switch.control("status").returncode == 0, lambda: str(switch.control("status")))
     assert not status(switch)["restarts"]
