@@ -10,6 +10,7 @@ import dnslib
 import pytest
 
 from appswitch.channel import codec, messages
+from appswitch.dns.inquiries import Send
 from appswitch.header import datagram as header
 from appswitch.header.keys import KeyRing
 from appswitch.header.window import Windows
@@ -149,3 +150,15 @@ def test_a_client_on_another_host_learns_that_the_port_was_closed(bench, other_r
         other_relay.send(header.DATA, b"request")
         server.send(packets.unreachable(packets.parse(server.recv(100)), packets.Reason.PORT))
         assert other_relay.receive().kind == header.NOBODY
+
+
+def test_two_open_queries_to_a_gateway_never_share_a_number(bench):
+    """The relay is in no cluster, so nothing is sent."""
+
+    def ask(attempt):
+        gateway = socket.AF_INET, (("", 0), bytes(8))
+        return bench.relay._udp.gateways.ask(Send(attempt, gateway, b"", over_tcp=False), pytest.fail)
+
+    with closing(ask(1)), pytest.raises(OSError, match="too many questions"):
+        ask(1 + (1 << 16))
+    ask(1 + (1 << 16)).close()

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import Ring
 from appswitch.cluster.serf import SerfSettings
 from appswitch.control.errors import SwitchError
@@ -21,7 +22,9 @@ from appswitch.gossip import serf, sockets
 from appswitch.gossip.settings import LOCAL
 from appswitch.router import host_queries, joining, membership, own_address
 from appswitch.router import serf as serf_member
+from appswitch.router.cluster_keys import ClusterKeys
 from appswitch.router.extension import ClusterNetwork
+from appswitch.table.store import Table
 from support.ports import udp_and_tcp
 from unit.gossip.nodes import KEY, settings, started
 
@@ -208,3 +211,12 @@ def test_an_overlong_answer_is_not_sent_to_another_host(tmp_path_factory):
             return await host_queries.HostQueries(run_dir, "a", None).answer(question)
 
     assert "ask for less" in json.loads(asyncio.run(ask()))["error"]
+
+
+def test_an_isolated_host_does_not_rotate_the_key_by_itself(tmp_path, caplog):
+    with closing(Table(str(tmp_path / "table"))) as table:
+        mirror = Mirror(table, "a", 1, pytest.fail, pytest.fail)
+        keys = ClusterKeys(SETTINGS, table, mirror, SimpleNamespace(all=list), None, pytest.fail)
+        asyncio.run(keys._rotate(is_isolated=True))
+    assert keys.changes.ring == SETTINGS.ring
+    assert "could not be rotated (no other host of the cluster is up)" in caplog.text

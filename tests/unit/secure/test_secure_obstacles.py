@@ -17,6 +17,7 @@ from appswitch.features.secure.router import auditing, clones, enrollment, probe
 from appswitch.features.secure.router.exchange import LedgerSync
 from appswitch.features.secure.router.identity import HostCredentials, new_keys
 from appswitch.features.secure.router.member import SecureMember
+from appswitch.features.secure.router.reenrollment import Reenrollment
 from appswitch.features.secure.router.upkeep import AdminUpkeep
 from appswitch.features.secure.trust import compaction, issued_tokens, statements
 from appswitch.features.secure.trust.certificates import CertificateRequest
@@ -189,3 +190,11 @@ def test_a_file_that_cannot_be_removed_with_the_identity_is_reported(tmp_path):
     os.mkdir(reservation_file.path_beside(path))
     with pytest.raises(SwitchError, match="remove it yourself"):
         identity_files.remove(path)
+
+
+def test_a_host_does_not_enroll_again_before_it_has_saved_its_removal(admin):
+    details = statements.HostRemoval(True, 1, "", "b", "ephemeral, and absent for 60 s")
+    admin.ledger.add(statements.removal(admin.signer, admin.identity.host.key, details))
+    admin.member.apply.return_value = "cannot save"
+    with pytest.raises(SwitchError, match="cannot save"):
+        asyncio.run(Reenrollment("token", pytest.fail, None)._try(admin.member))
