@@ -305,9 +305,7 @@ def _is_backend(worker: Worker, row: Service, published: PublishedPort) -> bool:
 
 
 def _publishes(worker: Worker, number: int, published: PublishedPort) -> bool:
-    """Return whether a program, of any worker, has published its service at this port."""
-    if published.engine_program:
-        return number == published.engine_program
+    """Return whether a program, of any worker, has published its service at this port of the host."""
     program = worker.programs.get(number)
     if program is not None:
         exposures = program.options.expose
