@@ -9,8 +9,11 @@ import pytest
 from appswitch.linux.sockets.sockopt import IP_LOCAL_PORT_RANGE, REUSEPORT_PROGRAMS, SO_ORIGINAL_DST
 from appswitch.trap.listeners import queue_export
 from support import modes
+from support.ports import quiet_ports
 from support.program import DEADLINE, wait_until
 from support.switch import Switch
+from system.faults import injecting
+from system.service.exposing import bind
 
 pytestmark = pytest.mark.slow
 
@@ -92,11 +95,11 @@ def test_a_held_connect_that_the_program_cancels_is_not_completed(shared, actor)
     server("l = listen(80)")
     client("address = gethostbyname('held'), 80")
     try:
-        shared.cli("fault", "add", "--to=held:80", "--hang")
+        injecting.add(shared, "held:80", "hang")
         client("disconnected, kept = (begin_call(*address)[0] for _ in range(2))")
         assert client("ctypes.CDLL(None).connect(disconnected.fileno(), bytes(16), 16)") == 0
     finally:
-        shared.cli("fault", "clear")
+        injecting.clear(shared)
     assert server("(accepted := take(l))[1]") == client("kept.getsockname()")
     assert server("events(l, select.POLLIN, 0)") == 0
     await_text(shared.work / "held.trace", "(Operation now in progress) <remote, ")
@@ -105,7 +108,7 @@ def test_a_held_connect_that_the_program_cancels_is_not_completed(shared, actor)
 def test_a_trace_points_to_an_injected_fault(shared, actor):
     program = actor("refusing", options=["--trace=fault.trace"])
     program("l = listen(80)")
-    shared.cli("fault", "add", "--to=refusing:80", "--refuse")
+    injecting.add(shared, "refusing:80", "refuse")
     assert program.errno("call('refusing', 80, AF_INET)") == "ECONNREFUSED"
     await_text(shared.work / "fault.trace", "<an injected fault may apply")
 
@@ -145,3 +148,46 @@ def test_a_random_port_is_not_one_that_a_bound_client_has(actor):
     program("l = listen(80); bound = call('127.0.0.1', 80, bind=('127.0.0.1', 40000))")
     program(f"s = socket(); s.setsockopt(IPPROTO_IP, {IP_LOCAL_PORT_RANGE}, struct.pack('=HH', 40000, 40000))")
     assert program.errno("s.bind(('127.0.0.1', 0))") == "EADDRINUSE"
+
+
+def test_a_held_connect_may_be_half_closed_before_any_data(shared, actor):
+    server, client = actor("patient"), actor()
+    server("l = listen(80)")
+    injecting.add(shared, "patient:80", "delay", delay=0.001)
+    client("s, _ = begin_call(gethostbyname('patient'), 80); events(s, select.POLLOUT); s.shutdown(SHUT_WR)")
+    assert server("read_all(s := take(l)[0])") == ""
+    server("s.sendall(b'answer'); s.close()")
+    assert client("s.settimeout(TIMEOUT) or read_all(s)") == "answer"
+
+
+def test_delayed_connects_wait_for_room_in_the_queue(shared, actor):
+    program = actor("narrow")
+    program("l = listen(80, backlog=0)")
+    injecting.add(shared, "narrow:80", "delay", delay=0.001)
+    program("clients = [call('narrow', 80, AF_INET) for _ in range(3)]")
+    assert program("sorted(take(l)[1] for _ in clients)") == program("sorted(s.getsockname() for s in clients)")
+
+
+def test_a_disconnected_unix_socket_reaches_a_localhost_url(actor):
+    port = next(each for each in quiet_ports() if not (bind("127.0.0.1", each) or bind("::", each)))
+    server, client = actor("site", options=[f"--open={port}"]), actor(options=["--transport=unix"])
+    server(f"l = listen({port})")
+    client(f"s = call('site', {port}, AF_INET); ctypes.CDLL(None).connect(s.fileno(), bytes(16), 16)")
+    server("take(l)")
+    client(f"s.connect(('site.localhost', {port}))")
+    client(rf"s.sendall(b'GET / HTTP/1.1\r\nHost: site.localhost:{port}\r\n\r\n')")
+    assert server("take(l)[0].recv(3).decode()") == "GET"
+
+
+def test_a_random_port_is_not_one_that_another_instance_has_locked(actor):
+    first, second = (actor("locking", options=["--exclusive-ports"]) for _ in range(2))
+    first("s = socket(); s.bind(('127.0.0.1', 40000))")
+    second(f"s = socket(); s.setsockopt(IPPROTO_IP, {IP_LOCAL_PORT_RANGE}, struct.pack('=HH', 40000, 40000))")
+    assert second.errno("s.bind(('127.0.0.1', 0))") == "EADDRINUSE"
+
+
+def test_a_trace_explains_a_denied_host_port(shared, actor, machine):
+    address = machine.getsockname()
+    program = actor(options=["--trace=denied.trace", f"--host-port={address[1]}", "--egress=deny"])
+    assert program.errno(f"call{address}") == "EACCES"
+    await_text(shared.work / "denied.trace", "<denied: a host port is an outside destination")

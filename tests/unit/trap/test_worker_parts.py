@@ -11,6 +11,7 @@ from appswitch.model.options.health import COMMAND, Check
 from appswitch.model.states import STALLED
 from appswitch.table.store import Table
 from appswitch.table.telemetry import counters
+from appswitch.trap import core_support, sockets
 from appswitch.trap.answering.table_waiters import TableWaiters
 from appswitch.trap.events import Events
 from appswitch.trap.health import probes
@@ -99,3 +100,15 @@ def test_a_client_waits_for_a_busy_instance_rather_than_queue_at_a_stalled_one()
     stalled = row(program=2, state=STALLED)
     assert offer(None, [row(program=1), stalled], hand_over).taken is None
     assert offer(None, [row(program=1, state=STALLED), stalled], hand_over).taken == (stalled, None)
+
+
+def test_a_programs_interface_is_not_applied_to_a_socket_of_another_namespace():
+    device, keepalive = (socket.SOL_SOCKET, socket.SO_BINDTODEVICE), (socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+    with socket.socket() as sock:
+        sockets.apply_options(sock, {device: b"lo\0", keepalive: (1).to_bytes(4, "little")})
+        assert (sock.getsockopt(*device, 16), sock.getsockopt(*keepalive)) == (b"", 1)
+
+
+def test_a_core_that_reads_an_unknown_class_is_refused():
+    with pytest.raises(ImportError, match="Unknown is not in"):
+        core_support.verify("Unknown field", core_support)
