@@ -29,6 +29,8 @@ RUN_MODULES = (
 #: Those that the switch's processes import late, directly or through one another.
 SWITCH_MODULES = (
     *RUN_MODULES,
+    # The table. The C extension of lmdb imports a module of its package when it first opens one.
+    "lmdb",
     # The router.
     "_asyncio",
     "_cffi_backend",

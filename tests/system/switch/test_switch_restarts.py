@@ -222,6 +222,25 @@ startup._run_daemon = run_daemon
 """
 
 
+#: Deletes itself, and so a file of the installation, just before the supervisor starts.
+VANISHING = """
+import os
+from appswitch.switch import startup
+def supervise(*args, real=startup._supervise):
+    os.unlink(__file__)
+    real(*args)
+startup._supervise = supervise
+"""
+
+
+def test_a_supervisor_starts_although_the_installation_has_changed(new_switch: NewSwitch, tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(VANISHING)
+    switch = new_switch(env={"PYTHONPATH": str(tmp_path)})
+    switch.up()
+    assert not (tmp_path / "sitecustomize.py").exists()
+    assert not status(switch)["problems"]
+
+
 def test_a_switch_starts_cleanly_although_its_command_is_interrupted(new_switch: NewSwitch, tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(INTERRUPTED)
     switch = new_switch(env={"PYTHONPATH": str(tmp_path)})
