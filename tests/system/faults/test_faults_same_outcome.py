@@ -135,6 +135,6 @@ def test_a_delay_and_the_c_core_change_no_outcome(lab, program_on, pytestconfig)
     assert not differing, "\n".join(differing)
     assert (sum(no_hits), here.counters()["faults"]) == (0, 0)
     assert sum(hits) > CONNECTS / 2
-    assert with_core - without_core > CONNECTS / 100
+    assert with_core - without_core > CONNECTS / 100 or not here.ask("status")["core"]["compiled"]
     seen = {outcome if isinstance(outcome, str) else outcome[2].partition(" ")[0] for outcome in by_core}
     assert seen >= {"ECONNREFUSED", "EACCES", "app", "site", "GET"}  # servers outside echo the request
