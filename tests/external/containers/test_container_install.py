@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli.checks import host as checks
+from appswitch.cli.checks import engines as checks
 from appswitch.features.containers import install
 from appswitch.features.containers.engines.settings import ENGINES, edited
 from support import modes

@@ -29,6 +29,15 @@ def test_reached_by_name_from_a_container_and_a_program_and_by_its_published_por
     assert docker.sh("curl -sS http://127.0.0.1:8080/") == "hello"
 
 
+def test_doctor_names_a_container_whose_labels_are_ignored(docker: Machine) -> None:
+    docker.sh(f"{RUN} --runtime runc -d --name forgetful {GROUP}=1 {BOX}")
+    docker.sh(f"{RUN} --runtime runc -d --name unlabelled {BOX}")
+    findings = json.loads(docker.attempt("appswitch doctor -o json")[1])
+    docker.sh("docker kill forgetful unlabelled")
+    [finding] = [each for each in findings if each["check"] == "labels"]
+    assert finding["text"].endswith("under another runtime: forgetful")
+
+
 def test_reaches_a_program_of_the_host(docker: Machine) -> None:
     docker.sh("echo host >index.html; appswitch run --name site --tag group=1 -- busybox httpd -f &")
     docker.wait_service("site")

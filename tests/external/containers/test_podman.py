@@ -1,5 +1,6 @@
 """Podman, as the manual shows it."""
 
+import json
 from collections.abc import Iterator
 
 import pytest
@@ -27,6 +28,15 @@ def test_by_name_by_group_and_by_published_port(machine: Machine, run: str) -> N
     assert machine.sh(f"{run} --rm {GROUP}=1 {BOX} wget -qO- http://web/") == "hello"
     assert "Permission denied" in machine.sh(f"{run} --rm {GROUP}=2 {BOX} wget -qO- http://web/", 1)
     assert machine.sh("curl -sS http://127.0.0.1:8080/") == "hello"
+
+
+def test_doctor_names_a_container_whose_labels_are_ignored(machine: Machine, run: str) -> None:
+    machine.sh(f"{run} --runtime runc -d --name forgetful {GROUP}=1 {BOX}")
+    machine.sh(f"{run} --runtime runc -d --name unlabelled {BOX}")
+    findings = json.loads(machine.attempt("appswitch doctor -o json")[1])
+    machine.sh("podman kill forgetful unlabelled")
+    [finding] = [each for each in findings if each["check"] == "labels"]
+    assert finding["text"].endswith("under another runtime: forgetful")
 
 
 def test_an_allow_list_takes_the_names_of_add_host(machine: Machine, run: str) -> None:

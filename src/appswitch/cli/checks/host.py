@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -15,9 +14,6 @@ from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_mes
 from appswitch.cli.logout import logout_warning
 from appswitch.control import capabilities, paths
 from appswitch.control.errors import SwitchError
-from appswitch.features.containers import install
-from appswitch.features.containers.engines import containerd
-from appswitch.features.containers.engines.settings import ENGINES, installed
 from appswitch.features.kernel import hooks
 from appswitch.launch import namespace_setup, outer_listener, privileged_programs
 from appswitch.linux import features, libc
@@ -25,7 +21,6 @@ from appswitch.linux.bpf.epoll_reader import loading
 from appswitch.linux.host import probe
 from appswitch.linux.isolation import control_groups, namespace, namespace_calls, program_cgroup
 from appswitch.linux.process import access
-from appswitch.model.identity import Refusal
 from appswitch.router import membership
 from appswitch.switch import startup
 from appswitch.switch.policy import health
@@ -215,34 +210,3 @@ def policy(facts: HostFacts) -> Iterator[Finding]:
     yield from problems
     if summary["id"] and not problems:
         yield Finding(OK, f"policy {summary['id']} is in force and saved")
-
-
-def containers(facts: HostFacts) -> Iterator[Finding]:
-    """Check that the runtime's files exist, and that container names are scoped by project or namespace."""
-    for name, engine in ENGINES.items():
-        try:
-            file = Path(engine.file)
-            contents = containerd.read_files(file).values() if name == "containerd" else [file.read_bytes()]
-            runtime = next(filter(None, (installed(engine, data) for data in contents)), None)
-        except (OSError, ValueError, Refusal):  # the engine is not installed, or only root may read its settings
-            continue
-        if runtime is None:
-            continue
-        folder = Path(runtime).parent
-        dir_option = "" if str(folder) == install.FOLDER else f" --dir {shlex.quote(str(folder))}"
-        command = f"sudo appswitch container install {name}{dir_option}"
-        if not install.is_installed(folder):
-            yield Finding(PROBLEM, f"{engine.file} names a runtime in {folder}, which is missing", f"`{command}`")
-        elif install.has_scoped_names(folder):
-            yield Finding(OK, f"{name} has the runtime, with scoped names")
-            if name != "containerd" and not install.has_outside_first(folder):
-                text = f"on {name}'s default bridge, containers' names hide outside names"
-                remedy = f"`{command} --bridge-names outside` with your other options; restart the containers"
-                yield Finding(NOTE, text, remedy)
-            if name != "containerd" and not install.has_local_services(folder):
-                text = f"in a cluster, {name}'s Compose projects share services with other hosts' of the same name"
-                remedy = f"`{command} --service-scope host` with your other options; restart the containers"
-                yield Finding(NOTE, text, remedy)
-        else:
-            text = f"{name} has flat names: projects and namespaces share them, and networks keep no containers apart"
-            yield Finding(NOTE, text, f"`{command} --names scoped` with your other options; restart the containers")

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator
 
 from appswitch.cli.ask import ask, check_answering
-from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, end_to_end, from_message, host, network
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, end_to_end, engines, from_message, host, network
 from appswitch.cli.checks.health import health
 from appswitch.cli.checks.unreachable import unreachable
 from appswitch.cli.main import disable_features
@@ -20,18 +20,22 @@ from appswitch.launch import confine
 
 #: The name of each function is the `check` value in the output.
 _CHECKS = (
-    *(
-        host.kernel,
-        host.generators,
-        host.epolls,
-        host.permissions,
-        host.switch,
-        health,
-        end_to_end.run,
-        host.disk,
-        host.policy,
-    ),
-    *(host.containers, network.resolver, network.addresses, network.ports, network.tunnel, network.firewall),
+    host.kernel,
+    host.generators,
+    host.epolls,
+    host.permissions,
+    host.switch,
+    health,
+    end_to_end.run,
+    host.disk,
+    host.policy,
+    engines.containers,
+    engines.labels,
+    network.resolver,
+    network.addresses,
+    network.ports,
+    network.tunnel,
+    network.firewall,
     host.programs,
     unreachable,
 )
@@ -90,8 +94,8 @@ COMMAND = Command(
 It runs a test program that makes a connection. If no switch is up, it starts a temporary one and removes it again.
 It asks each process of the switch whether it works, and repeats the problems and warnings of `appswitch status`.
 It also checks the settings, the kernel, trap generators, the epoll reader, permissions, disk space, the policy,
-container runtimes, addresses, ports, the sources in nsswitch.conf, and commands that need privileges, such as snaps.
-A problem stops something from working; a note is for your information.
+container runtimes and labels, addresses, ports, the sources in nsswitch.conf, and commands that need privileges, such
+as snaps. A problem stops something from working; a note is for your information.
 
 It sends one query to each of the host's DNS servers. In a cluster it tests up to {network.MAX_PROBED_MEMBERS} members
 by connecting to the gossip port and to one service's port, with a timeout of {network.PROBE_TIMEOUT} seconds. The
