@@ -107,6 +107,17 @@ def test_up_warns_of_an_exposed_port_whose_server_listens_only_on_loopback(new_l
     assert "have it listen on 0.0.0.0" in warning
 
 
+def test_ps_shows_the_addresses_of_exposed_ports(new_laptop):
+    laptop = new_laptop(modes.MODES[1])
+    laptop.host.up()
+    shop = laptop.folder("shop", WEB + '\nexpose = ["8080:3000", "127.0.0.1:8081:3000"]')
+    shop.app("up", "-d")
+    assert sorted(shop.ps()["web"]["published"]) == ["0.0.0.0:8080", "127.0.0.1:8081", "[::]:8080"]
+    cells = dict(zip(*map(str.split, shop.app("ps").stdout.splitlines()), strict=False))
+    assert "0.0.0.0:8080" in cells["PUBLISHED"]
+    assert cells["FOCUS"] == "localhost:3000"
+
+
 def test_localhost_follows_the_focus(new_laptop):
     laptop = new_laptop(modes.MODES[2])
     host = laptop.host

@@ -33,11 +33,12 @@ def rows(
     record: CopyRecord, observed: Observation | None, *, has_runner: bool, is_folder_gone: bool = False
 ) -> list[dict[str, Any]]:
     """Return a row for each instance of a copy's parts, with its ports if the switch has answered."""
-    ports, localhost = {}, {}
+    ports, localhost, published = {}, {}, {}
     if observed:
         for program in observed.own_programs(record.digest):
             ports[program.pid] = sorted({each.port for each in observed.listeners_of(program)})
             localhost[program.pid] = program.localhost
+            published[program.pid] = program.published
     return [
         {
             "app": record.name,
@@ -50,6 +51,7 @@ def rows(
             "detail": row.detail,
             "pid": row.pid,
             "ports": ports.get(row.pid or 0, []),
+            "published": list(published.get(row.pid or 0) or ()),
             "links": row.urls,
             "focused": bool(observed and observed.focused),
             "localhost": list(localhost.get(row.pid or 0) or ()),

@@ -43,6 +43,7 @@ class ObservedProgram(NamedTuple):
     localhost: tuple[int, ...] | None = None  # the ports of the host that lead to it without a URL's name
     port_warnings: tuple[str, ...] | None = None  # about its ports of `expose` that do not lead to it
     opens: tuple[int, ...] | None = None  # the host's ports that are opened for it
+    published: tuple[str, ...] | None = None  # each ADDRESS:PORT of the host that `expose` leads to it
 
     def corrected_url(self, url: str) -> str:
         """Correct one of its URLs: it has the full name if another program has the label, or the switch is older."""

@@ -143,7 +143,8 @@ _PS = Subcommand(
 If the application is spread over several hosts, the table has the parts of all hosts. A part that runs on none of them
 is `missing`. JSON has those rows, and the key `host`, only with --all-hosts.
 
-JSON: [{app, folder, folder_gone, part, name, state, outdated, detail, pid, ports, links, focused, localhost}].""",
+JSON: [{app, folder, folder_gone, part, name, state, outdated, detail, pid, ports, published: ["ip:port"], links,
+focused, localhost}].""",
 )
 _FOCUS = Subcommand(
     "focus",

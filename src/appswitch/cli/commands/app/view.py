@@ -59,9 +59,15 @@ def report_parts(values: Values, rows: list[Row], columns: list[str]) -> int:
     if values.one("--output") == "json":
         return _report_columns(values, rows, [])
     if any("host" in row for row in rows):
-        position = columns.index("state")
-        columns = [*columns[:position], "host", *columns[position:]]
+        columns = _with_column(columns, "host", before="state")
+    if any(row.get("published") for row in rows):  # a sandbox gets its rows from the runner, which may be older
+        columns = _with_column(columns, "published", before="focus")
     return _report_columns(values, [row | _cells(row) for row in rows], columns)
+
+
+def _with_column(columns: list[str], name: str, before: str) -> list[str]:
+    position = columns.index(before)
+    return [*columns[:position], name, *columns[position:]]
 
 
 def wants_other_hosts(values: Values) -> bool:
@@ -94,8 +100,13 @@ def _cells(row: Row) -> Row:
 
 
 def _focus_cell(row: Row) -> str:
-    """Return the ports of the host's localhost that lead to a part, or else whether its copy is focused."""
-    return f"localhost:{','.join(map(str, row['localhost']))}" if row["localhost"] else "yes" if row["focused"] else ""
+    """Return the ports of the host's localhost that lead to a part, or else whether its copy is focused.
+
+    Published ports are left out, because they may be at other addresses.
+    """
+    published = {address.rpartition(":")[2] for address in row.get("published", ())}
+    ports = [port for port in map(str, row["localhost"]) if port not in published]
+    return f"localhost:{','.join(ports)}" if ports else "yes" if row["focused"] else ""
 
 
 def _report_columns(values: Values, rows: list[Row], columns: list[str]) -> int:

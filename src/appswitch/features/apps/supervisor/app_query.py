@@ -131,5 +131,6 @@ def _program_row(table: Table, entry: ProgramEntry, focus: FocusState) -> Row:
         "denial": denial and denial.rule,
         "link_host": identity.name and assigned_host(identity.name, focus.labels),
         "localhost": _localhost_ports(entry, focus),
+        "published": [str(place) for place in entry.places if not place.by_host],
         "opens": [opening.host_port for opening in entry.options.open],
     }
