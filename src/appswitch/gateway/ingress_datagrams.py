@@ -118,8 +118,7 @@ class IngressDatagrams:
         if len(self._by_client) >= context.settings.connections:
             self._evict(next(iter(self._by_client.values())))
         conversation = _Conversation(sock, address, [], [], time.monotonic(), None, pin_key(sock, address), address[1])
-        # Source addresses can be forged, and the server would mistake a local or virtual one for a program's.
-        if is_local(client) or context.table.names_of(vip_behind(client)) is not None:
+        if self._is_spoofed(client):
             context.counters.add("spoofed")
         elif not self._restore_pinned(conversation, client, target):
             conversation.rows = [row for row in target.order(client) if context.hosts.reaches(row)]
@@ -130,6 +129,10 @@ class IngressDatagrams:
         self._route(conversation)
         context.counters.add("gateway_in", bool(rows))
         return conversation
+
+    def _is_spoofed(self, client: bytes) -> bool:
+        """Return whether a source address is local or virtual, so that a server would mistake it for a program's."""
+        return is_local(client) or self._context.table.names_of(vip_behind(client)) is not None
 
     def _route(self, conversation: _Conversation) -> None:
         """Point the conversation at the first of its rows and pin that instance. Without rows, only detach it."""
@@ -186,6 +189,8 @@ class IngressDatagrams:
         instances = target.instances(conversation.peer.source)
         if instances is conversation.validated_against:
             return True
+        if self._is_spoofed(conversation.peer.source):  # a program may have taken the address since the last check
+            return False
         current = {_instance_id(row): row for row in instances}
         row = current.get(_instance_id(conversation.rows[0]))
         if row is None or not self._may_stay(conversation.peer.source, row, instances):
