@@ -11,7 +11,7 @@ from system.app.workstation import workstation
 __all__ = ["workstation"]
 
 
-@pytest.mark.parametrize("version", ["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("version", ["0.3.0", "0.4.0", "0.5.0"])
 def test_copies_of_a_released_version_are_found(workstation, appswitch_command, public, version):
     released = Versions(appswitch_command, public, version).released(modes.ORDINARY)
     shop = workstation.write(workstation.home / "shop")
