@@ -11,13 +11,13 @@ from support.program import wait_until
 from support.released import Versions, use
 from support.switch import pids_with_environment
 from system.secure import using
-from system.secure.tunnels import IN_KERNEL, await_tunnel, can_connect, inner, transfers, tunnel_to
+from system.secure.tunnels import IN_KERNEL, await_tunnel, can_connect, inner, measuring_every, transfers, tunnel_to
 from system.secure.using import TUNNEL_PORT, client, refusal, server
 
 
-def test_the_faults_are_told_apart(hosts):
+def test_the_faults_are_told_apart(hosts, tmp_path):
     """Each pair of hosts has another fault. The kernel's WireGuard cannot hang, and its hosts have no process."""
-    one, two, three, four, dead, *hung = lab = hosts(5 if IN_KERNEL else 6)
+    one, two, three, four, dead, *hung = lab = hosts(5 if IN_KERNEL else 6, env=measuring_every(4, tmp_path))
     using.secure(lab)
     two.namespace.drop(f"ip saddr {one.address} udp dport {TUNNEL_PORT}", f"ip saddr {inner(three)}")
     three.namespace.drop(f"ip saddr {one.address} tcp dport {TUNNEL_PORT}", f"ip saddr {four.address} udp length > 500")

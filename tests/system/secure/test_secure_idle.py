@@ -5,21 +5,14 @@ import pytest
 from support.hosts import PATIENCE
 from support.program import wait_until
 from system.secure import using
-from system.secure.tunnels import await_tunnel, transfers
+from system.secure.tunnels import await_tunnel, measuring_every, transfers
 from system.secure.using import TUNNEL_PORT, client, server
 
 pytestmark = pytest.mark.slow
 
-#: A sitecustomize.py with which a tunnel's MTU is measured only for a cause.
-NO_ROUTINE_MEASUREMENTS = """
-from appswitch.model.secure import path_mtu
-path_mtu.ROUTINE_INTERVAL = 1e9
-"""
-
 
 def test_small_probes_find_a_black_hole_and_a_stalled_connection_lowers_the_mtu(hosts, udp_on, tmp_path):
-    (tmp_path / "sitecustomize.py").write_text(NO_ROUTINE_MEASUREMENTS)
-    one, two = lab = hosts(2, env={"PYTHONPATH": str(tmp_path)})
+    one, two = lab = hosts(2, env=measuring_every(1e9, tmp_path))
     using.secure(lab)
     server(udp_on, two, "web")
     caller = client(udp_on, one)
@@ -42,3 +35,14 @@ def test_small_probes_find_a_black_hole_and_a_stalled_connection_lowers_the_mtu(
 
     two.namespace.drop(f"udp dport {TUNNEL_PORT} udp length > 600")
     await_tunnel(one, two, state="down", fault="mtu")
+
+
+@pytest.mark.extended
+def test_both_hosts_find_a_black_hole_in_one_direction(hosts, tmp_path):
+    """The keepalives of `two` still arrive, and so do their tiny answers."""
+    one, two = lab = hosts(2, env=measuring_every(2, tmp_path))
+    using.secure(lab)
+    await_tunnel(two, one, state="up", mtu=1420)
+    two.namespace.drop(f"udp dport {TUNNEL_PORT} udp length > 500")
+    await_tunnel(one, two, state="down", fault="mtu")
+    await_tunnel(two, one, state="down", fault="mtu")

@@ -4,6 +4,7 @@ import socket
 from contextlib import suppress
 from pathlib import Path
 
+from support.constants import environment_with
 from support.hosts import PATIENCE
 from support.needs import need
 from support.program import wait_until
@@ -17,6 +18,11 @@ def transfer(name):
         sock.sendall(bytes(100_000))
         return len(sock.makefile('rb').read(100_000)) == 100_000
 """
+
+
+def measuring_every(seconds, folder):
+    """Return the environment of a switch that waits this long between routine measurements of an MTU."""
+    return environment_with(folder, {"model.secure.path_mtu.ROUTINE_INTERVAL": seconds})
 
 
 def tunnel_to(host, other):

@@ -210,12 +210,14 @@ class TunnelMonitor:
     async def _test(self, host: CertifiedHost, *, is_routine: bool = False) -> ProbeOutcome:
         """Fit the tunnel's MTU to the path, and exchange a full-size request and answer with the other switch.
 
-        The routine test of a working tunnel is only a keepalive, unless a measurement is due and fails.
+        The routine test of a working tunnel is only a keepalive, unless a measurement is due and fails. At the minimum
+        MTU, the way back may carry even less, which a keepalive's tiny answer would not show.
         """
         if (endpoint := self._endpoint(host)) is None:
             return ProbeOutcome.TIMED_OUT
         exchange, size = partial(self._exchange, host, endpoint), self._mesh.mtu
-        if self.health(host).is_working and is_routine and endpoint.probe_port:
+        keepalive_suffices = is_routine and endpoint.probe_port and self._mesh.path_mtu(host.address) > MIN_MTU
+        if self.health(host).is_working and keepalive_suffices:
             outcome = await probes.keepalive((host.address, endpoint.probe_port))
             is_due = self._measurements.is_due(host.address, *self._sizes(host, endpoint))
             if outcome == ProbeOutcome.ANSWERED and is_due and not await self._fit_mtu(host, endpoint):
