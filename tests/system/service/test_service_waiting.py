@@ -2,7 +2,9 @@
 
 import os
 import signal
+import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -144,11 +146,11 @@ def test_a_signal_interrupts_the_call_but_not_the_connection_attempt(shared: Swi
     assert client.end() == "after all"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("ending", [signal.SIGKILL, signal.SIGINT], ids=["alone", "as by Ctrl-C"])
-def test_the_exit_of_a_child_is_no_request_to_exit(actor: Start, ending: int) -> None:
-    """Like Node, the client handles both SIGTERM and SIGCHLD with SA_RESTART."""
-    name = f"after-child-{ending}"
+def hold_a_parent(actor: Start, name: str) -> tuple[Actor, int, Actor]:
+    """Return a client that waits for `name`, the pid of its child, and the server, which does not listen yet.
+
+    Like Node, the client handles both SIGTERM and SIGCHLD with SA_RESTART.
+    """
     client = actor(options=["--wait-for", name])
     client("import signal, subprocess; child = subprocess.Popen(['cat'], stdin=subprocess.PIPE)")
     for number in (signal.SIGTERM, signal.SIGCHLD):
@@ -156,13 +158,43 @@ def test_the_exit_of_a_child_is_no_request_to_exit(actor: Start, ending: int) ->
     child = client("child.pid")
     client.begin(f"s, code = begin_call(gethostbyname({name!r}), 80)")
     assert held(client)
-    server = actor(name)  # this gives the switch time to receive the call
+    return client, child, actor(name)  # the server's start gives the switch time to receive the call
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", [signal.SIGKILL, signal.SIGINT], ids=["alone", "as by Ctrl-C"])
+def test_the_exit_of_a_child_is_no_request_to_exit(actor: Start, ending: int) -> None:
+    client, child, server = hold_a_parent(actor, f"after-child-{ending}")
     os.kill(child, ending)
     if ending == signal.SIGKILL:
         assert client.still_busy(1)
         server("l = listen(80)")
     client.end()
     assert client("code, pending_error(s)") == ["EINPROGRESS", None]
+
+
+@pytest.mark.slow
+@pytest.mark.extended
+@pytest.mark.skipif(os.geteuid() != 0, reason="real-time scheduling needs root")
+def test_the_exit_of_a_child_is_remembered_until_its_parent_runs(actor: Start) -> None:
+    """The test occupies the client's processor for longer than the interval of the switch's checks."""
+    client, child, server = hold_a_parent(actor, "busy-machine")
+    processor = {max(os.sched_getaffinity(0))}
+    os.sched_setaffinity(client.pid, processor)
+
+    def kill_and_spin() -> None:
+        os.sched_setaffinity(0, processor)
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+        os.kill(child, signal.SIGKILL)
+        end = time.monotonic() + 0.8
+        while time.monotonic() < end:
+            pass
+
+    with ThreadPoolExecutor() as threads:
+        threads.submit(kill_and_spin).result()
+    assert client.still_busy(1)
+    server("l = listen(80)")
+    client.end()
 
 
 @pytest.mark.slow

@@ -96,6 +96,11 @@ def signal_masks(tid: int) -> SignalMasks:
     return SignalMasks(pending & ~blocked, ignored | _IGNORED_BY_DEFAULT & ~handled, pending & blocked)
 
 
+def is_runnable(tid: int) -> bool:
+    """Return whether a thread is running, or is waiting for a processor."""
+    return "\nState:\tR" in read_text(f"/proc/{tid}/status")
+
+
 def is_stopped_by_tracer(tid: int) -> bool:
     return "\nState:\tt" in read_text(f"/proc/{tid}/status")
 

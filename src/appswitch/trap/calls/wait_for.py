@@ -17,6 +17,7 @@ from socket import SO_SNDTIMEO
 from appswitch.linux.arch import NR
 from appswitch.linux.events import clock
 from appswitch.linux.events.timers import Timer
+from appswitch.linux.process import procfs
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import is_v4
 from appswitch.model.containers.engine_namespace import direct_source
@@ -147,10 +148,12 @@ def _park(attempt: Attempt, key: Key, deadline: float, retry: Handler) -> None:
 
     def check_signals() -> None:
         children = exit_requests.running_children(call.tid)  # an exit that has not interrupted it explains nothing
+        is_woken = procfs.is_runnable(call.tid)  # an interrupted call stays pending until its thread runs
         if exit_requests.is_pending(call.tid):
             waiting.resume(partial(worker.handle, retry, program, call))
         elif waiting.is_pending():
-            worker.table_waiters.unanswered[program.number, call.tid] = children
+            if not is_woken:
+                worker.table_waiters.unanswered[program.number, call.tid] = children
             signal_timer.start(_SIGNAL_INTERVAL)
 
     def note_answer() -> None:
