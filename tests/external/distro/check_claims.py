@@ -1,79 +1,31 @@
 """Tries what the README, comparison.md and security.md say with "never", "only", "always" or "cannot".
 
-An ordinary user makes each attempt with the protection and without it. Starting a program is slow under emulation, so
-one program makes many attempts, each of which is an expression for src/claims/attempt.py.
+An ordinary user makes each attempt with the protection and without it. check_hosts.py has the claims about clusters.
 
-This machine cannot show the claims about several hosts, containers or races between threads. For those, see
-tests/system/secure, tests/system/hosts, tests/external/containers and tests/system/security.
+This machine has one processor, so tests/system/security has the races between threads. For containers, see
+tests/external/containers.
 """
 
-import json
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from pathlib import Path
 
 import pytest
 
-from external.distro.disk import SOURCES
 from external.distro.emulator import MACHINE_ADDRESS, WEB_SERVER, dns_log
 from external.distro.machine import DEB_USER, PIPX_USER, Machine
+from external.distro.users import FOLDER, NATIVE, RUN, SANDBOX, SERVE, User, command_for
 from external.programs.pages import ROOT
+from support import needs
 
-FOLDER = "/opt/claims"
-ATTEMPT, SERVE = f"python3 -S {FOLDER}/attempt.py", f"python3 -S {FOLDER}/serve.py"
-NATIVE, RUN, SANDBOX = "", "appswitch run", "appswitch run --sandbox"
+pytestmark = pytest.mark.usefixtures("programs")
+
 #: The ports of two servers outside AppSwitch.
 ON_LOOPBACK, ON_ALL_ADDRESSES = 7001, 7002
 #: The ports of the user's programs, and one that another user's switch holds.
 UNPUBLISHED, EXPOSED, OPENED, FORWARDED, OF_OTHER_SWITCH = 7101, 7102, 7103, 7104, 7201
 WEB_IP = "10.9.0.1"
-
-
-class User:
-    """Runs commands in the project folder of one ordinary user."""
-
-    def __init__(self, machine: Machine, name: str) -> None:
-        self.machine = machine
-        self.name = name
-
-    def __call__(self, script: str, status: int | None = 0) -> str:
-        return self.machine(f"mkdir -p claims/project; cd claims/project; {script}", status, user=self.name)
-
-    def start(self, command: str, log: str = "/dev/null") -> int:
-        """Start a command in the background until the checks end, and return its pid."""
-        return int(self(f"{command} &>{log} </dev/null & echo $! | tee -a ~/claims/pids"))
-
-    def wait(self, condition: str) -> None:
-        self(f"timeout 60 sh -c {shlex.quote(f'until {condition}; do sleep 0.5; done')}")
-
-    def attempt(self, runner: str, *attempts: str) -> list[Any]:
-        return outcomes_in(self(command_for(runner, *attempts)))
-
-    def expect(self, runner: str, outcomes: Mapping[str, object]) -> None:
-        """Check the outcome of each attempt, in a program that the command `runner` starts."""
-        assert dict(zip(outcomes, self.attempt(runner, *outcomes), strict=True)) == outcomes, runner
-
-    def compare(self, control: str, guarded: str, outcomes: Mapping[str, tuple[object, object]]) -> None:
-        """Check the pair of outcomes that each attempt has under two commands."""
-        pairs = zip(self.attempt(control, *outcomes), self.attempt(guarded, *outcomes), strict=True)
-        assert dict(zip(outcomes, pairs, strict=True)) == outcomes
-
-    def result(self, log: str) -> list[Any]:
-        """Wait for the outcomes of a program in the background."""
-        self.wait(f"grep -qs outcomes: {log}")
-        return outcomes_in(self(f"cat {log}; rm {log}"))
-
-    def clean_up(self) -> None:
-        self("kill $(<../pids) || true; appswitch down --force; rm -rf ~/claims")
-
-
-def command_for(runner: str, *attempts: str) -> str:
-    return f"{runner} {ATTEMPT} {shlex.join(attempts)}"
-
-
-def outcomes_in(output: str) -> list[Any]:
-    return list(json.loads(output.partition("outcomes:")[2].splitlines()[0]))
 
 
 @contextmanager
@@ -83,15 +35,6 @@ def policy_denying_all(user: User) -> Iterator[None]:
         yield
     finally:
         user("appswitch policy rollback 0")
-
-
-@pytest.fixture(scope="module", autouse=True)
-def programs(booted: Machine) -> Iterator[None]:
-    shared = ROOT / "tests/system/sandbox/src"
-    for path in [*(SOURCES / "claims").iterdir(), shared / "attempts.py", shared / "leave_behind.py"]:
-        booted.write(f"{FOLDER}/{path.name}", path.read_text())
-    yield
-    booted(f"rm -r {FOLDER}")
 
 
 @pytest.fixture(scope="module")
@@ -245,13 +188,23 @@ def test_which_sockets_belong_to_the_hosts_network(ann: User) -> None:
 
 
 def test_a_socket_of_the_host_is_never_reused(ann: User) -> None:
-    used = f"used_socket('{MACHINE_ADDRESS}', {ON_ALL_ADDRESSES})"
+    used = f"disconnect(connect('{MACHINE_ADDRESS}', {ON_ALL_ADDRESSES}))"
     outcomes = {
         f"{used}.connect(('127.0.0.1', {ON_LOOPBACK}))": ("done", "ECONNREFUSED"),
         f"{used}.bind(('', 0))": ("done", "EINVAL"),
         f"{used}.listen()": ("done", "EINVAL"),
     }
     ann.compare(NATIVE, RUN, outcomes)
+
+
+def test_a_program_can_occupy_a_port_of_the_host_but_not_serve_there(ann: User) -> None:
+    steps = [f"(held := connect('{MACHINE_ADDRESS}', {ON_ALL_ADDRESSES}))", "pause('port')"]
+    ann.start(command_for(RUN, *steps, "disconnect(held).listen()"), "port.log")
+    ann.wait("test -e port.reached")
+    port = ann(f"ss -Htn state established dport {ON_ALL_ADDRESSES}").split()[2].rpartition(":")[2]
+    ann.expect(NATIVE, {f"create_server(('', {port}))": "EADDRINUSE"})
+    ann("touch port.resume")
+    assert ann.result("port.log")[-1] == "EINVAL"
 
 
 def test_a_datagram_to_loopback_reaches_only_the_same_virtual_ip(ann: User) -> None:
@@ -439,3 +392,24 @@ def test_only_leftovers_stop_ends_a_process_that_has_detached(ann: User) -> None
     leave = f"python3 -S {FOLDER}/leave_behind.py"
     ann(f"{SANDBOX} --leftovers auto {leave} spared; {SANDBOX} --leftovers stop {leave} daemon nested")
     ann("flock --timeout 10 daemon true; flock --timeout 10 nested true; ! flock --nonblock spared true")
+
+
+# Noisy and hostile programs
+
+
+@pytest.mark.parametrize(
+    ("name", "ptrace_scope", "is_replaced"), [(DEB_USER, 1, True), (DEB_USER, 2, False), ("root", 0, True)]
+)
+def test_a_blocked_worker_is_replaced_unless_yama_hides_it(
+    machine: Machine, tmp_path: Path, name: str, ptrace_scope: int, is_replaced: bool
+) -> None:
+    """Neither user's switch has CAP_SYS_PTRACE."""
+    needs.compile_c(str(ROOT / "tests/system/hostile/src/stall.c"), str(tmp_path / "stall"))
+    machine.write(f"{FOLDER}/stall", (tmp_path / "stall").read_bytes(), mode=0o755)
+    restriction = "setpriv --bounding-set -sys_ptrace" if name == "root" else ""
+    machine(f"sysctl vm.unprivileged_userfaultfd=1 kernel.yama.ptrace_scope={ptrace_scope}")
+    try:
+        output = machine(f"{restriction} bash -e {FOLDER}/block_worker.sh", user=name)
+    finally:
+        machine("sysctl vm.unprivileged_userfaultfd=0 kernel.yama.ptrace_scope=1")
+    assert output.splitlines()[-1] == ("served" if is_replaced else "waiting"), output

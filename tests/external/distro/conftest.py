@@ -7,7 +7,10 @@ from pathlib import Path
 import pytest
 
 from external.distro import emulator
+from external.distro.disk import SOURCES
 from external.distro.machine import RUNNING, Machine
+from external.distro.users import FOLDER
+from external.programs.pages import ROOT
 
 
 @pytest.fixture(scope="session")
@@ -25,3 +28,13 @@ def machine(booted: Machine) -> Iterator[Machine]:
     """Return the machine. After a failure, pytest shows the end of its journal, which has AppArmor's denials too."""
     yield booted
     print(booted("journalctl --lines 60", None))
+
+
+@pytest.fixture(scope="module")
+def programs(booted: Machine) -> Iterator[None]:
+    """Copy the programs that make and answer attempts to the machine."""
+    shared = ROOT / "tests/system/sandbox/src"
+    for path in [*(SOURCES / "claims").iterdir(), shared / "attempts.py", shared / "leave_behind.py"]:
+        booted.write(f"{FOLDER}/{path.name}", path.read_text())
+    yield
+    booted(f"rm -r {FOLDER}")

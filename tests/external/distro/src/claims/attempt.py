@@ -5,6 +5,7 @@ import ctypes
 import errno
 import json
 import os
+import select
 import socket
 import sys
 import time
@@ -32,13 +33,29 @@ def get(host, port, site=None):
         return request(sock, site or f"{host}:{port}")
 
 
-def udp(host, port, protocol=0, data=b"hello"):
+def udp(host, port, protocol=0, data=b"hello", source=None):
     """Send a datagram, and wait for a reply."""
     with socket.socket(type=socket.SOCK_DGRAM, proto=protocol) as sock:
         sock.settimeout(REPLY_TIMEOUT)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        if source:
+            sock.bind(source)
         sock.sendto(data, (host, port))
         sock.recv(100)
+
+
+def echo(host, port, data):
+    """Return whether a TCP server repeats the data unchanged."""
+    with connect(host, port) as sock:
+        sock.settimeout(5 * REPLY_TIMEOUT)
+        sock.sendall(data)
+        return sock.makefile("rb").read(len(data)) == data
+
+
+def closed_after(seconds, sockets):
+    """Wait, and return how many of these silent connections their server has closed."""
+    time.sleep(seconds)
+    return len(select.select(sockets, [], [], 0)[0])
 
 
 def ping(host):
@@ -56,9 +73,8 @@ def namespace(host, port, kind=socket.SOCK_STREAM):
         return int.from_bytes(sock.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8), sys.byteorder)
 
 
-def used_socket(host, port):
-    """Return a socket that was connected, and has then been disconnected with AF_UNSPEC."""
-    sock = connect(host, port)
+def disconnect(sock):
+    """Disconnect a socket with AF_UNSPEC, and return it."""
     ctypes.CDLL(None).connect(sock.fileno(), bytes(16), 16)
     return sock
 
