@@ -145,13 +145,14 @@ def test_ctrl_c_halts_after_the_current_instance(site):
 
 
 def test_a_second_deploy_waits_for_the_first(site):
-    shop = site("turns", API)
+    shop = site("turns", API.replace("exec", "while test -e pause; do sleep 0.1; done; exec"))
     shop.app("up", "-d")
-    with shop.connection_to(1):
-        first = shop.start("restart", env={"MODE": "1"})
-        wait_said(first, "draining")
-        second = shop.start("restart", env={"MODE": "2"})
-        wait_said(second, "waiting, because another command is still deploying")
+    shop.write("pause")
+    first = shop.start("restart", env={"MODE": "1"})
+    wait_said(first, "started")
+    second = shop.start("restart", env={"MODE": "2"})
+    wait_said(second, "waiting, because another command is still deploying")
+    shop.remove("pause")
     assert (first.wait(), second.wait()) == (0, 0), f"{first}{second}"
     assert progress(first.errors()) == rolled("api.1", "api.2")
     assert shop.answers() == ["1:a2", "2:a2"]

@@ -10,11 +10,17 @@ __all__ = ["actor_file", "actor_on"]
 
 
 @pytest.fixture(scope="module")
-def lab(appswitch_command):
+def lab_environment():
+    """Return the variables of all hosts. A file of tests can override this fixture."""
+    return {}
+
+
+@pytest.fixture(scope="module")
+def lab(appswitch_command, lab_environment):
     """With no switch up."""
     if modes.MYSELF.uid != 0:
         pytest.skip("network namespaces for hosts need root")
-    made = Edge(appswitch_command)
+    made = Edge(appswitch_command, env=lab_environment)
     yield made
     made.close()
 

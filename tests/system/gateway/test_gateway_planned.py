@@ -8,11 +8,18 @@ from contextlib import contextmanager
 
 import pytest
 
+from support.constants import environment_with
 from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY
 from system.gateway.traffic import ANSWER, published
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def lab_environment(tmp_path_factory):
+    """Let a header wait for the whole of an upgrade, however busy the machine is."""
+    return environment_with(tmp_path_factory.mktemp("constants"), {"peer.header_reader.HEADER_TIMEOUT": DEADLINE})
 
 
 @pytest.fixture(scope="module")

@@ -24,9 +24,11 @@ TWO_INSTANCES = "for word in 'ab': greet(create_server(('', 81), reuse_port=True
 CHANGES = """
 from appswitch.linux.host import cpus
 from appswitch.model.serving import placement
+from appswitch.switch.supervisor.workers import worker_pool
 from appswitch.trap import idle
 cpus.usable, idle.IDLE_AFTER = lambda: int(os.environ["CPUS"]), 0.1
 placement.BUSY_RATE = float(os.environ["BUSY_RATE"])
+worker_pool._LOAD_WINDOW = 1e9
 """
 #: Appends each request that the supervisor gets to a file.
 RECORD_REQUESTS = """
@@ -188,7 +190,7 @@ def test_a_server_avoids_a_client_that_waits_for_it(start, actor_on):
 
 @pytest.mark.extended
 def test_a_program_avoids_a_busy_worker(start, actor_on):
-    switch = start(busy_rate=1e-9)
+    switch = start(busy_rate=10)
     busy = actor_on(switch)
     assert worker_of(switch, busy) == 0
     busy.begin("s = socket()\nwhile True: s.getsockname()")
