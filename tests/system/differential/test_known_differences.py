@@ -3,6 +3,7 @@
 Each is in docs/reference/differences.md.
 """
 
+from socket import MSG_WAITALL
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ SERVER: Program = [[0, "socket", 1, "v4", False], [0, "bind", 1, "own", None], [
 CLIENT: Program = [[0, "socket", 2, "v4", False], [0, "connect", 2, "own", 1]]
 PAIR: Program = [*SERVER, *CLIENT, [0, "accept", 1, 3, 0]]
 CALLER: Program = [[0, "socket", 2, "v4", True]]
+RESET_BY_SERVER: Program = [[0, "send", 2, 1, 0], [0, "close", 3]]
 
 
 def at(act: str, *rest: Any) -> Program:
@@ -30,6 +32,8 @@ SHOWN: dict[str, Program] = {
     "hang_up": PAIR + at("close", 3) + at("poll", 2),
     "send_to_gone": PAIR + at("close", 3) + at("send", 2, 1, 0),
     "reset_after_end": PAIR + at("shutdown", 3, 1) + at("send", 2, 9, 0) + at("close", 3) + at("recv", 2, 9, 0),
+    "reset_in_waitall": PAIR + at("send", 3, 5, 0) + RESET_BY_SERVER + at("recv", 2, 9, MSG_WAITALL) + at("poll", 2),
+    "reset_unasked": SERVER + CALLER + PAIR[4:] + RESET_BY_SERVER + at("recv", 2, 9, 0) + at("connect", 2, "own", 1),
     "state": PAIR + at("shutdown", 2, 1) + at("getsockopt", 2, 6, 11, 1),
     "over": PAIR + at("shutdown", 3, 1) + at("shutdown", 2, 1) + at("getpeername", 2),
     "linger_late": PAIR + at("setsockopt", 2, 1, 13, RESET) + at("poll", 2),

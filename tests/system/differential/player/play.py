@@ -223,6 +223,7 @@ class Play:
         if of is not None and not port:
             raise Skipped("not a port")
         self.without("over", file.over)
+        self.without("shut_listener", file.state == "shut")
         self.without("rebind", port in self.used_ports)
         result = process.act("bind", slot, file.family, kind, port)
         if result == 0:
@@ -257,6 +258,7 @@ class Play:
             raise Skipped("to itself")
         self.without("shut_listener", file.state == "shut")
         self.without("shut_unasked", file.shut_early or (file.unasked and bool(file.shut)))
+        self.without("reset_unasked", file.unasked and file.reset)
         if file.family == "v6":
             if file.mapped and not is_v4("v6", kind):
                 raise Skipped("once IPv4, Linux does not connect it by IPv6")
@@ -440,6 +442,7 @@ class Play:
         self.without("listener_data", file.state in ("listening", "shut"))
         self.without("disconnected", file.state == "disconnected")
         self.without("reset_after_end", file.after_end)
+        self.without("reset_in_waitall", file.reset and bool(flags & _WAITALL) and 0 < file.unread < count)
         waits = not file.nonblock and not flags & _DONTWAIT
         if waits and not file.readable():
             raise Skipped("would wait")
