@@ -1,7 +1,7 @@
 """Tries the claims of the README and security.md about several hosts, with the kernel's WireGuard.
 
 Most attempts are made in a cluster without encryption and in a secure one. An ordinary user runs the programs, and root
-plays whoever controls a host or the network. tests/system/secure has members that forge gossip and signatures.
+plays an attacker on a host or on the network. tests/system/secure has members that forge gossip and signatures.
 """
 
 import json
@@ -156,7 +156,7 @@ def test_an_egress_gateway_serves_only_members(cluster: Cluster) -> None:
     assert cluster.admits(cluster.stranger, site, "keyless:ann@c", "ann@c") == [False, not cluster.is_secure]
 
 
-# Whoever controls the network
+# An attacker on the network
 
 
 @either_kind
@@ -191,7 +191,7 @@ def test_nothing_is_injected_even_with_the_shared_key(cluster: Cluster) -> None:
     assert cluster.admits(cluster.stranger, "web", "ann@c") == [not cluster.is_secure]
 
 
-# Whoever controls a member
+# An attacker who controls a member
 
 
 @either_kind
