@@ -380,7 +380,7 @@ lint: dev
 # Fuzz every decoder for a minute; findings are saved in build/fuzz.
 fuzz: dev
 	@tools/venv.sh $(VENV) fuzz
-	@mkdir -p build/fuzz && cd build/fuzz && for target in $(FUZZ_TARGETS); do \
+	@targets="$(FUZZ_TARGETS)" && test -n "$$targets" && mkdir -p build/fuzz && cd build/fuzz && for target in $$targets; do \
 	  echo "== $$target" && PYTHONPATH=../../tools ../../$(VENV_PYTHON) -m fuzz.run $$target $(FUZZ_SECONDS) $$target || exit 1; \
 	done
 
