@@ -13,6 +13,7 @@ from appswitch.model.options.publication import Publication
 from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import Flow, refusal_reason
 from appswitch.peer.balancer import Balancer
+from appswitch.table.cluster import gateways
 
 
 class Target:
@@ -21,6 +22,8 @@ class Target:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._publications: Sequence[Publication] = ()
+        #: The publication of each published row, by its host, program and instance number.
+        self._by_row: dict[tuple[str, int, int], Publication] = {}
         self._rows: dict[bool, list[Service]] = {}
         self._table_version = self._generation = -1
         self._served_families: set[bool] = set()
@@ -52,15 +55,34 @@ class Target:
             first, own_host = self._publications[0], self._context.hosts.node.host
             rows, _ = table.lookup(first.vip, first.port.inner, first.port.proto)
             access = table.policy.access()
+            self._match_publications(rows, own_host)
             choose = partial(
                 publication.instances,
-                self._publications,
+                [*self._publications, *self._by_row.values()],
                 rows,
                 own_host,
                 cannot_publish=lambda host: "gateways" not in access.capabilities(host),
             )
             self._rows = {v4: choose(v4=v4) for v4 in (False, True)}
             self._table_version = version
+
+    def _match_publications(self, rows: Sequence[Service], own_host: str) -> None:
+        """Find the publication of each row, so that a port stays open while a listener passes to a new program.
+
+        Rows and publications do not change together. A row may already name a program that `set_publications` has not
+        reported, or still name one that has exited. Its publication counts if it is like one that holds the port.
+        """
+        held = {(each.host, each.program): each for each in self._publications}
+        before, self._by_row = self._by_row, {}
+        records = self._context.table.records
+        for row in rows:
+            key = (row.host, row.program, row.instance)
+            if own := held.get((row.host or own_host, row.program)):
+                self._by_row[key] = own
+                continue
+            for candidate in [before[key]] if key in before else gateways.publications_of(records, row, own_host):
+                if any(map(candidate.is_like, self._publications)):
+                    self._by_row[key] = candidate
 
     def _flow(self, client: bytes) -> Flow:
         """Return the flow record of a client that has no instance."""

@@ -58,6 +58,10 @@ class Publication(NamedTuple):
         """Return whether both belong to one service, and so can share the port."""
         return (self.vip, self.port.inner) == (other.vip, other.port.inner)
 
+    def is_like(self, other: Publication) -> bool:
+        """Return whether both differ at most in their program, so that every gateway treats them alike."""
+        return self._replace(program=other.program) == other
+
     def __str__(self) -> str:
         return f"{self.name or unpack(self.vip)}:{self.port.inner} (user {self.uid} on host {self.host})"
 

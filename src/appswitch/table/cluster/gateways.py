@@ -12,7 +12,7 @@ from typing import Any
 from appswitch.model.address import pack
 from appswitch.model.cluster.gateway import Gateway
 from appswitch.model.options.publication import GatewayPort, Publication
-from appswitch.model.service import PROTOCOLS, PeerEndpoint
+from appswitch.model.service import PROTOCOLS, PeerEndpoint, Service
 from appswitch.table.cluster.records import Records
 
 GATEWAY, PUBLICATION = "gateway", "publication"
@@ -75,10 +75,21 @@ def _parse_endpoint(value: Any) -> PeerEndpoint | None:
 
 def publications(records: Records, own_host: str) -> Iterator[Publication]:
     for host, key, value in records.of_kind(PUBLICATION):
-        match value:
-            case [str() | None as name, bytes(vip), int(uid), list(at), list(ports), *_] if len(vip) == 16:
-                for port in filter(None, map(_parse_port, ports if key.isdecimal() else ())):
-                    yield Publication(host or own_host, int(key), name, vip, uid, tuple(map(str, at)), port)
+        if key.isdecimal():
+            yield from _parse_publications(host or own_host, int(key), value)
+
+
+def publications_of(records: Records, row: Service, own_host: str) -> list[Publication]:
+    """Return the publications of the program that has this listener."""
+    value = records.get(PUBLICATION, str(row.program), row.host)
+    return list(_parse_publications(row.host or own_host, row.program, value))
+
+
+def _parse_publications(host: str, program: int, value: Any) -> Iterator[Publication]:
+    match value:
+        case [str() | None as name, bytes(vip), int(uid), list(at), list(ports), *_] if len(vip) == 16:
+            for port in filter(None, map(_parse_port, ports)):
+                yield Publication(host, program, name, vip, uid, tuple(map(str, at)), port)
 
 
 def _parse_port(value: Any) -> GatewayPort | None:
