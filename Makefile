@@ -299,7 +299,7 @@ oldest: dev
 differential: dev
 	@tools/debian-packages.sh iproute2 >/dev/null
 	@DIFF_EXAMPLES="$(DIFF_EXAMPLES)" DIFF_SEED="$(DIFF_SEED)" DIFF_PROGRAM='$(DIFF_PROGRAM)' \
-	  $(VENV_PYTHON) -m pytest tests/system/differential/campaign.py -q -s -o timeout=0 $(PYTEST_ARGS)
+	  $(VENV_PYTHON) -m pytest tests/system/differential/campaign.py -q -s -o timeout=0 -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
 # `make check-release` runs each of these as a check of its own.
 SOAK_TESTS ?= \

@@ -35,7 +35,8 @@ class File:
     shut: set[str] = field(default_factory=set)
     news: bool = False
     edges: set["File"] = field(default_factory=set)  # epolls where it is or was with EPOLLET and EPOLLOUT
-    stirred: set["File"] = field(default_factory=set)  # those that were not asked since the peer read or was accepted
+    all_edges: set["File"] = field(default_factory=set)  # the same for any events
+    stirred: set["File"] = field(default_factory=set)  # those that were not asked since the peer caused an extra edge
     shut_early: bool = False  # shutdown() was called before it was connected, which TCP keeps in mind
     mapped: bool = False  # of IPv6, and was to be connected by IPv4
     unasked: bool = False  # EINPROGRESS was answered, and no connect() was called since

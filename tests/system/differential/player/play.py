@@ -375,6 +375,8 @@ class Play:
                 file.port = 0  # one that was never bound may get another when it listens again
             else:
                 file.shut_down(("r", "w", "rw")[how])
+                if how == 0 and file.peer is not None:
+                    file.peer.stirred |= file.peer.all_edges
         return result
 
     def _getsockname(self, process: _Process, slot: int) -> Any:
@@ -515,6 +517,8 @@ class Play:
         if file.kind != "epoll":
             raise Skipped("no epoll")
         self.settle(process, of, other)
+        if "ET" in events.split("|"):
+            other.all_edges.add(file)
         if {"ET", "OUT"} <= set(events.split("|")):
             other.edges.add(file)
         return process.act("epoll_ctl", slot, operation, of, events)
