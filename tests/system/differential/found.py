@@ -119,4 +119,14 @@ FOUND: dict[str, Program] = {
         [1, "accept", 1, 5, 0],
         [1, "getsockopt", 5, 1, 12, 4],
     ],
+    "the state in TCP_INFO of a listener that is shut down, and listens again": [
+        [0, "socket", 1, "v6", True],
+        [0, "listen", 1, 3],
+        [0, "shutdown", 1, 1],
+        [0, "getsockopt", 1, 6, 11, 1],
+        [0, "shutdown", 1, 0],
+        [0, "getsockopt", 1, 6, 11, 1],
+        [0, "listen", 1, 3],
+        [0, "getsockopt", 1, 6, 11, 1],
+    ],
 }

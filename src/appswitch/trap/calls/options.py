@@ -48,7 +48,7 @@ _TOS, _V6ONLY = (IPPROTO_IP, socket.IP_TOS), (IPPROTO_IPV6, socket.IPV6_V6ONLY)
 REUSEPORT = {(SOL_SOCKET, name) for name in sockopt.REUSEPORT_PROGRAMS}
 
 _UNSET = bytes(4)
-_TCP_CLOSE_WAIT = b"\x08"  # as the first byte of struct tcp_info
+_TCP_CLOSE, _TCP_CLOSE_WAIT = b"\x07", b"\x08"  # as the first byte of struct tcp_info
 #: The SO_PRIORITY that each type of service implies (ip(7); ip_tos2prio in net/ipv4/route.c).
 _PRIORITY_OF_TOS = (0, 0, 0, 0, 2, 2, 2, 2, 6, 6, 6, 6, 4, 4, 4, 4)
 _DEVICES = (b"", b"lo", DEVICE.encode())
@@ -180,8 +180,8 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if isinstance(value, int):  # the requested length was 0
             value = b""
     value = value[:length]
-    if (level, name) == _INFO and value and not listening and _peer_has_closed(program, call):
-        value = _TCP_CLOSE_WAIT + value[1:]
+    if (level, name) == _INFO and value and _is_shut_down(program, call):
+        value = (_TCP_CLOSE if listening else _TCP_CLOSE_WAIT) + value[1:]
     program.write(call, call.a3, value, call.a4, len(value).to_bytes(4, "little"))
     program.reply(call)
 
@@ -277,8 +277,8 @@ def _interrupted_connect(worker: Worker, program: TrappedProgram, call: Call) ->
         return worker.table_waiters.held.get(cookie_of(sock))
 
 
-def _peer_has_closed(program: TrappedProgram, call: Call) -> bool:
-    """Return whether the peer has stopped sending. Servers check TCP_INFO for that before they reply."""
+def _is_shut_down(program: TrappedProgram, call: Call) -> bool:
+    """Return whether nothing more can arrive at the socket. Servers check TCP_INFO for that before they reply."""
     with program.socket_of(call) as sock:
         return bool(handoff.poll_now(sock.fileno()) & select.POLLRDHUP)
 

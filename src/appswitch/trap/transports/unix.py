@@ -23,11 +23,10 @@ behaviour in brackets:
 - A program's connection to itself is a Unix pair if it had to wait for the accept queue.
 
 A listener is a Unix socket under every transport. recv() and send() on it give EINVAL and ENOTCONN [ENOTCONN and
-EPIPE]. Before Linux 6.9 it answers SO_PEEK_OFF. After shutdown() it polls as POLLIN|POLLRDHUP [POLLOUT|POLLHUP], cannot
-be bound or connected, and still listens according to TCP_INFO. If a parent binds and its child listens, the parent's
-poll sees arrivals 50 ms late until its first accept() or listen(). Accepted sockets do not inherit TCP_INQ, and
-IPV6_V6ONLY may differ. After a refused connect() or connect(AF_UNSPEC), getsockname() may give another address or port
-than natively.
+EPIPE]. Before Linux 6.9 it answers SO_PEEK_OFF. After shutdown() it polls as POLLIN|POLLRDHUP [POLLOUT|POLLHUP], and
+cannot be bound or connected. If a parent binds and its child listens, the parent's poll sees arrivals 50 ms late until
+its first accept() or listen(). Accepted sockets do not inherit TCP_INQ, and IPV6_V6ONLY may differ. After a refused
+connect() or connect(AF_UNSPEC), getsockname() may give another address or port than natively.
 """
 
 from __future__ import annotations
