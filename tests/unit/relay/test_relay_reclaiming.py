@@ -1,5 +1,7 @@
 """Source ports and sweeps past lowered limits, with simulated hosts."""
 
+import gc
+import weakref
 from random import Random
 from types import SimpleNamespace
 
@@ -102,6 +104,20 @@ def test_beyond_the_limit_the_least_recently_used_are_lost(is_answered):
     assert server.lost
     assert server.lost == keys[: len(server.lost)]
     assert len(server.flows) >= LIMIT
+
+
+def test_a_sweep_frees_its_conversations_without_the_garbage_collector(request):
+    """A full collection is rare, so the next conversations would need memory of their own."""
+    gc.disable()
+    request.addfinalizer(gc.enable)
+    server = Server()
+    server.open.remove(server.request(b"a", PORTS[0]))
+    server.flows.all()[0].parties = set()  # unlike a flow, it can have a weak reference
+    part_of_flow = weakref.ref(server.flows.all()[0].parties)
+    for port in PORTS[1:LIMIT]:
+        server.request(b"a", port)
+        server.answer()
+    assert part_of_flow() is None
 
 
 def test_the_conversations_of_a_silent_host_go_before_older_ones_that_are_open():

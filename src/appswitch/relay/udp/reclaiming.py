@@ -6,7 +6,7 @@ limit, the relay therefore *sweeps* it: it asks the kernel about the sockets of 
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from functools import partial
 from math import inf
 
@@ -41,20 +41,21 @@ class Reclaimer:
         flows = sorted(self._flows.members(group), key=lambda flow: (flow.was_open, flow.last_seen))
         local = [flow for flow in reversed(flows) if not _has_remote_client(flow)]
         remote = [(flow, flow.peer) for flow in flows if _has_remote_client(flow) and flow.unconfirmed_at != inf]
+        finish = partial(self._finish, group, limit, flows)
+        self._check_local(local, partial(self.queries.ask, remote, finish))
 
-        def check_local() -> None:
-            now = self._timers.now()
-            for _ in range(min(_CHECKS_PER_TURN, len(local))):
-                flow = local.pop()
-                flow.was_open = not self._flows.is_closed(flow)
-                if flow.keys and not flow.was_open:
-                    self._flows.drop(flow, evicted_at=now)
-            if local:
-                self._timers.call_later(0, check_local)
-            else:
-                self.queries.ask(remote, partial(self._finish, group, limit, flows))
-
-        check_local()
+    def _check_local(self, flows: list[UdpFlow], on_done: Callable[[], None]) -> None:
+        """Drop those of this host's conversations whose sockets are closed, starting at the end of the list."""
+        now = self._timers.now()
+        for _ in range(min(_CHECKS_PER_TURN, len(flows))):
+            flow = flows.pop()
+            flow.was_open = not self._flows.is_closed(flow)
+            if flow.keys and not flow.was_open:
+                self._flows.drop(flow, evicted_at=now)
+        if flows:
+            self._timers.call_later(0, partial(self._check_local, flows, on_done))
+        else:
+            on_done()
 
     def _on_result(self, flow: UdpFlow, is_open: bool | None, asked_at: float) -> None:
         flow.was_open = bool(is_open)
