@@ -26,11 +26,13 @@ ROUNDS_PER_PARTITION = 5
 SECONDS_PER_ROUND = 30 * 86400 // ROUNDS  # more than the day after which gossip forgets a failed host
 EXCHANGES_PER_PROGRAM = 100
 FULL_EXCHANGES = 500_000
-SCALED_LIMITS = (
-    "relay.udp.source_ports.MAX_RELEASES",
-    "relay.udp.conntrack.MAX_FLOWS_PER_POOL",
-    "relay.other_hosts.remote_conversations._MAX_FLOWS_PER_HOST",
-)
+#: The share of each limit that a full run uses. Short programs would fill the rest of two tables only after the last
+#: round: each leaves a released port, and a conversation that lasts until all those of its host are swept.
+SCALED_LIMITS = {
+    "relay.udp.source_ports.MAX_RELEASES": 0.4,
+    "relay.udp.conntrack.MAX_FLOWS_PER_POOL": 1,
+    "relay.other_hosts.remote_conversations._MAX_FLOWS_PER_HOST": 0.55,
+}
 ROUND_TIMEOUT = 1200.0
 #: How much a process may grow from the third quarter of the rounds to the last.
 MAX_GROWTH = {"KiB": 1024, "descriptors": 4}
@@ -126,7 +128,8 @@ class Workload:
 def write_customization(folder, exchanges):
     """Write the switches' sitecustomize.py, which makes all tables fill in the first half of the run."""
     scale = min(1, exchanges / FULL_EXCHANGES)
-    environment_with(folder, {name: int(bounds.value_of(name) * scale) for name in SCALED_LIMITS})
+    limits = {name: int(bounds.value_of(name) * share * scale) for name, share in SCALED_LIMITS.items()}
+    environment_with(folder, limits)
     file = folder / "sitecustomize.py"
     file.write_text((SOURCES / "small_caches.py").read_text() + file.read_text())
 
