@@ -48,7 +48,7 @@ _TOS, _V6ONLY = (IPPROTO_IP, socket.IP_TOS), (IPPROTO_IPV6, socket.IPV6_V6ONLY)
 REUSEPORT = {(SOL_SOCKET, name) for name in sockopt.REUSEPORT_PROGRAMS}
 
 _UNSET = bytes(4)
-_TCP_CLOSE, _TCP_CLOSE_WAIT = b"\x07", b"\x08"  # as the first byte of struct tcp_info
+_TCP_CLOSE_WAIT = 8  # a state, which is the first byte of struct tcp_info
 #: The SO_PRIORITY that each type of service implies (ip(7); ip_tos2prio in net/ipv4/route.c).
 _PRIORITY_OF_TOS = (0, 0, 0, 0, 2, 2, 2, 2, 6, 6, 6, 6, 4, 4, 4, 4)
 _DEVICES = (b"", b"lo", DEVICE.encode())
@@ -181,7 +181,7 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
             value = b""
     value = value[:length]
     if (level, name) == _INFO and value and _is_shut_down(program, call):
-        value = (_TCP_CLOSE if listening else _TCP_CLOSE_WAIT) + value[1:]
+        value = bytes([sockopt.TCP_CLOSE if listening else _TCP_CLOSE_WAIT]) + value[1:]
     program.write(call, call.a3, value, call.a4, len(value).to_bytes(4, "little"))
     program.reply(call)
 
