@@ -10,11 +10,14 @@ import pytest
 
 from appswitch.features.secure.router import tls
 from appswitch.features.secure.trust import signing
+from appswitch.linux.network.wireguard import WireGuardDevice, WireGuardPeer
+from appswitch.model.secure import tunnel
 from support.hosts import PATIENCE
 from support.needs import need
 from support.program import wait_until
 from system.kernel.using import await_transport
 from system.secure import using
+from system.secure.crossing import crossing_handshakes
 from system.secure.tunnels import IN_KERNEL, await_tunnel, can_connect, inner, nft, transfers
 from system.secure.using import LEAN, TUNNEL_PORT, await_reached, client, device, refusal, server
 
@@ -33,6 +36,30 @@ def test_enforce_refuses_a_firewall_that_rejects_the_ports_of_services(hosts):
     assert "blocks UDP inside the tunnel" in refusal(admin, "trust", "enforce")
     lab.heal()
     assert "The cluster is secure" in admin.cli("trust", "enforce")
+
+
+def test_a_tunnel_comes_up_although_its_handshakes_cross(hosts):
+    using.need_wireguard()
+    admin, other = lab = hosts(2)
+    admin.up("--node-interface", "eth0", *LEAN)
+    using.join(other, admin.token())
+    lab.await_members()
+    with crossing_handshakes(lab) as crossings:
+        admin.cli("trust", "init")
+        wait_until(lambda: using.tunnel_state(admin, other) == "up", lambda: f"a tunnel after {crossings}", PATIENCE)
+        assert crossings
+
+
+def test_resetting_a_peer_keeps_its_endpoint_and_adds_no_other(hosts):
+    [host] = hosts(1)
+    using.found(host)
+    tunnel_device = WireGuardDevice(device(host), str(tunnel.NETWORK))
+    peer, stranger = (signing.tunnel_key(os.urandom(32)) for _ in range(2))
+    host.namespace.call(lambda: tunnel_device.add_peers([WireGuardPeer(peer, "247.0.0.9", ("fd77::9", 40000))]))
+    before = host.namespace.do(need("wg"), "show", device(host), "dump")
+    for key in (peer, stranger):
+        host.namespace.call(lambda key=key: tunnel_device.reset_peer(key, "247.0.0.9"))
+    assert host.namespace.do(need("wg"), "show", device(host), "dump") == before
 
 
 def connect_by_vpn(lab):

@@ -125,6 +125,13 @@ def test_the_range_is_in_the_label():
     assert layout.tunnel_range(tunnel.DEFAULT_NETWORK) == 247  # as the released hooks expect it
 
 
+@pytest.mark.parametrize(
+    ("received", "handshake_age", "expected"), [(148, 1e9, True), (148, 181, True), (148, 5, False), (0, 1e9, False)]
+)
+def test_a_handshake_is_incomplete_if_bytes_arrive_without_a_session(received, handshake_age, expected):
+    assert tunnel_health.is_handshake_incomplete(received, handshake_age) == expected
+
+
 def test_the_reason_of_nft_is_reported():
     output = "/dev/stdin:9:3-8: Error: Could not process rule: No such file\n  socket wildcard 0 accept\n  ^^^^^^"
     assert wireguard._reason(output) == "Could not process rule: No such file, in `socket wildcard 0 accept`"

@@ -79,7 +79,7 @@ def _show_trust(values: Values, status: Row) -> int:
 
 
 def _check_readiness(values: Values) -> Row:
-    """Test all hosts and tunnels. Just after `init`, a host may not know another yet, or their handshakes may cross.
+    """Test all hosts and tunnels. Just after `init`, a host may not know another yet.
 
     So a tunnel that is down is tested again, after all hosts have received the admin's list of members.
     """

@@ -51,6 +51,8 @@ class PeerTraffic(NamedTuple):
 
     received: int
     source: str
+    #: The Unix time of the last complete handshake, or 0.
+    handshake: int
 
 
 class WireGuardPeer(NamedTuple):
@@ -228,8 +230,8 @@ class WireGuardDevice:
         """Return what has arrived from each peer, by public key. Raises TunnelTimeout if wireguard-go hangs."""
         _, *peers = map(str.split, _run("wg", "show", self.name, "dump", timeout=_HANG_TIMEOUT).splitlines() or [""])
         return {
-            base64.b64decode(key): PeerTraffic(int(received), endpoint.rpartition(":")[0].strip("[]"))
-            for key, _, endpoint, _, _, received, *_ in peers
+            base64.b64decode(key): PeerTraffic(int(received), endpoint.rpartition(":")[0].strip("[]"), int(handshake))
+            for key, _, endpoint, _, handshake, received, *_ in peers
         }
 
     def add_peers(self, peers: Iterable[WireGuardPeer]) -> None:
@@ -246,6 +248,16 @@ class WireGuardDevice:
     def remove_peers(self, keys: Iterable[bytes]) -> None:
         if arguments := [word for key in keys for word in ("peer", _encode_key(key), "remove")]:
             _run("wg", "set", self.name, *arguments)
+
+    def reset_peer(self, key: bytes, address: str) -> None:
+        """Discard a peer's sessions, timers and counters. Do nothing if it is not a peer, or has no endpoint.
+
+        It keeps the endpoint that WireGuard has learned, which may be that of a NAT.
+        """
+        endpoints = dict(map(str.split, _run("wg", "show", self.name, "endpoints").splitlines()))
+        peer = ("peer", _encode_key(key))
+        if (endpoint := endpoints.get(_encode_key(key), "(none)")) != "(none)":
+            _run("wg", "set", self.name, *peer, "remove", *peer, "allowed-ips", f"{address}/32", "endpoint", endpoint)
 
     def remove(self) -> None:
         """Delete the device with its route and rules. wireguard-go exits when its device is gone."""

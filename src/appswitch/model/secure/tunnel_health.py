@@ -16,6 +16,8 @@ ROUTE, REMOTE_ROUTE, HUNG, REMOTE_HUNG = "route", "remote-route", "wireguard", "
 GRACE_PERIOD = 10.0
 #: The minimum number of seconds between two probes of a tunnel that works.
 _PROBE_INTERVAL = 1.5
+#: Seconds after a handshake at which WireGuard's session expires.
+_SESSION_LIFETIME = 180.0
 _MAX_URGENT_PROBES, _MAX_NAMES_LISTED = 16, 8
 
 _HUNG_FIX = "end that process with `kill -9`, and the switch starts a new one"
@@ -73,6 +75,11 @@ class TunnelEvidence:
     here: TunnelEnd = TunnelEnd()
     there: TunnelEnd = TunnelEnd()
     is_live: bool = False  # according to gossip
+
+
+def is_handshake_incomplete(received: int, handshake_age: float) -> bool:
+    """Return whether WireGuard has received bytes from a peer but has no session, as after handshakes that crossed."""
+    return received > 0 and handshake_age > _SESSION_LIFETIME
 
 
 def diagnose(evidence: TunnelEvidence) -> str:

@@ -53,7 +53,7 @@ SYNC_INTERVAL = 30.0
 #: Seconds between them while a tunnel is down.
 RETRY_INTERVAL = 3.0
 #: Seconds before a host starts a handshake with a peer that has just announced itself. Two handshakes that cross cancel
-#: each other, and WireGuard needs 5 s or more to recover.
+#: each other, and the monitor needs another second or two to recover.
 HANDSHAKE_DELAY = 0.5
 #: How often connections with removed hosts are searched for, once in each `CHECK_INTERVAL`.
 _MAX_RESET_ROUNDS = 60

@@ -60,6 +60,7 @@ class Mesh:
         self._rules = ""  # those that were last loaded
         self._reroute_at: float | None = None  # set while a foreign route takes precedence
         self._lock = asyncio.Lock()
+        self._peers_lock = asyncio.Lock()  # so that `reset_peer` cannot bring back a host that is being removed
 
     def is_intact(self) -> bool:
         """Return False if somebody has changed the device, its route or its rules."""
@@ -137,6 +138,10 @@ class Mesh:
         WireGuard refuses a handshake with an earlier timestamp than the peer's last. A peer that has restarted, perhaps
         with a wrong clock, is therefore removed and added again.
         """
+        async with self._peers_lock:
+            return await self._update_peers()
+
+    async def _update_peers(self) -> list[str]:
         wanted = {host.tunnel_key: self._peer(host) for host in self._identity.peers}
         previous = self._peers
         if wanted == previous:
@@ -152,6 +157,15 @@ class Mesh:
         await asyncio.to_thread(self.device.add_peers, changed)
         self._peers = wanted
         return [] if previous is None else [peer.address for peer in changed if peer.endpoint]
+
+    async def reset_peer(self, host: CertifiedHost) -> None:
+        """Let the next packet to a member start a new handshake at once. Cancelling the caller does not stop this."""
+
+        async def reset() -> None:
+            async with self._peers_lock:
+                await asyncio.to_thread(self.device.reset_peer, host.tunnel_key, host.address)
+
+        await asyncio.shield(reset())
 
     def _peer(self, host: CertifiedHost) -> tuple[WireGuardPeer, bytes]:
         announced = self._identity.ledger.endpoint(host.key)

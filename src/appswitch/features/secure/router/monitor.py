@@ -46,6 +46,8 @@ _CONNECT_TIMEOUT = 2.2
 _WATCH_TIME, _SEND_INTERVAL = 1.5, 0.25
 #: Seconds for which a reading of WireGuard's counters is shared between tunnels.
 _READING_LIFETIME = 0.5
+#: Seconds after which an unanswered probe checks whether handshakes have crossed. It exceeds a usual round trip.
+_HANDSHAKE_TIMEOUT = 1.0
 _DISCARD_PORT = 9
 #: Seconds between searches for stalled connections. With many sockets it grows, to stay within this share of a core.
 _STALL_CHECK_INTERVAL = 2.0
@@ -224,7 +226,7 @@ class TunnelMonitor:
                 outcome = await exchange(size)
         elif self.health(host).is_working:
             _, outcome = await asyncio.gather(self._fit_mtu(host, endpoint), exchange(size))
-        elif (outcome := await exchange(1)) == ProbeOutcome.ANSWERED:
+        elif (outcome := await self._first_exchange(host, endpoint)) == ProbeOutcome.ANSWERED:
             is_measured = await self._fit_mtu(host, endpoint)
             if (outcome := await exchange(size)) == ProbeOutcome.SILENT:
                 outcome = ProbeOutcome.STALLED
@@ -235,6 +237,28 @@ class TunnelMonitor:
         if outcome == ProbeOutcome.ANSWERED and endpoint.probe_port and not gossips_inside:
             return await probes.exchange((host.address, endpoint.gossip_port))
         return outcome
+
+    async def _first_exchange(self, host: CertifiedHost, endpoint: HostEndpoint) -> ProbeOutcome:
+        """Exchange a tiny request and answer through a tunnel that may need a handshake first."""
+        retrying = asyncio.create_task(self._retry_crossed_handshake(host, endpoint))
+        try:
+            return await self._exchange(host, endpoint, 1)
+        finally:
+            retrying.cancel()
+
+    async def _retry_crossed_handshake(self, host: CertifiedHost, endpoint: HostEndpoint) -> None:
+        """Start a new handshake if two have crossed. Of the two hosts, only the one with the lower key does so.
+
+        WireGuard would wait for 5 s. Both hosts' probes would then start handshakes at the same time again.
+        """
+        if self._identity.host.tunnel_key > host.tunnel_key:
+            return
+        await asyncio.sleep(_HANDSHAKE_TIMEOUT)
+        traffic = (await self._read_traffic() or {}).get(host.tunnel_key)
+        if traffic and tunnel_health.is_handshake_incomplete(traffic.received, time.time() - traffic.handshake):
+            with suppress(TunnelError, OSError):  # the probe reports what remains wrong
+                await self._mesh.reset_peer(host)
+                probes.send_datagram(host.address, endpoint.probe_port or _DISCARD_PORT)
 
     async def _exchange(self, host: CertifiedHost, endpoint: HostEndpoint, size: int) -> ProbeOutcome:
         if endpoint.probe_port:
