@@ -98,7 +98,14 @@ _QUICK_PACKAGES = re.findall(r"(?m)^for_quick_tests=\((.*)\)", _INSTALLER.read_t
 quick_only = False
 
 #: The commit of each released version. Today's code must work with all of them.
-RELEASES = {"0.1.0": "32d0972", "0.2.0": "e2056b1", "0.3.0": "4661bc3", "0.4.0": "0da0c85", "0.5.0": "45865e8"}
+RELEASES = {
+    "0.1.0": "32d0972",
+    "0.2.0": "e2056b1",
+    "0.3.0": "4661bc3",
+    "0.4.0": "0da0c85",
+    "0.5.0": "45865e8",
+    "0.6.0": "a050fa4",
+}
 NO_RELEASED = f"the released version (this copy's history lacks {RELEASES['0.1.0']})"
 
 

@@ -91,6 +91,8 @@ def user_run_dir(environ: Mapping[str, str], uid: int) -> RunDir:
 
 def default_run_dirs(uid: int) -> list[RunDir]:
     """Return the usual places of the switches that a user gets without naming one, in any environment."""
+    if uid == 0:  # any user could create root's folder in /tmp
+        return [RunDir(SYSTEM_RUN_DIR)]
     return [RunDir(f"/tmp/appswitch-{uid}"), RunDir(f"/run/user/{uid}/appswitch"), RunDir(SYSTEM_RUN_DIR)]
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable
 
+from appswitch.linux.isolation import untrusted
 from appswitch.model.options import allow_list
 from appswitch.text import saved_text
 
 MAX_FILE_SIZE = 8 << 20
 
 
-def expand(values: Iterable[str], folder: str = "", opener: Callable[[str, int], int] = os.open) -> str:
+def expand(values: Iterable[str], folder: str = "", opener: Callable[[str, int], int] = untrusted.open_file) -> str:
     """Return the normalized list for values of `--egress-allow`. Relative paths start at `folder`.
 
     Raises ValueError with a message that follows the option's name.

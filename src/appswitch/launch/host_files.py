@@ -2,24 +2,22 @@
 
 Its resolv.conf points to the switch's resolver, and its hosts file maps the hostname to its virtual IP. On a host that
 relies on lookup daemons, it also gets its own nsswitch.conf (`nsswitch.py`), passwd and group (`accounts.py`). The
-kernel removes such a mount when the host replaces the file beneath it (rename(2)), so the switch then calls `renew`.
+kernel removes such a mount when the host replaces the file beneath it (rename(2)), so the switch then renews it
+(switch/supervisor/programs/host_files_renewal.py).
 """
 
 from __future__ import annotations
 
-import errno
 import os
 
 from appswitch.launch import accounts, nsswitch
-from appswitch.linux import libc
 from appswitch.linux.isolation import mounts, namespace
 
 RESOLV_CONF, HOSTS = "/etc/resolv.conf", "/etc/hosts"
 #: The files that a program may have its own version of. Each has the same name in the private directory.
 OVERRIDDEN = (RESOLV_CONF, HOSTS, nsswitch.PATH, accounts.PASSWD, accounts.GROUP)
 #: Beside a program's passwd and group, a file with this suffix has only the added lines.
-_ADDED = "-added"
-_MAX_ADDED_SIZE = 16 << 20
+ADDED_SUFFIX = "-added"
 
 FileIds = dict[str, tuple[int, int] | None]
 
@@ -106,34 +104,15 @@ def add_accounts(private_dir: str, lines: dict[str, bytes]) -> None:
     """Mount files with the `accounts.missing_lines` in this mount namespace, after `install`. Raises OSError."""
     for target, added in lines.items():
         own_path = _own_path(private_dir, target)
-        _write(own_path + _ADDED, added)
+        _write(own_path + ADDED_SUFFIX, added)
         _write(own_path, accounts.extended(read(target), added))
         mounts.mount_over(target, own_path)
-
-
-def renew(resolv_conf: str, private_dir: str, texts: dict[str, bytes], host_ids: FileIds, owner: int) -> None:
-    """Restore the mounts of a running program, whose mount namespace this process has entered.
-
-    `texts` has its new files by path, but without added accounts, and `owner` is its user. Only files that match
-    `host_ids` are mounted over, so that the program's own mounts stay in place.
-    """
-    if not os.path.exists(_own_path(private_dir, HOSTS)):  # this namespace does not descend from `install`
-        return
-    _mount_overrides({RESOLV_CONF: resolv_conf}, host_ids)
-    for target, text in texts.items():
-        if not os.path.exists(own_path := _own_path(private_dir, target)):
-            continue
-        if target in (accounts.PASSWD, accounts.GROUP):
-            with libc.closing_fd(_open_own(own_path + _ADDED, owner)) as fd:
-                text = accounts.extended(text, os.read(fd, _MAX_ADDED_SIZE))
-        _write(own_path, text, owner)
-        _mount_overrides({target: own_path}, host_ids)
 
 
 def set_owner(private_dir: str, owner: int) -> None:
     """Give the program's hosts file to its user, for a program that drops root after `install`. Raises OSError.
 
-    The other files stay root's, and are not renewed: setuid programs work there, and trust them.
+    The other files stay root's: setuid programs work there, and trust them.
     """
     os.chown(_own_path(private_dir, HOSTS), owner, -1)
 
@@ -144,10 +123,11 @@ def _own_path(private_dir: str, target: str) -> str:
 
 def file_ids() -> FileIds:
     """Return the device and inode that each of the host's files has now, or None for a missing one."""
-    return {path: _file_id(path) for path in (*OVERRIDDEN, nsswitch.VENDOR_PATH)}
+    return {path: file_id(path) for path in (*OVERRIDDEN, nsswitch.VENDOR_PATH)}
 
 
-def _file_id(path: str) -> tuple[int, int] | None:
+def file_id(path: str) -> tuple[int, int] | None:
+    """Return the device and inode of a file or link, or None if it is missing."""
     try:
         status = os.lstat(path)
     except OSError:
@@ -157,7 +137,7 @@ def _file_id(path: str) -> tuple[int, int] | None:
 
 def _mount_overrides(sources: dict[str, str], host_ids: FileIds) -> None:
     for target, source in sources.items():
-        if host_ids[target] is not None and _file_id(target) == host_ids[target]:
+        if host_ids[target] is not None and file_id(target) == host_ids[target]:
             mounts.mount_over(target, source)
 
 
@@ -170,20 +150,7 @@ def read(path: str) -> bytes:
         return b""
 
 
-def _write(path: str, text: bytes, owner: int | None = None) -> None:
-    """Create the file, or overwrite `owner`'s. It is padded with newlines and never shrinks, as it may have readers."""
-    with libc.closing_fd(_open_own(path, owner)) as fd:
-        os.write(fd, text + b"\n" * (os.fstat(fd).st_size - len(text)))
-        os.fchmod(fd, 0o644)
-
-
-def _open_own(path: str, owner: int | None) -> int:
-    """Open a file of the private directory, or create it if no `owner` is given.
-
-    Raises PermissionError if `owner` does not own it, because a program can put a link to any file there.
-    """
-    fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK | (os.O_CREAT if owner is None else 0), 0o644)
-    if owner not in (None, os.fstat(fd).st_uid):
-        os.close(fd)
-        raise PermissionError(errno.EPERM, f"{path} is not the program's own file")
-    return fd
+def _write(path: str, text: bytes) -> None:
+    with open(path, "wb") as file:
+        file.write(text)
+        os.fchmod(file.fileno(), 0o644)

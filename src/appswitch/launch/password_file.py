@@ -6,6 +6,7 @@ import os
 import stat
 from typing import NamedTuple
 
+from appswitch.linux.isolation import untrusted
 from appswitch.model.options.proxy import MAX_PASSWORD_LENGTH
 from appswitch.text import saved_text
 
@@ -23,9 +24,9 @@ def read(path: str, *, may_wait: bool) -> PasswordFile:
 
     Raises ValueError with a message that follows the option's name, and that never quotes the content.
     """
-    flags = os.O_NOCTTY | (0 if may_wait else os.O_NONBLOCK)
+    flags = os.O_RDONLY | os.O_NOCTTY | (0 if may_wait else os.O_NONBLOCK)
     try:
-        with open(os.path.expanduser(path), "rb", opener=lambda name, mode: os.open(name, mode | flags)) as file:
+        with open(os.path.expanduser(path), "rb", opener=lambda name, _: untrusted.open_file(name, flags)) as file:
             mode = os.fstat(file.fileno()).st_mode
             if not (may_wait or stat.S_ISREG(mode)):
                 raise ValueError(f"cannot use {path}, because each upgrade reads it again: name a regular file")

@@ -108,6 +108,11 @@ class ProgramEntry:
         return self.fds["listener"][0]
 
     @property
+    def is_made_by_root(self) -> bool:
+        """Whether root has made its namespaces. With `--user` alone, the user makes them."""
+        return self.identity.uid == 0 or self.container is not None or self.options.generator == trap_options.KERNEL
+
+    @property
     def wants_signal_tracer(self) -> bool:
         is_needed = self.options.restart_calls == trap_options.ALWAYS or self.interrupted_call is not None
         return is_needed and self.options.allows_signal_tracer

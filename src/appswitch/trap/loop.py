@@ -260,7 +260,8 @@ class WorkerLoop:
             try:
                 from appswitch.trap.tracing.generator import TracingGenerator  # imported late: only --trace needs it
 
-                program.generator = TracingGenerator(program, self._worker, Sink(message.trace))
+                sink = Sink(message.trace, program.identity.uid)
+                program.generator = TracingGenerator(program, self._worker, sink)
             except OSError as error:
                 log.error("program %d cannot be traced: %s", program.number, error)
         if missing := needed_by(message, options) - {extension.provides for extension in self._extensions}:

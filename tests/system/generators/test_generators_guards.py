@@ -74,7 +74,8 @@ def helper(switch: GeneratorSwitch, *argv: str) -> Iterator[tuple[int, bytes, li
 @pytest.fixture(scope="module")
 def attach(switch: GeneratorSwitch) -> Iterator[tuple[dict[str, Any], list[int]]]:
     """A genuine `attach` request of the ptrace generator, with its descriptors."""
-    with helper(switch, _SHOWING, "run", "--generator", "ptrace", "--", "true") as (_, data, fds):
+    user = f"--user={modes.ORDINARY.uid}:{modes.ORDINARY.gid}"
+    with helper(switch, _SHOWING, "run", user, "--generator", "ptrace", "--", "true") as (_, data, fds):
         yield wire.decode(data[4:]), fds
 
 

@@ -7,7 +7,6 @@ from contextlib import closing
 
 import pytest
 
-from appswitch.features.kernel.launch import network_files
 from support.hosts import Hosts
 from support.program import wait_until
 from system.kernel.using import need_hooks
@@ -84,10 +83,3 @@ def test_connections_are_listed_with_their_virtual_addresses(host, kernel_on):
     program("six.close(); many = listen(83, backlog=300); socks = [call('127.0.0.1', 83, AF_INET) for _ in range(200)]")
     assert program("sum(endpoint(row[2])[1] == 83 for row in rows())") == 200
     assert program("[row for row in rows() if row[3] == '0A' and endpoint(row[1])[1] == 81]") == []
-
-
-def test_the_switch_overwrites_no_other_file(tmp_path):
-    (directory := tmp_path / "proc/fs/nfsd/net").mkdir(parents=True)
-    (tmp_path / "precious").write_text("data")
-    (directory / "tcp").symlink_to(tmp_path / "precious")
-    assert network_files.open_tcp_tables(str(tmp_path)) == []

@@ -1,18 +1,8 @@
-"""The files of other owners that a program's start reads or rewrites."""
-
-import os
+"""The files of other owners that a program's start reads."""
 
 import pytest
 
-from appswitch.launch import host_files, ssh_config
-
-
-def test_a_programs_link_to_another_users_file_is_not_opened_for_writing(tmp_path):
-    (target := tmp_path / "precious").touch()
-    (link := tmp_path / "hosts").symlink_to(target)
-    os.close(host_files._open_own(str(link), os.geteuid()))
-    with pytest.raises(PermissionError, match="not the program's own file"):
-        host_files._open_own(str(link), os.geteuid() + 1)
+from appswitch.launch import ssh_config
 
 
 @pytest.mark.parametrize(

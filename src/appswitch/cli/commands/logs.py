@@ -15,6 +15,7 @@ from appswitch.cli.parsing.options import RUN_DIR, Command, Option, Values
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.linux.isolation import untrusted
 from appswitch.switch import logfile
 
 
@@ -60,11 +61,11 @@ def _log_path(values: Values) -> str:
 def read_chunks(path: str) -> Iterator[bytes]:
     """Yield the whole log, then the complete lines added since the last step. Follow rotation until it is removed."""
     data = b""
-    with suppress(FileNotFoundError), open(f"{path}.old", "rb") as old:
+    with suppress(FileNotFoundError), open(f"{path}.old", "rb", opener=untrusted.open_file) as old:
         data = old.read()
     with suppress(FileNotFoundError):
         while True:
-            with open(path, "rb") as file:
+            with open(path, "rb", opener=untrusted.open_file) as file:
                 while paths.is_same_file(file.fileno(), path):
                     lines, _, data = (data + file.read()).rpartition(b"\n")
                     yield lines

@@ -113,7 +113,7 @@ class KernelPrograms(SupervisorExtension):
                 "--generator kernel out"
             ) from None
         fds["hooks"] = hook_fds
-        fds["tcp_tables"] = network_files.open_tcp_tables(f"/proc/{entry.pid}/root")
+        fds["tcp_tables"] = network_files.open_tcp_tables(entry.pid)
 
     def delays_start(self, entry: ProgramEntry) -> bool:
         return "hooks" in entry.fds

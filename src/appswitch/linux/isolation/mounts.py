@@ -24,6 +24,7 @@ _AT_RECURSIVE = 0x8000
 _OPEN_TREE_CLONE = 0x1
 _MOVE_MOUNT_F_EMPTY_PATH = 0x4
 _MOVE_MOUNT_T_EMPTY_PATH = 0x40
+_RESOLVE_NO_XDEV = 0x1
 _RESOLVE_NO_SYMLINKS = 0x4
 _FSCONFIG_SET_STRING = 1
 _FSCONFIG_CMD_CREATE = 6
@@ -37,7 +38,18 @@ _STATX_ATTR_MOUNT_ROOT = 0x2000
 
 def open_exactly(path: str, directory: int = AT_FDCWD) -> int:
     """Return an O_PATH descriptor. Raises OSError if any component but the last is a symbolic link."""
-    how = struct.pack("=QQQ", os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, 0, _RESOLVE_NO_SYMLINKS)  # struct open_how
+    return _openat2(directory, path, os.O_PATH | os.O_NOFOLLOW, _RESOLVE_NO_SYMLINKS)
+
+
+def open_in(directory: int, name: str, flags: int) -> int:
+    """Open a file of a directory without waiting. Raises OSError if a symbolic link or a mount is in its place."""
+    if not flags & os.O_PATH:
+        flags |= os.O_NONBLOCK | os.O_NOCTTY
+    return _openat2(directory, name, flags, _RESOLVE_NO_SYMLINKS | _RESOLVE_NO_XDEV)
+
+
+def _openat2(directory: int, path: str, flags: int, resolve: int) -> int:
+    how = struct.pack("=QQQ", flags | os.O_CLOEXEC, 0, resolve)  # struct open_how
     return libc.syscall(NR.openat2, directory, os.fsencode(path), how, len(how))
 
 

@@ -15,7 +15,7 @@ import sys
 
 from appswitch.linux import features, libc
 from appswitch.linux.process import procfs
-from appswitch.linux.process.capabilities import NET_BIND_SERVICE, SIOCGSKNS
+from appswitch.linux.process.capabilities import NET_BIND_SERVICE, OWN_HEADER, SIOCGSKNS
 from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
 
 _CLONE_NEWNS = 0x00020000
@@ -24,7 +24,7 @@ _CLONE_NEWUSER = 0x10000000
 CLONE_NEWNET = 0x40000000
 _MS_NOSUID, _MS_NODEV, _MS_BIND, _MS_REC, _MS_SLAVE = 0x2, 0x4, 0x1000, 0x4000, 0x80000
 _MNT_DETACH = 0x2
-_CAPABILITY_VERSION_3, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 0x20080522, 47, 2
+_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 47, 2
 
 APPARMOR_RESTRICTION = "kernel.apparmor_restrict_unprivileged_userns"
 # Sysctls that can disable user namespaces: the name, the value that disables them, and the value to recommend.
@@ -69,7 +69,7 @@ def enter(*, user: bool) -> None:
 
 def keep_bind_capability() -> None:
     """Keep CAP_NET_BIND_SERVICE across execve(2), after `enter(user=True)`. It applies only in the new namespaces."""
-    header = ctypes.create_string_buffer(struct.pack("=Ii", _CAPABILITY_VERSION_3, 0))
+    header = ctypes.create_string_buffer(OWN_HEADER)
     sets = ctypes.create_string_buffer(24)  # effective, permitted, inheritable: the low words, then the high ones
     libc.call("capget", header, sets)
     struct.pack_into("=I", sets, 8, 1 << NET_BIND_SERVICE)

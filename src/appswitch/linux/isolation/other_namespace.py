@@ -53,13 +53,15 @@ def socket_beside(fd: int, family: int, kind: int = socket.SOCK_STREAM, protocol
                     libc.call("setns", fcntl.ioctl(network, NS_GET_USERNS), 0)
                     libc.call("setns", network, 0)
                 send_with_fds(theirs, b"\0", [socket.socket(family, kind, protocol).detach()])
+            except Exception as error:
+                theirs.send(str(error).encode())
             finally:
                 os._exit(0)
         theirs.close()
         os.waitpid(child, 0)
-        _, fds = receive_with_fds(ours, max_fds=1)
+        cause, fds = receive_with_fds(ours, max_fds=1)
     if not fds:
-        raise OSError(errno.EPERM, "cannot create a socket in another network namespace")
+        raise OSError(errno.EPERM, f"cannot create a socket in another network namespace ({cause.decode()})")
     return socket.socket(fileno=fds[0])
 
 

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import fcntl
 import os
+import struct
 from collections.abc import Iterable
 from contextlib import suppress
 
 NET_BIND_SERVICE, NET_ADMIN = 10, 12
+#: The header for capget(2) and capset(2): version 3, and the calling thread.
+OWN_HEADER = struct.pack("=Ii", 0x20080522, 0)
 SIOCGSKNS = 0x894C  # returns a descriptor for the socket's network namespace
 NS_GET_USERNS, _NS_GET_PARENT, _NS_GET_OWNER_UID = 0xB701, 0xB702, 0xB704
 _NS_GET_PID_FROM_PIDNS = 0x8004B706  # Linux 6.11
@@ -28,7 +31,7 @@ def has(tid: int, capability: int, sock: int) -> bool:
     uid, creator_uid = int(status[b"Uid"].split()[1]), -1
     try:
         while not os.path.samestat(os.fstat(user_ns), thread_ns):
-            creator_uid = int.from_bytes(fcntl.ioctl(user_ns, _NS_GET_OWNER_UID, bytes(4)), "little")
+            creator_uid = _creator(user_ns)
             user_ns = _step_to(user_ns, _NS_GET_PARENT)
     except OSError:
         return False  # the thread's user namespace is not an ancestor of the socket's
@@ -63,6 +66,24 @@ def is_socket_inside(sock: int, sockets: Iterable[int]) -> bool:
         return _descends(_owner(sock), owners)
     except PermissionError:  # we may inspect all that are below the `owners`
         return False
+
+
+def creators(user_ns: int) -> list[int]:
+    """Close this user namespace's descriptor, and return who has created it and its ancestors, outermost first.
+
+    Our own user namespace gives an empty list. Raises PermissionError for one that does not descend from ours.
+    """
+    own = os.stat("/proc/self/ns/user")
+    uids: list[int] = []
+    while not os.path.samestat(os.fstat(user_ns), own):
+        uids.insert(0, _creator(user_ns))
+        user_ns = _step_to(user_ns, _NS_GET_PARENT)
+    os.close(user_ns)
+    return uids
+
+
+def _creator(user_ns: int) -> int:
+    return int.from_bytes(fcntl.ioctl(user_ns, _NS_GET_OWNER_UID, bytes(4)), "little")
 
 
 def _owner(sock: int) -> int:

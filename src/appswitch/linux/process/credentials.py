@@ -11,11 +11,13 @@ from typing import NamedTuple, TypeVar
 
 from appswitch.linux import libc
 from appswitch.linux.arch import MACHINE
+from appswitch.linux.process.capabilities import OWN_HEADER
 from appswitch.linux.process.threads import call_in_thread
 
 #: The numbers of setgroups, setresgid and setresuid. The C library's wrappers would change all threads.
 _SYSCALL_NUMBERS = {"x86_64": (116, 119, 117), "aarch64": (159, 149, 147)}
 _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_SET_DUMPABLE = 1, 2, 3, 4
+_PR_SET_KEEPCAPS = 8
 _UNCHANGED = -1
 _T = TypeVar("_T")
 
@@ -31,6 +33,24 @@ def of_thread(tid: int) -> Credentials:
     with open(f"/proc/{tid}/status", "rb") as file:
         fields = {key: value.split() for key, _, value in (line.partition(b":") for line in file)}
     return Credentials(int(fields[b"Uid"][1]), int(fields[b"Gid"][1]), [int(word) for word in fields[b"Groups"]])
+
+
+def change_keeping_capabilities(credentials: Credentials) -> None:
+    """Give this process another user and groups for good, but leave its capabilities in effect. Raises OSError."""
+    header = ctypes.create_string_buffer(OWN_HEADER)
+    sets = ctypes.create_string_buffer(24)
+    libc.call("capget", header, sets)
+    libc.call("prctl", _PR_SET_KEEPCAPS, 1, 0, 0, 0)
+    if sorted(credentials.groups) != sorted(os.getgroups()):  # a user namespace may forbid even a no-op
+        os.setgroups(credentials.groups)
+    os.setresgid(credentials.gid, credentials.gid, credentials.gid)
+    os.setresuid(credentials.uid, credentials.uid, credentials.uid)
+    libc.call("capset", header, sets)
+
+
+def forbid_tracing() -> None:
+    """Keep the other processes of this user from reading this process's memory and descriptors."""
+    libc.call("prctl", _PR_SET_DUMPABLE, 0, 0, 0, 0)
 
 
 def create_as(uid: int | None, create: Callable[[], _T]) -> _T:

@@ -18,6 +18,8 @@ XDG_FOLDERS = {
 #: Installers put commands into these folders. A lasting home has its own, with a link to each of the user's commands.
 COMMAND_FOLDERS = (".local/bin", ".cargo/bin", "go/bin")
 LOGIN_SCRIPT = ".profile"
+#: The file in a program's private directory that is mounted over /etc/passwd, and names the lasting home.
+PASSWD_COPY = "home-passwd"
 #: Tools keep packages in these folders of the home, and some people also keep projects there.
 _VISIBLE_TOOL_FOLDERS = ("go", "perl5", "R", "sdk")
 _PASSWD_FIELDS, _PASSWD_UID, _PASSWD_HOME = 7, 2, 5
@@ -82,6 +84,14 @@ def with_home(passwd: str, uid: int, home: str) -> str:
         if len(fields) == _PASSWD_FIELDS and fields[_PASSWD_UID] == str(uid):
             fields[_PASSWD_HOME] = home
     return "\n".join(":".join(fields) for fields in accounts)
+
+
+def home_in(passwd: str, uid: int) -> str:
+    """Return a user's home folder according to the text of /etc/passwd, or "" if the user is not listed."""
+    for fields in (line.split(":") for line in passwd.split("\n")):
+        if len(fields) == _PASSWD_FIELDS and fields[_PASSWD_UID] == str(uid):
+            return fields[_PASSWD_HOME]
+    return ""
 
 
 def _quoted(text: str) -> str:

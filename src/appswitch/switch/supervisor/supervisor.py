@@ -303,6 +303,9 @@ class Supervisor:
 
     def _on_request(self, client: ControlClient, message: wire.Message) -> None:
         request = validation.parse(message)
+        # `run --user` registers as root, and then becomes a user who can take the connection from it.
+        if client.entry is not None and not isinstance(request, wire.AttachDescriptors):
+            raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
         confinement.check_request(self._context.registry, client, request)
         self._dispatcher.dispatch(client, request)
 

@@ -15,6 +15,7 @@ from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime import files, spec
 from appswitch.features.containers.runtime.spec import Document
 from appswitch.launch import host_files
+from appswitch.linux.isolation import untrusted
 
 _RESOLV_CONF, _HOSTS = "appswitch.pod-resolv.conf", "appswitch.pod-hosts"
 _SANDBOX_ID = "io.kubernetes.cri.sandbox-id"
@@ -26,7 +27,7 @@ def keep_resolv_conf(bundle: Path, config: Document) -> None:
     """Copy the resolv.conf of a pause container that is being created. Raises OSError."""
     source = Path(spec.mount_at(config, host_files.RESOLV_CONF).get("source", ""))
     if source.is_file():
-        (bundle / _RESOLV_CONF).write_bytes(source.read_bytes())
+        (bundle / _RESOLV_CONF).write_bytes(untrusted.read_file(source))
 
 
 def add_to(facts: Facts, bundle: Path, config: Document) -> Facts:
@@ -40,7 +41,7 @@ def add_to(facts: Facts, bundle: Path, config: Document) -> Facts:
         return facts
     source = Path(spec.mount_at(config, host_files.HOSTS).get("source", ""))
     is_kubelets = source.parts[-2:] == (facts.pod_uid, _KUBELET_HOSTS)  # a volume could hold the pod's earlier edits
-    content = source.read_bytes() if is_kubelets else b""
+    content = untrusted.read_file(source) if is_kubelets else b""
     with suppress(FileExistsError), (sandbox / _HOSTS).open("xb") as copy:
         copy.write(content)
     settings = (sandbox / _RESOLV_CONF).read_bytes()

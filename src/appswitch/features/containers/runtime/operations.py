@@ -47,7 +47,7 @@ from appswitch.features.containers.runtime.spec import Document
 from appswitch.features.containers.supervisor import firewall, socket_mirror
 from appswitch.launch import host_files, peer_names
 from appswitch.launch.namespace_setup import NamespacePlan, SetupError
-from appswitch.linux.isolation import control_groups
+from appswitch.linux.isolation import control_groups, untrusted
 from appswitch.linux.network import proc_net
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers import detours, namespace_changes
@@ -449,9 +449,8 @@ def _own_file(config: Document, destination: str, path: str, *, writable: bool) 
 
 
 def _mounted(config: Document, destination: str) -> bytes:
-    """Return the content of the file that the engine would mount at `destination`."""
-    source = spec.mount_at(config, destination).get("source", "")
-    return Path(source).read_bytes() if os.path.isfile(source) else b""
+    """Return the content of the file that the engine would mount at `destination`. It may be a user's volume."""
+    return untrusted.read_file(spec.mount_at(config, destination).get("source", ""))
 
 
 def _write(path: Path, document: object) -> None:

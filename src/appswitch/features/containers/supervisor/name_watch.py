@@ -15,7 +15,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from appswitch.features.containers.engines import docker, name_sources
+from appswitch.linux import libc
 from appswitch.linux.events import inotify
+from appswitch.linux.isolation import untrusted
 from appswitch.linux.process import procfs
 from appswitch.switch.loop import SupervisorLoop
 
@@ -71,7 +73,8 @@ class NameWatch:
             self._notifications = inotify.create()
             self._loop.watch(self._notifications, select.EPOLLIN, self._on_notification)
         # The parent is containerd's shim, which sees Docker's files even if the switch has other mounts.
-        root = os.open(f"/proc/{procfs.parent(pid)}/root", os.O_PATH | os.O_CLOEXEC)
+        with libc.closing_fd(untrusted.open_root_process(procfs.parent(pid))) as shim:
+            root = os.open("root", os.O_PATH | os.O_CLOEXEC, dir_fd=shim)
         path = Path(f"/proc/self/fd/{root}", folder.lstrip("/"))
         try:
             return _Watch(inotify.watch(self._notifications, str(path), inotify.MOVED_TO), root, path)

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from appswitch.launch import sysfs
 from appswitch.linux import libc
-from appswitch.linux.isolation import mounts, namespace
+from appswitch.linux.isolation import mounts, namespace, untrusted
 from appswitch.linux.sockets import tcp_table
 
 #: The only directory of procfs that is always empty. Unlike the run directory, it is reachable wherever /proc is.
@@ -38,15 +38,20 @@ def install(private_dir: str) -> None:
     namespace.unmount(f"{private_dir}/own-sys")
 
 
-def open_tcp_tables(root: str) -> list[int]:
-    """Open the tcp and tcp6 that `install` has created for the process with this root directory, for writing.
+def open_tcp_tables(pid: int) -> list[int]:
+    """Open the tcp and tcp6 that `install` has created for this process, which is still root's, for writing.
 
-    An older `run` creates neither. Any other file is left alone, because the process ID in `root` may have been reused.
+    An older `run` creates neither. Any other file is left alone, because the process ID may have been reused.
     """
     fds = []
-    with suppress(OSError):
+    with (
+        suppress(OSError),
+        libc.closing_fd(untrusted.open_root_process(pid)) as process,
+        libc.closing_fd(os.open("root", os.O_PATH, dir_fd=process)) as root,
+        libc.closing_fd(mounts.open_exactly(_FILES.lstrip("/"), root)) as folder,
+    ):
         for family, name in tcp_table.NAMES.items():
-            with libc.closing_fd(os.open(f"{root}{_FILES}/{name}", os.O_RDWR | os.O_NONBLOCK | os.O_NOCTTY)) as fd:
+            with libc.closing_fd(mounts.open_in(folder, name, os.O_RDWR)) as fd:
                 if os.pread(fd, 1024, 0) != tcp_table.header(family):
                     break
                 fds.append(os.dup(fd))

@@ -96,8 +96,8 @@ class LastingHome:
     def prepare(self, private_dir: str) -> list[str]:
         """Add the links and the login script, and return warnings. Call this in the sandbox's root. Raises OSError."""
         passwd = homes.with_home(paths.read_text("/etc/passwd"), os.geteuid(), self.folder)
-        if _create_file(f"{private_dir}/home-passwd", passwd) and passwd:
-            mounts.mount_over("/etc/passwd", f"{private_dir}/home-passwd")
+        if _create_file(f"{private_dir}/{homes.PASSWD_COPY}", passwd) and passwd:
+            mounts.mount_over("/etc/passwd", f"{private_dir}/{homes.PASSWD_COPY}")
         _create_file(f"{self.folder}/{homes.LOGIN_SCRIPT}", homes.lasting_login_script(self._real_home))
         self._adapt_git_files(private_dir)
         self._remove_old_links()

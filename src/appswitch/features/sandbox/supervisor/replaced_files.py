@@ -10,6 +10,7 @@ import logging
 import os
 import select
 import signal
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 
@@ -87,13 +88,13 @@ def _restore_in_child(entry: ProgramEntry, covers: dict[str, str], private_dir: 
 
     real_private_dir = os.path.realpath(private_dir)
 
-    def restore(_: ProgramEntry) -> None:
+    def restore(_: ProgramEntry) -> Iterator[str]:
         for path, access in covers.items():
             try:
                 cover_again(path, access, real_private_dir)
             except FileNotFoundError:
                 continue  # its creation will be another event
             except OSError as error:
-                log.warning("%s: %r cannot be protected again: %s", entry.identity.label, path, error)
+                yield f"{path}: {error.strerror}"
 
-    mount_namespaces.run_in_each([entry], restore)
+    mount_namespaces.run_in_each([entry], restore, "a replaced file cannot be protected again")

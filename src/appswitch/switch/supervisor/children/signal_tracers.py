@@ -20,7 +20,6 @@ from appswitch.linux import libc
 from appswitch.switch.registry import SIGNAL_TRACER, ProgramEntry
 from appswitch.switch.supervisor.children import tracers
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.trap.options import KERNEL
 from appswitch.trap.tracer.signal_tracer import SignalTracer
 from appswitch.trap.tracer.tracees import Scope, Tracees
 
@@ -94,8 +93,7 @@ class SignalTracers:
 
     def _spawn(self, entry: ProgramEntry, attach: Callable[[Tracees], None]) -> tuple[int, int]:
         """Fork a tracer. Return the link, and a pipe on which it reports whether it has attached. Raises OSError."""
-        is_started_by_root = entry.container is not None or entry.options.generator == KERNEL
-        scope = Scope(entry.namespace, 0 if is_started_by_root else entry.identity.uid, entry.has_process)
+        scope = Scope(entry.namespace, 0 if entry.is_made_by_root else entry.identity.uid, entry.has_process)
         with ExitStack() as on_failure, ExitStack() as always:
             ours, theirs, read, write = tracers.open_channels(on_failure, always)
             body = partial(_trace, entry, Tracees(scope), attach, theirs, write, self._context.run_dir.log)

@@ -9,6 +9,7 @@ import stat
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AttachDescriptors
+from appswitch.linux.isolation import namespace, untrusted
 from appswitch.linux.network import device
 
 _LISTENER_LINK = "anon_inode:seccomp notify"
@@ -54,6 +55,9 @@ _SOCKETS = {
     "dns": (_INET, socket.SOCK_DGRAM, socket.IPPROTO_UDP),
     "route": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_ROUTE),
 }
+#: The kinds that are in the program's network namespace, and those that are one end of a socket pair.
+_IN_NAMESPACE = ("acceptors", "diags", "dns", "route", "restricted")
+_PAIRS = ("report", "hosts", "runner")
 
 
 def group_by_kind(request: AttachDescriptors, fds: list[int], *, has_listener: bool = True) -> dict[str, list[int]]:
@@ -82,6 +86,32 @@ def group_by_kind(request: AttachDescriptors, fds: list[int], *, has_listener: b
     if not is_valid:
         raise malformed
     return groups
+
+
+def check_owner(groups: dict[str, list[int]], uid: int) -> None:
+    """Raise SwitchError if these sockets would lend the switch's privileges to the ordinary user `uid`.
+
+    The switch enters and configures their network namespace, and inspects all processes in it, so that must be one of
+    the user's making. What it sends to a Unix socket bears its credentials, so that must not lead to a server.
+    """
+    if uid == os.geteuid():
+        return
+    try:
+        is_own = (
+            untrusted.controls_network(uid, groups["diags"][0])
+            and len({namespace.cookie(fd) for kind in _IN_NAMESPACE for fd in groups[kind]}) == 1
+            and not groups["engine"]
+            and all(_is_pair(fd) for kind in _PAIRS for fd in groups[kind])
+        )
+    except OSError:  # the namespace is above the switch's, or a socket is not connected
+        is_own = False
+    if not is_own:
+        raise SwitchError(f"the program's sockets are not in a namespace of user {uid}: start it with `appswitch run`")
+
+
+def _is_pair(fd: int) -> bool:
+    with socket.socket(fileno=os.dup(fd)) as sock:
+        return not sock.getpeername()
 
 
 def _is_device(fd: int, kind: str) -> bool:

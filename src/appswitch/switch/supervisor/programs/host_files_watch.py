@@ -1,7 +1,8 @@
-"""Mounts each program's own files of /etc again (launch.host_files) when the host replaces its own.
+"""Has each program's own files of /etc renewed (`host_files_renewal`) when the host changes its own.
 
 Network managers replace /etc/resolv.conf with rename(2), which removes the mounts on it. inotify(7) reports that, and a
-forked process then enters the programs' mount namespaces one by one.
+forked process then enters the programs' mount namespaces one by one. Each user's programs get a process of their own,
+so that one user's hanging mounts delay nobody else.
 """
 
 from __future__ import annotations
@@ -10,78 +11,103 @@ import logging
 import os
 import select
 import signal
-import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 
-from appswitch.launch import accounts, host_files, nsswitch
+from appswitch.control.paths import RunDir
+from appswitch.launch import host_files
 from appswitch.linux.events import inotify
-from appswitch.model.address import unpack
 from appswitch.switch.processes import Exit
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.programs import mount_namespaces
+from appswitch.switch.supervisor.programs import host_files_renewal, mount_namespaces
 
 log = logging.getLogger("appswitch.supervisor")
+
+_EVENTS = inotify.CLOSE_WRITE | inotify.MOVED_TO | inotify.CREATE
+#: The length of a chain of links that is watched.
+_MAX_LINKS = 8
 
 
 class HostFiles:
     def __init__(self, context: SupervisorContext) -> None:
-        self._run_dir, self._registry = context.run_dir, context.registry
-        self._loop, self._forks = context.loop, context.forks
+        self._run_dir = context.run_dir
+        self._registry = context.registry
+        self._loop = context.loop
+        self._forks = context.forks
         self._fd = -1
-        self._running = self._changed_again = False
+        self._watches: set[int] = set()
+        self._names: set[bytes] = set()
+        #: The users whose programs are being renewed, each with whether the files have changed again meanwhile.
+        self._running: dict[int, bool] = {}
 
     def open(self) -> None:
         """Start watching, and catch up with changes that happened while no supervisor was running."""
-        directory = os.path.dirname(host_files.RESOLV_CONF)
         try:
             self._fd = inotify.create()
-            inotify.watch(self._fd, directory, inotify.CLOSE_WRITE | inotify.MOVED_TO | inotify.CREATE)
+            inotify.watch(self._fd, os.path.dirname(host_files.RESOLV_CONF), _EVENTS)
         except OSError as error:
             log.warning("programs lose their names when the host replaces %s: %s", host_files.RESOLV_CONF, error)
             return
-        self._loop.watch(self._fd, select.EPOLLIN, self._on_change)
-        self._remount_in_child()
+        self._loop.watch(self._fd, select.EPOLLIN, self._on_events)
+        self._on_change()
 
-    def _on_change(self, _: int) -> None:
-        wanted = {os.path.basename(path).encode() for path in host_files.OVERRIDDEN}
-        if inotify.concerns(self._fd, wanted):
-            self._remount_in_child()
+    def _on_events(self, _: int) -> None:
+        if inotify.concerns(self._fd, self._names):
+            self._on_change()
 
-    def _remount_in_child(self) -> None:
+    def _on_change(self) -> None:
+        self._update_watches()
+        for uid in {entry.identity.uid for entry in self._registry.entries.values()}:
+            self._renew_in_child(uid)
+
+    def _update_watches(self) -> None:
+        """Watch the files, and the current targets of those that are links."""
+        targets = (target for path in host_files_renewal.copied_paths() for target in _link_targets(path))
+        paths = {*host_files.OVERRIDDEN, *targets}
+        watches = set()
+        for folder in set(map(os.path.dirname, paths)):
+            try:
+                watches.add(inotify.watch(self._fd, folder, _EVENTS))
+            except OSError as error:
+                log.warning("programs will not see changes of the host's files in %r: %s", folder, error.strerror)
+        for number in self._watches - watches:
+            with suppress(OSError):  # the folder has been removed
+                inotify.unwatch(self._fd, number)
+        self._watches = watches
+        self._names = {os.fsencode(os.path.basename(path)) for path in paths}
+
+    def _renew_in_child(self, uid: int) -> None:
+        if uid in self._running:
+            self._running[uid] = True
+            return
         # Skip containers, whose files come from their engine.
         entries = [entry for entry in self._registry.entries.values() if entry.container is None]
-        self._changed_again = self._running
-        if self._running or not entries:
+        if not (entries := [entry for entry in entries if entry.identity.uid == uid]):
             return
         keep = [entry.diags.queries for entry in entries if entry.attached]  # sockets in their network namespaces
-        work = partial(_remount, entries, self._run_dir.resolv_conf, self._run_dir.stats)
+        work = partial(_renew, entries, self._run_dir)
         try:
-            self._forks.spawn("appswitch-etc", work, keep, signal.SIGTERM, self._on_exit)
+            self._forks.spawn("appswitch-etc", work, keep, signal.SIGTERM, partial(self._on_exit, uid))
         except OSError as error:
             log.error("programs do not see what the host's %s says now: %s", host_files.RESOLV_CONF, error)
             return
-        self._running = True
+        self._running[uid] = False
 
-    def _on_exit(self, _: Exit) -> None:
-        self._running = False
-        if self._changed_again:
-            self._remount_in_child()
-
-
-# The rest runs in the forked process.
+    def _on_exit(self, uid: int, _: Exit) -> None:
+        if self._running.pop(uid):
+            self._renew_in_child(uid)
 
 
-def _remount(entries: Iterable[ProgramEntry], resolv_conf: str, scratch_dir: str) -> None:
-    text = host_files.read(host_files.HOSTS)
-    texts = {path: host_files.read(path) for path in (accounts.PASSWD, accounts.GROUP)}
-    texts[nsswitch.path()] = nsswitch.for_programs(nsswitch.read())
-    file_ids = host_files.file_ids()
-    hostname = socket.gethostname()
+def _link_targets(path: str) -> Iterator[str]:
+    """Yield each path through which a link leads to its file."""
+    with suppress(OSError):  # it is no link
+        for _ in range(_MAX_LINKS):
+            path = os.path.join(os.path.dirname(path), os.readlink(path))
+            yield path
 
-    def renew(entry: ProgramEntry) -> None:
-        hosts = host_files.hosts(text, entry.hostname or hostname, entry.own_address or unpack(entry.identity.vip))
-        host_files.renew(resolv_conf, scratch_dir, {host_files.HOSTS: hosts, **texts}, file_ids, entry.identity.uid)
 
-    mount_namespaces.run_in_each(entries, renew)
+def _renew(entries: Iterable[ProgramEntry], run_dir: RunDir) -> None:
+    renewal = host_files_renewal.Renewal(run_dir)
+    mount_namespaces.run_in_each(entries, renewal.apply, "the files of /etc cannot follow the host's")

@@ -1,37 +1,74 @@
-"""Runs a function in the mount namespaces of programs. It blocks, so the supervisor uses it in a forked process."""
+"""Runs a function in the mount namespaces of programs. It blocks, so the supervisor uses it in a forked process.
+
+A program decides what each path means in a namespace of its own making, and can make a lookup hang. So each namespace
+gets a child process with the rights of its creator and a timeout, which has no descriptor but a pipe for its errors.
+"""
 
 from __future__ import annotations
 
+import fcntl
 import logging
 import os
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+import select
+import signal
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, suppress
+from typing import NamedTuple, NoReturn
 
 from appswitch.linux import libc
-from appswitch.linux.isolation import namespace
+from appswitch.linux.isolation import namespace, untrusted
 from appswitch.linux.isolation.program_cgroup import namespace_of
-from appswitch.linux.process import procfs
+from appswitch.linux.process import capabilities, credentials, procfs
+from appswitch.linux.process.credentials import Credentials
 from appswitch.switch.registry import ProgramEntry
 
 log = logging.getLogger("appswitch.supervisor")
 
-_CLONE_NEWNS = 0x00020000
-_CLONE_NEWUSER = 0x10000000
+#: Seconds that the work in one namespace may take.
+TIMEOUT = 10.0
+
+Work = Callable[[ProgramEntry], Iterable[str]]
+"""Does the work for a program, and returns a message for each part that has failed. It must follow no link."""
 
 
-def run_in_each(entries: Iterable[ProgramEntry], work: Callable[[ProgramEntry], None]) -> None:
-    """Call `work` in each mount namespace of these programs, one by one. The sockets `diags.queries` must be open."""
-    for pid, entry in _namespaces(_by_network(entries)):
-        child = os.fork()  # a process cannot leave a user namespace that it has entered
-        if child == 0:
+class _Target(NamedTuple):
+    """The descriptor of a mount namespace, and the credentials for the work in it, unless those are our own."""
+
+    mounts: int
+    account: Credentials | None
+
+
+def run_in_each(entries: Iterable[ProgramEntry], work: Work, failure: str) -> None:
+    """Call `work` in each mount namespace of these programs, one by one, and log `failure` with any errors.
+
+    The sockets `diags.queries` must be open.
+    """
+    programs = _by_network(entries)
+    seen = {os.stat("/proc/self/ns/mnt").st_ino}
+    for pid in procfs.processes():
+        if (entry := programs.get(namespace_of(pid))) is None:
+            continue
+        with ExitStack() as stack:
             try:
-                _enter(pid)
-                work(entry)
-            except OSError as error:
-                log.info("the mounts of process %d cannot follow the host's files: %s", pid, error)
-            finally:
-                os._exit(0)
-        os.waitpid(child, 0)
+                target = _open_target(stack, pid, entry, seen)
+            except (FileNotFoundError, ProcessLookupError, PermissionError):
+                continue  # it has exited, or belongs to another user
+            if target is None:
+                continue
+            seen.add(os.fstat(target.mounts).st_ino)
+            if errors := _run_in(target, entry, work):
+                log.warning("%s: %s in process %d: %r", entry.identity.label, failure, pid, errors)
+
+
+def acting_user(creators: Sequence[int], uid: int, *, is_made_by_root: bool) -> int | None:
+    """Return the user as whom root's switch works in a mount namespace of a program of `uid`, or None to leave it.
+
+    `creators` are the users who have created the user namespaces around it, outermost first. `is_made_by_root` says
+    that root has made the program's first namespaces.
+    """
+    if is_made_by_root:
+        return next((creator for creator in creators if creator != 0), 0)
+    return uid if uid in creators else None
 
 
 def _by_network(entries: Iterable[ProgramEntry]) -> dict[int, ProgramEntry]:
@@ -42,30 +79,64 @@ def _by_network(entries: Iterable[ProgramEntry]) -> dict[int, ProgramEntry]:
             # One that is not attached is still starting, but may already have its mounts.
             inode = namespace.of_socket(entry.diags.queries) if entry.attached else namespace_of(entry.pid)
             programs[inode] = entry
-    for invalid in (0, _inode("self", "net")):  # unknown, or the host's own
+    for invalid in (0, procfs.network_namespace(os.getpid())):  # unknown, or the host's own
         programs.pop(invalid, None)
     return programs
 
 
-def _namespaces(programs: dict[int, ProgramEntry]) -> Iterator[tuple[int, ProgramEntry]]:
-    """Yield one process for each mount namespace of these programs, with its program."""
-    seen = {_inode("self", "mnt")}
-    for pid in procfs.processes():
-        try:
-            program, mounts = programs.get(namespace_of(pid)), _inode(pid, "mnt")
-        except OSError:
-            continue  # it has exited, or belongs to another user
-        if program is not None and mounts not in seen:
-            seen.add(mounts)
-            yield pid, program
+def _open_target(stack: ExitStack, pid: int, entry: ProgramEntry, seen: set[int]) -> _Target | None:
+    """Open a process's mount namespace, unless it is among those `seen`, or is not the program's. Raises OSError."""
+    process = stack.enter_context(libc.closing_fd(os.open(f"/proc/{pid}", os.O_PATH)))
+    mounts = stack.enter_context(libc.closing_fd(os.open("ns/mnt", os.O_RDONLY, dir_fd=process)))
+    if os.fstat(mounts).st_ino in seen:
+        return None
+    if os.geteuid() != 0:
+        return _Target(mounts, None)
+    creators = capabilities.creators(fcntl.ioctl(mounts, capabilities.NS_GET_USERNS))
+    uid = acting_user(creators, entry.identity.uid, is_made_by_root=entry.is_made_by_root)
+    if uid is None:
+        return None
+    if uid == 0:
+        return _Target(mounts, None)
+    account = credentials.of_thread(pid)._replace(uid=uid)
+    # The groups must not be those of a process that has reused the pid, or of root's nsenter(1).
+    if uid not in capabilities.creators(os.open("ns/user", os.O_RDONLY, dir_fd=process)):
+        return None
+    return _Target(mounts, account)
 
 
-def _inode(pid: int | str, kind: str) -> int:
-    return os.stat(f"/proc/{pid}/ns/{kind}").st_ino
+def _run_in(target: _Target, entry: ProgramEntry, work: Work) -> str:
+    """Do the work in a child process, and return its errors, or "". Raises OSError if there can be no child."""
+    reader, writer = os.pipe()
+    with libc.closing_fd(reader):
+        with libc.closing_fd(writer):
+            if (child := os.fork()) == 0:
+                _run_child(target, entry, work, writer)
+        with libc.closing_fd(os.pidfd_open(child)) as pidfd:
+            exits = select.poll()
+            exits.register(pidfd, select.POLLIN)
+            if not exits.poll(TIMEOUT * 1000):
+                os.kill(child, signal.SIGKILL)  # it is not reaped, because a file system can delay its exit
+                return f"its files did not answer within {TIMEOUT:g} seconds"
+        _, status = os.waitpid(child, 0)
+        errors = os.read(reader, select.PIPE_BUF).decode(errors="replace")
+        return errors or ("the switch's process there was killed" if status else "")
 
 
-def _enter(pid: int) -> None:
-    """Enter the mount namespace of a process. Users other than root must enter its user namespace, too."""
-    enter_user = os.geteuid() != 0 and _inode(pid, "user") != _inode("self", "user")
-    with libc.closing_fd(os.pidfd_open(pid)) as pidfd:
-        libc.call("setns", pidfd, _CLONE_NEWNS | (_CLONE_NEWUSER if enter_user else 0))
+def _run_child(target: _Target, entry: ProgramEntry, work: Work, pipe: int) -> NoReturn:
+    errors: list[str] = []
+    try:
+        for fd in set(procfs.descriptors("self")) - {target.mounts, pipe}:
+            with suppress(OSError):  # the descriptor of the listing itself
+                os.close(fd)
+        logging.disable()  # the handler would open the log by its path
+        untrusted.enter_mounts(target.mounts, target.account)
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+        signal.setitimer(signal.ITIMER_REAL, 2 * TIMEOUT)  # in case the parent dies
+        errors += work(entry)
+    except BaseException as error:
+        errors.append(f"{type(error).__name__}: {error}")
+    try:
+        os.write(pipe, "; ".join(errors).encode(errors="replace")[: select.PIPE_BUF])
+    finally:
+        os._exit(0)

@@ -175,8 +175,6 @@ class Programs:
 
     def admit(self, client: ControlClient, registration: RegisterProgram) -> tuple[ProgramEntry, list[str]]:
         """Give the client the identity that it requests. Return the program's entry, and warnings for its user."""
-        if client.entry is not None:
-            raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
         request = check_request(registration.message(), registration.argv, registration.user)
         uid = self._user(request, client)
         pid, container = container_claims.process_of(client, registration)
@@ -286,6 +284,8 @@ class Programs:
         traced = entry.options.generator == PTRACE
         entry.device = descriptors.device_kind(request)
         fds = descriptors.group_by_kind(request, client.fds, has_listener=not traced)
+        if not entry.is_made_by_root:
+            descriptors.check_owner(fds, entry.identity.uid)
         for extension in self.extensions:
             extension.attach(entry, fds)
         entry.fds |= (fds | self.tracers.start(entry)) if traced else fds

@@ -1,0 +1,219 @@
+"""Root lends its privileges to no socket, connection, file, link or process that a user has supplied."""
+
+import json
+import os
+import pty
+import shutil
+import socket
+import struct
+import subprocess
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from appswitch.control import paths
+from appswitch.features.containers.engines import pod_files, saved_labels
+from appswitch.features.containers.engines.facts import Facts
+from appswitch.features.containers.runtime import earlier_starts, operations
+from appswitch.features.containers.runtime.options import decide
+from appswitch.features.containers.supervisor.name_watch import NameWatch
+from appswitch.features.kernel.launch import network_files
+from appswitch.linux.isolation import untrusted
+from appswitch.linux.sockets import tcp_table
+from appswitch.switch.loop import SupervisorLoop
+from support.modes import MODES, MYSELF, ORDINARY, Person
+from support.program import DEADLINE, wait_until
+from support.switch import Switch
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.same_without_core,
+    pytest.mark.skipif(MYSELF.uid != 0, reason="it takes root and two other users"),
+]
+OTHER = Person(ORDINARY.uid + 1, ORDINARY.gid + 1)
+AS_USER = f"--user={ORDINARY.uid}:{ORDINARY.gid}"
+LISTEN = "import socket; socket.socket().listen()"
+BAD_LINK = f"a link of user {ORDINARY.uid}, who may not open its target"
+
+
+@pytest.fixture(scope="module")
+def switch(appswitch_command):
+    with closing(Switch(MODES[2], appswitch_command)) as made:
+        made.up()
+        yield made
+
+
+@pytest.fixture(scope="module")
+def altered_run(switch, appswitch_command):
+    script = shutil.copy(Path(__file__).with_name("src") / "altered_run.py", switch.base)
+
+    def run(change, person, *options):
+        python = appswitch_command(ORDINARY).with_name("python")
+        program = switch.start([str(python), script, change, "run", *options, "--", "true"], "altered", person)
+        return program.wait(), program.errors()
+
+    return run
+
+
+def users_link(path, target):
+    path.symlink_to(target)
+    os.lchown(path, ORDINARY.uid, ORDINARY.gid)
+    return path
+
+
+@pytest.fixture(scope="module")
+def closed_link(switch):
+    """The user's link to a readable file in another user's closed home."""
+    (home := switch.base / "home").mkdir(0o700)
+    (home / "notes").write_text("dummy.example\n")
+    OTHER.give(home)
+    return users_link(switch.work / "closed", home / "notes")
+
+
+@pytest.fixture(scope="module")
+def open_link(switch):
+    (switch.base / "public").write_text("public.example\n")
+    return users_link(switch.work / "open", "../public")
+
+
+@contextmanager
+def child_of_shell(person, *wrapper, setup="true", cwd="/"):
+    """Yield the pid of a process whose parent is this person's shell."""
+    argv = [*wrapper, "sh", "-ec", f"{setup}; sh -c 'read pid _ </proc/self/stat; echo $pid; read _'; true"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(argv, cwd=cwd, **pipes, **person.popen_arguments()) as shell:
+        yield int(shell.stdout.readline())
+
+
+@pytest.mark.parametrize("change", ["host:acceptors,diags,dns,route", "host:route", "host:dns", "engine", "server"])
+def test_a_user_hands_over_only_sockets_of_a_namespace_of_their_own(altered_run, change):
+    status, errors = altered_run(change, ORDINARY)
+    assert (status, f"not in a namespace of user {ORDINARY.uid}" in errors) == (125, True), errors
+
+
+def test_the_connection_of_run_user_is_no_longer_roots(altered_run, switch):
+    assert altered_run("nothing", MYSELF, AS_USER) == (0, "")
+    assert "not in a namespace of user" in altered_run("host:route", MYSELF, AS_USER)[1]
+    assert "already has an identity" in altered_run("down", MYSELF, AS_USER)[1]
+    assert switch.processes()
+
+
+def test_a_trace_file_is_written_with_the_users_rights(switch, python):
+    """Only a writer with root's privileges leaves the set-user-ID bit in place."""
+    (dummy := switch.base / "dummy").touch()
+    OTHER.give(dummy)
+    dummy.chmod(0o4666)
+    command = switch.command_line([python, "-c", LISTEN], options=["--trace"])
+    assert switch.start(["sh", "-c", f'exec "$@" 2>>{dummy}', "sh", *command], "traced", ORDINARY).wait() == 0
+    wait_until(lambda: "listen" in dummy.read_text(), dummy.read_text)
+    assert dummy.stat().st_mode & 0o7777 == 0o666
+
+
+def test_the_reader_of_a_trace_sees_the_user_as_its_sender(switch, python):
+    ours, theirs = socket.socketpair(type=socket.SOCK_DGRAM)
+    with ours, theirs:
+        ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        ours.settimeout(DEADLINE)
+        switch.check([python, "-c", LISTEN], options=["--trace"], stderr=theirs, status=0)
+        _, [(_, _, sender)], _, _ = ours.recvmsg(4096, 64)
+    pid, uid, _ = struct.unpack("=iII", sender)
+    assert (pid in switch.processes(), uid) == (True, ORDINARY.uid)
+
+
+def test_a_trace_never_goes_to_another_terminal_of_the_same_name(switch, python):
+    """Like /dev/tty, /dev/ptmx gives each process that opens it another terminal."""
+    master, terminal = pty.openpty()
+    with open(master, "rb"), open(terminal, "rb"):
+        switch.check([python, "-c", LISTEN], options=["--trace"], stderr=master, status=0)
+    assert "its name leads to another terminal" in switch.cli("logs")
+
+
+@pytest.mark.parametrize(
+    "options", ["--egress-allow=@{}", "--egress-proxy=http://me@127.0.0.1:9 --egress-proxy-password-file={}"]
+)
+def test_run_follows_a_users_link_with_that_users_rights(switch, closed_link, open_link, options):
+    switch.check(["true"], options=[AS_USER, *options.format(open_link).split()], user=MYSELF, status=0)
+    refused = switch.check(["true"], options=[AS_USER, *options.format(closed_link).split()], user=MYSELF, status=125)
+    assert BAD_LINK in refused.stderr
+
+
+def test_root_reads_no_other_file_as_the_log_of_a_users_switch(switch, closed_link):
+    users_link(switch.work / "run.log", closed_link.readlink())
+    assert BAD_LINK in switch.control("logs", "--run-dir", str(switch.work / "run"), status=1).stderr
+
+
+def test_root_looks_for_its_applications_in_no_folder_that_a_user_can_create():
+    assert paths.default_run_dirs(0) == [paths.RunDir(paths.SYSTEM_RUN_DIR)]
+
+
+def test_roots_own_links_lead_anywhere_but_not_through_a_users(switch, closed_link, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("direct").symlink_to(closed_link.readlink())
+    Path("indirect").symlink_to(users_link(switch.work / "folder", closed_link.readlink().parent))
+    Path("loop").symlink_to("loop")
+    assert untrusted.read_file(f"..//{tmp_path.name}/./direct") == b"dummy.example\n"
+    for path, error in [("indirect/notes", BAD_LINK), ("loop", "Too many"), ("direct/", "Not a dir"), ("", "No such")]:
+        with pytest.raises(OSError, match=error):
+            untrusted.open_file(path, os.O_RDONLY)
+    reader, writer = os.pipe()
+    with open(reader), open(writer, "w"), open(f"/dev/fd/{reader}", opener=untrusted.open_file) as again:
+        assert os.path.sameopenfile(again.fileno(), reader)
+
+
+def test_a_containers_files_of_etc_are_neither_anothers_nor_endless(closed_link, open_link, tmp_path):
+    def config(source):
+        return {"mounts": [{"destination": "/etc/resolv.conf", "source": str(source)}]}
+
+    (huge := tmp_path / "huge").touch()
+    os.truncate(huge, untrusted.MAX_FILE_SIZE + 1)
+    assert operations._mounted(config(open_link), "/etc/resolv.conf") == b"public.example\n"
+    for source, error in [(closed_link, BAD_LINK), (huge, "more than 128 MiB")]:
+        with pytest.raises(OSError, match=error):
+            operations._mounted(config(source), "/etc/resolv.conf")
+        with pytest.raises(OSError, match=error):
+            pod_files.keep_resolv_conf(tmp_path, config(source))
+
+
+@pytest.mark.parametrize(
+    ("person", "wrapper", "author", "is_saved"),
+    [
+        (MYSELF, [], MYSELF, True),
+        (MYSELF, [], ORDINARY, False),
+        (ORDINARY, [], MYSELF, False),
+        (MYSELF, ["unshare", "--pid", "--fork"], MYSELF, False),
+    ],
+    ids=["shim", "users-folder", "user", "container"],
+)
+def test_a_process_that_reuses_a_containers_pid_names_no_folder_to_write(tmp_path, person, wrapper, author, is_saved):
+    facts = Facts("web", labels={"a": "b"}, image_labels={}, engine="docker", folder=str(tmp_path))
+    notes = tmp_path / operations.NOTES_FILE
+    notes.write_text(json.dumps(operations.BundleNotes(decide(Facts("web")), 3, "", facts=facts).document()))
+    author.give(notes)
+    with child_of_shell(person, *wrapper, cwd=tmp_path) as pid:
+        earlier_starts.save_image_labels([pid])
+    assert (saved_labels.load(tmp_path) is not None) == is_saved
+
+
+@pytest.mark.parametrize("person", [MYSELF, ORDINARY], ids=["root", "user"])
+def test_a_process_that_reuses_a_containers_pid_supplies_no_names(tmp_path, caplog, person):
+    watch = NameWatch(SupervisorLoop(), print)
+    with child_of_shell(person) as pid:
+        watch.names(1, pid, str(tmp_path))
+        watch.forget(1)
+    assert ("not one of the host's root" in caplog.text) == (person is ORDINARY)
+
+
+@pytest.mark.parametrize(
+    ("person", "command", "count"),
+    [(MYSELF, "cp", 1), (MYSELF, "ln -s", 0), (MYSELF, "install -T /etc/passwd $tcp; :", 0), (ORDINARY, "cp", 0)],
+    ids=["own", "link", "other-text", "user"],
+)
+def test_only_the_kernel_generators_own_tcp_tables_are_opened(switch, person, command, count):
+    (dummy := switch.base / "table").write_bytes(tcp_table.header(socket.AF_INET))
+    setup = f"cd /proc/fs; mount -t tmpfs none nfsd; mkdir nfsd/net; tcp=nfsd/net/tcp; {command} {dummy} $tcp"
+    with child_of_shell(person, "unshare", "-m" if person is MYSELF else "-rm", setup=setup) as pid:
+        fds = network_files.open_tcp_tables(pid)
+    for fd in fds:
+        os.close(fd)
+    assert len(fds) == count
