@@ -41,6 +41,8 @@ lsof            lsof
 psmisc          fuser
 gdb             gdb
 ruby            ruby
+php-cli         php
+default-jdk-headless  javac
 perl            -
 haproxy         haproxy
 memcached       memcached

@@ -61,6 +61,8 @@ PACKAGES = {
     "fuser": "psmisc",
     "gdb": "gdb",
     "ruby": "ruby",
+    "php": "php-cli",
+    "java": "default-jdk-headless",
     "perl": "perl",
     "haproxy": "haproxy",
     "memcached": "memcached",

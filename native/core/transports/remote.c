@@ -24,6 +24,15 @@ static int open_socket(const struct attempt *attempt, int family)
     return ours;
 }
 
+/* Return whether Python must decide if the caller gets a placeholder (trap/inspection/failover_clients.py). */
+static bool may_need_placeholder(const struct attempt *attempt)
+{
+    if (!attempt->nonblocking || !attempt_can_fail_over(attempt))
+        return false;
+    Object until = lookup(GET(attempt->call->program, direct_until), caller_process(attempt->call));
+    return !until || now() >= as_float(until);
+}
+
 bool connect_remote(struct attempt *attempt)
 {
     const struct call *call = attempt->call;
@@ -50,7 +59,7 @@ bool connect_remote(struct attempt *attempt)
         return false;
     attempt_count_turn(attempt);
     int state = tcp_state(ours);
-    if (state == TCP_CLOSE || (size_t)sent < size) {
+    if (state == TCP_CLOSE || (size_t)sent < size || (state == TCP_SYN_SENT && may_need_placeholder(attempt))) {
         Object object = call_object(call), note = note_object(&attempt->note);
         Object unsent = bytes_of(header + sent, size - (size_t)sent);
         Object given = name_object(attempt->cluster_ip);

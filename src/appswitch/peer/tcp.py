@@ -17,6 +17,7 @@ from appswitch.linux.sockets.sockopt import TCP_CLOSE, TCP_ESTABLISHED, TCP_SYN_
 RESET_AT_CLOSE, END_AT_CLOSE = struct.pack("ii", 1, 0), bytes(8)
 _INET, _STREAM = int(socket.AF_INET), int(socket.SOCK_STREAM)  # the socket's real family does not matter here
 _PROBES_OFFSET, _TOTAL_RETRANS_OFFSET = 3, 100  # tcpi_probes and tcpi_total_retrans of struct tcp_info
+_DATA_SEGS_OUT_OFFSET = 156
 _U32 = struct.Struct("=I")
 _MSG_FASTOPEN = 0x20000000
 _WITH_SYN = int(_MSG_FASTOPEN | socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
@@ -83,6 +84,12 @@ def disconnect(sock: _socket.socket) -> None:
 def retransmissions(sock: _socket.socket) -> int:
     info: bytes = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _TOTAL_RETRANS_OFFSET + 4)
     return int(_U32.unpack_from(info, _TOTAL_RETRANS_OFFSET)[0]) if len(info) >= _TOTAL_RETRANS_OFFSET + 4 else 0
+
+
+def data_segments_sent(sock: _socket.socket) -> int:
+    """Return the number of segments with data that the socket has sent, not counting retransmissions."""
+    info: bytes = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _DATA_SEGS_OUT_OFFSET + 4)
+    return int(_U32.unpack_from(info, _DATA_SEGS_OUT_OFFSET)[0] - _U32.unpack_from(info, _TOTAL_RETRANS_OFFSET)[0])
 
 
 def unanswered_probes(sock: _socket.socket) -> int:

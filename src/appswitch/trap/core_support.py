@@ -230,9 +230,10 @@ def continue_remote(
     translation: cluster_ip.Translation | None,
     given: cluster_ip.Address,
 ) -> None:
-    """Continue a remote connect that was refused, or whose header is partly `unsent`. Closes `old` and `new`.
+    """Continue a remote connect that was refused, may need a placeholder, or whose header is partly `unsent`.
 
     With a `translation`, the program has `given` that ClusterIP, and `reach` is the decision for its first endpoint.
+    Closes `old` and `new`.
     """
     with Attempt(worker, program, call, view(old)) as attempt, closing(_socket.socket(fileno=new)) as sock:
         attempt.examine()

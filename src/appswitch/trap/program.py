@@ -37,6 +37,7 @@ from appswitch.trap.answering import answers
 from appswitch.trap.generators import Generator
 from appswitch.trap.inspection.epolls import CROWDED, Epolls
 from appswitch.trap.inspection.epolls_by_reader import EpollsByReader
+from appswitch.trap.inspection.failover_clients import FailoverClients
 from appswitch.trap.network import HOST_NETWORK, ProgramNetwork
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.signals.failed_calls import FailedCalls
@@ -132,7 +133,7 @@ class TrappedProgram:
 
     # The C extension (native/core/) reads these on every call, and slots are faster.
     __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors",
-                 "connection_ports", "epolls", "failed_calls", "generator", "identity", "interruptions",
+                 "connection_ports", "direct_until", "epolls", "failed_calls", "generator", "identity", "interruptions",
                  "is_in_host_network", "landlock_domains", "number", "options", "refused", "strays",
                  "touched")  # fmt: skip
 
@@ -188,6 +189,8 @@ class TrappedProgram:
         self.landlock_domains: list[Domain] = []
         self.landlock_ports: dict[int, None] = {}
         self.has_landlock_warning = False
+        self.failover_clients = FailoverClients()
+        self.direct_until = self.failover_clients.direct_until
         self.interruptions = Interruptions()
         self.failed_calls = FailedCalls(self.interruptions)
         #: The cookies of sockets that interrupted calls have left behind, by process and number (`new_descriptors`).

@@ -1,6 +1,6 @@
 """Runs the dialer (`peer.dialer`), which tries a service's instances on other hosts in turn, on a program's socket.
 
-All attempts reuse one socket of the host's network, so a failover is invisible to a program that already has it. The
+All attempts reuse one socket of the host's network, so a failover also works for a program that already has it. The
 socket may be blocking, because nothing here waits. A *header* tells the other host the client's identity. It is sent
 in the SYN (RFC 7413 without its cookie), which saves a round trip, or else before any of the program's data. A `row` is
 an instance's entry in the service table, and `row.real` the host address and port at which it is reached.
@@ -12,12 +12,14 @@ import _socket
 import errno
 import fcntl
 import os
+import select
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from socket import AF_INET6
 from typing import Final
 
+from appswitch.linux.events.timers import Timer
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
@@ -79,6 +81,10 @@ class RemoteConnect(Dialer):
     def should_sample(self) -> bool:
         """Return whether to sample this connect's outcome, to learn whether the path drops data in the SYN."""
         return self._header_in_syn and self._hosts.peer(self.row.real[0]).is_check_due(self.started_at)
+
+    def is_finished_and_unused(self, sock: _socket.socket) -> bool:
+        """Return whether the handshake has ended, and the socket has sent nothing but the header."""
+        return not tcp.is_connecting(sock) and tcp.data_segments_sent(sock) <= 1
 
     def start(self, sock: _socket.socket) -> State:
         self._sock = sock
@@ -176,6 +182,22 @@ class RemoteConnects:
 
     def forget(self, cookie: int) -> None:
         self._by_cookie.pop(cookie, None)
+
+    def record_outcome(self, dialer: RemoteConnect, fd: int) -> None:
+        """Record how the last instance answers, when the program will not ask again. It keeps the socket's error."""
+        watch = select.epoll()  # unlike a copy of the socket, this does not hide the program's close()
+        watch.register(fd, select.EPOLLOUT)
+
+        def finish(_: int = 0) -> None:
+            timeout.cancel()
+            self._events.unwatch(watch.fileno(), handle)
+            with watch:
+                for _, events in watch.poll(0):
+                    dialer.record(errno.ECONNREFUSED if events & select.EPOLLHUP else 0)
+
+        handle = self._events.watch(watch.fileno(), finish, select.EPOLLIN)
+        timeout = Timer(self._events, finish)
+        timeout.start(CONNECT_TIMEOUT)
 
     def _poll_later(self, cookie: int, dialer: RemoteConnect, polls_left: int) -> None:
         self._events.call_later(CONNECT_TIMEOUT, lambda: self._poll(cookie, dialer, polls_left))

@@ -71,6 +71,8 @@ class BackgroundConnect(DetachedConnect):
         self.state = BackgroundState.PENDING
         #: SO_ERROR has reported success already.
         self.promised = False
+        #: Set if the program is expected to ask for the result, which gives it longer. Called if it does not.
+        self.on_unasked: Callable[[], None] | None = None
         self._finder, self._port, self._peer = finder, port, peer
         self._real: _socket.socket | None = None
         self._waiting: list[WaitingCall] = []
@@ -194,6 +196,8 @@ class BackgroundConnect(DetachedConnect):
         assert self.worker.splices is not None
         self.worker.splices.send(messages.Splice(self._peer.fileno(), self._real.fileno()))
         self.worker.counters.add("spliced")
+        if self.on_unasked is not None:
+            self.on_unasked()
         self.close(reset=False)
 
     def close(self, *, reset: bool = True) -> None:
@@ -290,14 +294,21 @@ class BackgroundConnect(DetachedConnect):
 
     def _on_timer(self) -> None:
         if self.state is BackgroundState.READY:
-            assert self._real is not None
-            if handoff.poll_now(self._real.fileno()) or time.monotonic() > self._ready_since + HANDOVER_TIMEOUT:
+            if self._is_handover_overdue():
                 self.splice()
             else:
                 self._timer.start(HANDOVER_TIMEOUT_WITH_DATA)
             return
         if self.is_still_wanted():
             self._timer.start(CHECK_INTERVAL)
+
+    def _is_handover_overdue(self) -> bool:
+        assert self._real is not None
+        has_data = bool(handoff.poll_now(self._real.fileno()))
+        is_late = time.monotonic() > self._ready_since + HANDOVER_TIMEOUT
+        if self.on_unasked is not None:
+            return has_data and is_late
+        return has_data or is_late
 
     def _copy_placeholder(self) -> _socket.socket | None:
         """Return a copy of the program's placeholder, or None if it has closed that."""

@@ -5,6 +5,8 @@ program's data then goes directly to the other host. If an instance fails, a `di
 next one, even after the program has received it; `dialer.more` says that one is left. An `End` is the worker's record
 of that socket, a `Note` has its virtual addresses, and a `Reach` is the routing decision. The *compiled core* is the
 worker's C fast path, which starts common connects and leaves the difficult ones to this file.
+
+A client that would give up at the first instance's error holds a placeholder instead (`model.routing.client_kinds`).
 """
 
 from __future__ import annotations
@@ -84,9 +86,15 @@ def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> Non
         if failed:
             attempt.restore_options(options)
             raise Failure(dialer.code)
-        if dialer.unsent:  # the rest of the header must be sent before the program may write
+        may_fail_over = nonblocking and dialer.more and dialer.state is State.CONNECTING
+        clients = program.failover_clients
+        # The rest of a header must be sent before the program may write.
+        if dialer.unsent or (may_fail_over and clients.needs_placeholder(program.group(call.tid))):
+            on_unasked = None if dialer.unsent else partial(clients.on_placeholder_used, program.group(call.tid))
             attempt.restore_options(options)
-            _BackgroundDial(BackgroundConnect.begin(attempt, note), dialer, _duplicate(dialer, new))
+            connect = BackgroundConnect.begin(attempt, note)
+            connect.on_unasked = on_unasked
+            _BackgroundDial(connect, dialer, _duplicate(dialer, new))
             return
         end = _install(attempt, dialer, new, note, nonblocking)
         follow(worker, program, call, dialer, new, end, nonblocking=nonblocking)
@@ -160,7 +168,9 @@ def follow(
     nonblocking: bool,
 ) -> None:
     """Answer or park a call whose program has the socket, and track the connect if it may need a failover."""
-    if (dialer.more or (nonblocking and dialer.should_sample())) and is_connecting(sock):
+    is_wanted = dialer.more or (nonblocking and dialer.should_sample())
+    # The handshake may have ended since the dialer last looked, even in a refusal.
+    if is_wanted and (is_connecting(sock) or (dialer.more and dialer.state is State.CONNECTING)):
         worker.remote_connects.add(end.cookie, dialer, SocketFinder.of_call(program, call, sock).copy)
     if nonblocking:
         dialer.record(0)  # usually the outcome is never checked again
@@ -246,7 +256,7 @@ def _install(attempt: Attempt, dialer: RemoteConnect, new: _socket.socket, note:
 def _wait_or_answer(
     worker: Worker, program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket, end: End
 ) -> None:
-    if is_connecting(sock):
+    if is_connecting(sock) or (dialer.more and dialer.state is State.CONNECTING and has_failed(sock)):
         _wait_for_answer(worker, program, call, dialer, sock)
     else:
         worker.remote_connects.forget(end.cookie)
@@ -370,10 +380,15 @@ def answer_error(
         dialer.promised = True
         if dialer.more:
             _move_to_background(worker, program, call, cookie, dialer)
+        else:
+            with program.socket_of(call) as promised:
+                worker.remote_connects.record_outcome(dialer, promised.fileno())
         answer(0)
 
     code = dialer.code
     with closing(_duplicate(dialer, sock)) as ours:
+        if dialer.is_finished_and_unused(ours):
+            program.failover_clients.on_error_read(program.group(call.tid))
         if dialer.state is not State.FAILED:
             is_failing_over = dialer.attempts > 1 if is_connecting(ours) else has_failed(ours) and dialer.more
             if not is_failing_over:  # the program asks too early, or the kernel's answer is final

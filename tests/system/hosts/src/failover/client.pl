@@ -1,0 +1,22 @@
+# `client.pl HOST WAY:PORT...` is a client that the switch does not know, and that gives up at POLLERR and POLLHUP.
+# It `asks` for the result of a connect, does so `late`, or only `polls`.
+use IO::Poll;
+use Socket;
+
+my $host = shift;
+for (@ARGV) {
+    my ($way, $port) = split /:/;
+    socket(my $socket, AF_INET, SOCK_STREAM, 0);
+    $socket->blocking(0);
+    connect($socket, sockaddr_in($port, inet_aton($host)));
+    my $poll = IO::Poll->new;
+    $poll->mask($socket => POLLOUT);
+    $poll->poll(60);
+    die "poll reports an error" if $poll->events($socket) & (POLLERR | POLLHUP);
+    sleep 3 if $way eq "late";
+    getsockopt($socket, SOL_SOCKET, SO_ERROR) unless $way eq "polls";
+    $socket->blocking(1);
+    syswrite($socket, "GET / HTTP/1.0\r\n\r\n");
+    print <$socket>;
+    getsockopt($socket, SOL_SOCKET, SO_ERROR);  # this comes too late to count
+}
