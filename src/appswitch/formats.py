@@ -113,9 +113,10 @@ PART_HOSTS_FILE = 1
 #: 7 (0.4.0): the kernel generator has a map of listeners, and workers store their backstops.
 #: 8 (0.5.0): programs have `restart_calls`, and their filters trap ptrace(2). They may have proxies.
 #: 9 (0.6.0): stored sockets may be in wrappers (linux/sockets/wrapped.py). Programs may have `wait_in_background`.
-STATE = 9
+#: 10 (0.7.0): programs may have `health_cut`.
+STATE = 10
 #: The earlier formats that this version can take over.
-EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8)
+EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8, 9)
 
 #: The protocol with the two programs in native/container, unchanged since 0.2.0. runc.c has the same number.
 CONTAINER_RUNTIME = 1

@@ -128,6 +128,13 @@ class CallInterrupted(Message, op="call_interrupted"):
     call: str
 
 
+class CutUnhealthy(Message, op="cut_unhealthy"):
+    """A program has been unhealthy for as long as its `--health-cut` says, and these ports have a healthy instance."""
+
+    number: int
+    ports: Sequence[int]
+
+
 class Listening(Message, op="listening"):
     """A program with `--forward` has a new listener. Its listen() waits for `Forwarded` with this `request` ID."""
 

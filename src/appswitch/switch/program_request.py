@@ -119,6 +119,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         health=health.check_of(spec),
         wait_for=tuple(map(_wait_for, spec.wait_for)),
         wait_timeout=spec.wait_timeout,
+        health_cut=spec.health_cut if ProgramSpec.health_cut in spec.given else None,
         wait_in_background=spec.wait_in_background,
         expose=() if at else tuple(dict.fromkeys(map(exposure.parse, spec.expose))),
         publish=_gateway_ports(spec.expose) if at else (),

@@ -50,6 +50,7 @@ class RunOptions(TypedDict, total=False):
     health_timeout: float | str
     health_failures: int
     health_successes: int
+    health_cut: float | str
     egress: Literal["allow", "gateway", "deny"]
     egress_allow: Texts
     egress_audit: bool

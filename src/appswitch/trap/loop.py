@@ -99,7 +99,7 @@ class WorkerLoop:
         self._extensions = [new(self._worker, supervisor) for new in extensions]
         self._worker.listen_delays += [extension.delay_listen for extension in self._extensions]
         self._worker.listener_checks += [extension.is_program_listener for extension in self._extensions]
-        self._monitor = HealthMonitor(self._worker)
+        self._monitor = HealthMonitor(self._worker, supervisor)
         self._queue_export = QueueExport(self._worker)
         self._idle = IdleReport(self._worker, supervisor)
         self._recovery = Recovery(self._worker, supervisor, reactions.arrivals, self._published, self._extensions)

@@ -77,6 +77,7 @@ class ProgramOptions:
     sandbox: bool = False
     forward: bool = False
     wait_in_background: bool = False
+    health_cut: float | None = None
 
     @property
     def enforces_allow_list(self) -> bool:
@@ -112,6 +113,8 @@ class ProgramOptions:
             del message["forward"]
         if not self.wait_in_background:
             del message["wait_in_background"]
+        if self.health_cut is None:
+            del message["health_cut"]
         optional = "open", "link", "host_port", "egress_allow", "egress_audit", "exclusive_ports", "sandbox"
         return {key: value for key, value in message.items() if value or key not in optional}
 

@@ -1,4 +1,4 @@
-"""Real clients reach the remaining instance when the first refuses late or is silent, over a link with 20 ms of delay."""
+"""Real clients reach the remaining instance when the first refuses late or is silent, with 20 ms of delay."""
 
 import dataclasses
 import shutil

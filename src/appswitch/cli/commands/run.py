@@ -482,7 +482,7 @@ Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be exe
         "Publishing ports": "--open --forward --expose --at",
         "Load balancing and health": (
             "--balance --weight --exclusive-ports --health --health-interval --health-timeout --health-failures "
-            "--health-successes"
+            "--health-successes --health-cut"
         ),
         "Outside connections": (
             "--egress --egress-allow --egress-audit --egress-report --egress-proxy --egress-proxy-password-file"

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Generic, Self, TypeVar, overload
 
 T = TypeVar("T")
+_NEVER = float("inf")
 
 
 class Field(Generic[T]):
@@ -107,7 +108,8 @@ class Count(Field[int]):
 
 class Duration(Field[float]):
     def __init__(self, help: str, *, default: float, limits: tuple[float, float]) -> None:
-        super().__init__("TIME", f"{help} (default: {default:g}s)")
+        shown = "never" if default == _NEVER else f"{default:g}s"
+        super().__init__("TIME", f"{help} (default: {shown})")
         self.default, self.limits = default, limits
 
     def parse(self, given: object) -> float:
@@ -149,6 +151,11 @@ class ProgramSpec:
     health_timeout = Duration("timeout of a health check, at most the interval", default=2.0, limits=(0.1, 3600))
     health_failures = Count("consecutive failures that make it unhealthy", default=3, maximum=100)
     health_successes = Count("consecutive passes that make it healthy again", default=2, maximum=100)
+    health_cut = Duration(
+        "close its incoming connections once it has been unhealthy this long, if another instance is healthy",
+        default=_NEVER,
+        limits=(0, 86400),
+    )
     transport = OneOf(
         "KIND",
         "how it connects on this host: auto, tcp or unix (default: as `up --transport`)",

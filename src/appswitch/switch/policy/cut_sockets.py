@@ -8,7 +8,7 @@ import os
 import select
 import socket
 import termios
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 
 from appswitch.linux import libc
@@ -19,6 +19,7 @@ from appswitch.peer.tcp import has_failed
 from appswitch.switch.queries.view import View, for_each_diag_socket
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.connections.ends import End, read_ends
+from appswitch.trap.program import cookie_of
 
 Address = tuple[bytes, int]
 
@@ -97,6 +98,17 @@ def _has_poll_event(sock: socket.socket, event: int) -> bool:
     poll = select.poll()
     poll.register(sock, event)
     return any(events & event for _, events in poll.poll(0))
+
+
+def abort_all(entries: Iterable[ProgramEntry], cookies: Collection[int]) -> int:
+    """Abort the programs' open connections whose sockets have these cookies, and return their number."""
+    count = 0
+    for sock in program_sockets(entries) if cookies else ():
+        if cookie_of(sock) in cookies and is_open(sock):
+            with suppress(OSError):  # the connection has closed in the meantime
+                abort(sock, discard=False)
+                count += 1
+    return count
 
 
 def abort(sock: socket.socket, *, discard: bool) -> None:

@@ -49,6 +49,7 @@ from appswitch.switch.supervisor.keeper_link import KeeperLink
 from appswitch.switch.supervisor.policy import PolicyUpdates
 from appswitch.switch.supervisor.programs import confinement
 from appswitch.switch.supervisor.programs.draining import Draining
+from appswitch.switch.supervisor.programs.health_cuts import HealthCuts
 from appswitch.switch.supervisor.programs.host_files_watch import HostFiles
 from appswitch.switch.supervisor.programs.programs import Programs
 from appswitch.switch.supervisor.programs.proxies import DefaultProxy
@@ -131,6 +132,7 @@ class Supervisor:
         self._roles.of_extensions += self._child_owners
         self._watchdog = Watchdog(context, self._programs.on_stall)
         self._draining = Draining(context, self._view, self._cluster.save_host_state, self._programs.takeovers.on_drain)
+        self._health_cuts = HealthCuts(context, self._view)
         self._dispatcher = Dispatcher(context, self._view, self._health.measure)
         add_core_handlers(
             self._dispatcher,
@@ -347,6 +349,8 @@ class Supervisor:
                 self._cluster.on_node_applied(child)
             case messages.Alarm([alarm]) if self._isolation.is_shared(child):
                 self._watchdog.watch(child, alarm)
+            case messages.CutUnhealthy(number, ports):
+                self._health_cuts.start(number, ports)
             case messages.Renew():
                 self._children.recycle(child)
             case messages.Idle():

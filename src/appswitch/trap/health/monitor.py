@@ -9,14 +9,17 @@ import logging
 import os
 import time
 
+from appswitch.channel import messages
 from appswitch.model.marks import CHECK, DRAIN, Mark
 from appswitch.model.options.health import COMMAND, Check, HealthState
 from appswitch.model.service import TCP
+from appswitch.model.serving.health_cut import CutSchedule, has_alternative
 from appswitch.model.states import STARTING, STOPPING, UNHEALTHY, UP
 from appswitch.table.changes import Watcher
 from appswitch.trap.health.probes import CommandProbe, ConnectionProbe
 from appswitch.trap.health.queues import QueueSampler
 from appswitch.trap.program import TrappedProgram
+from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
@@ -28,8 +31,12 @@ _FIRST_DELAY, _GROWTH = 0.1, 1.5
 class HealthChecks:
     """Runs one program's checks, one at a time. `runner` is the socket to the process that runs commands, or -1."""
 
-    def __init__(self, worker: Worker, program: TrappedProgram, check: Check, runner: int) -> None:
+    def __init__(
+        self, worker: Worker, supervisor: SupervisorLink, program: TrappedProgram, check: Check, runner: int
+    ) -> None:
         self._worker, self._program, self._check, self._runner = worker, program, check, runner
+        self._supervisor = supervisor
+        self._cuts: CutSchedule | None = None
         self._probe = (
             CommandProbe(worker, check, runner, self._on_result)
             if check.kind == COMMAND
@@ -83,6 +90,18 @@ class HealthChecks:
             log.warning("%s is unhealthy: %s", label, failure)
         elif previous.state == UNHEALTHY != state:
             log.info("%s is healthy again", label)
+        if state != UNHEALTHY:
+            self._cuts = None
+        elif failure and (delay := self._program.options.health_cut) is not None:
+            self._cuts = self._cuts or CutSchedule(time.monotonic() + delay)
+            self._cut_if_due(self._cuts)
+
+    def _cut_if_due(self, schedule: CutSchedule) -> None:
+        table = self._worker.table
+        rows = table.services(self._program.number, TCP)
+        ports = {row.port for row in rows if has_alternative(row, table.lookup(row.vip, row.port)[0])}
+        if schedule.take(ports, time.monotonic()):
+            self._supervisor.send(messages.CutUnhealthy(self._program.number, sorted(ports)))
 
     def _schedule_next(self) -> None:
         events, interval = self._worker.events, self._check.interval
@@ -101,8 +120,9 @@ class HealthChecks:
 
 
 class HealthMonitor:
-    def __init__(self, worker: Worker) -> None:
+    def __init__(self, worker: Worker, supervisor: SupervisorLink) -> None:
         self._worker = worker
+        self._supervisor = supervisor
         self._queues = QueueSampler(worker)
         self._checks: dict[int, HealthChecks] = {}
         self._drains = Watcher(worker.settings.table, DRAIN)
@@ -112,8 +132,8 @@ class HealthMonitor:
         """Start monitoring a program. Takes ownership of `runner`, the socket to its `launch.check_runner`, or -1."""
         self._queues.recover(program)
         self.update_refusing(program.number)
-        if program.options.health is not None:
-            self._checks[program.number] = HealthChecks(self._worker, program, program.options.health, runner)
+        if (check := program.options.health) is not None:
+            self._checks[program.number] = HealthChecks(self._worker, self._supervisor, program, check, runner)
 
     def detach(self, program: TrappedProgram) -> None:
         if (checks := self._checks.pop(program.number, None)) is not None:

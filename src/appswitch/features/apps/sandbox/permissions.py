@@ -19,7 +19,7 @@ HOST_PORT = "host-port"
 #: The options of `run` that give a program nothing. Any other is a permission, including those of future versions.
 _HARMLESS = frozenset(
     {
-        *("health", "health-interval", "health-timeout", "health-failures", "health-successes"),
+        *("health", "health-interval", "health-timeout", "health-failures", "health-successes", "health-cut"),
         *("balance", "weight", "exclusive-ports", "transport", "restart-calls"),
         *("wait-for", "wait-timeout", "wait-in-background"),
     }

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection
-from contextlib import closing, suppress
+from contextlib import closing
 
 from appswitch.model.address import is_loopback
 from appswitch.model.containers.engine_tags import isolation_reason
@@ -21,7 +21,6 @@ from appswitch.switch.queries.view import View
 from appswitch.table import redirects
 from appswitch.table.connections.ends import EGRESS, INGRESS, End
 from appswitch.table.store import Table
-from appswitch.trap.program import cookie_of
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -32,14 +31,7 @@ def close_lost_connections(view: View, removed: Collection[bytes]) -> None:
     ends = [end for end in cut_sockets.recorded_ends(view) if end.program in programs]
     with closing(Table(view.run_dir.table, readonly=True)) as table:
         lost = {end.cookie for end in ends if _is_lost(table, programs[end.program], end, removed)}
-    count = 0
-    for sock in cut_sockets.program_sockets(view.entries) if lost else ():
-        if (cookie := cookie_of(sock)) in lost and cut_sockets.is_open(sock):
-            lost.remove(cookie)
-            with suppress(OSError):  # the connection has closed in the meantime
-                cut_sockets.abort(sock, discard=False)
-                count += 1
-    if count:
+    if count := cut_sockets.abort_all(view.entries, lost):
         log.info(
             "%s has left a network, lost its link, or has new firewall rules: %d connections were closed",
             view.entries[0].identity.label,
