@@ -14,7 +14,7 @@ from functools import partial
 
 from appswitch.launch.confine import LaunchError
 from appswitch.linux import libc
-from appswitch.linux.process import companion
+from appswitch.linux.process import companion, user
 
 #: Seconds for which the relay's lines stay without being repeated. This is less than their TTL in DNS.
 LEASE = 2.0
@@ -23,12 +23,15 @@ _HEADING = b"\n# Frequent names, from --hosts-cache\n"
 _MAX_SIZE = 8192
 
 
-def start() -> socket.socket:
-    """Start the writer before this process is confined, and return the socket to it. Raises LaunchError."""
+def start(account: user.UserAccount | None) -> socket.socket:
+    """Start the writer before this process is confined, and return the socket to it. Raises LaunchError.
+
+    `account` is the user that this process has yet to become, and who will own the file.
+    """
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with ours:
         try:
-            companion.start(_NAME, partial(_serve, ours), keep=(ours.fileno(),))
+            companion.start(_NAME, partial(_serve, ours, account), keep=(ours.fileno(),))
         except OSError:
             raise LaunchError("no process can be started for --hosts-cache: raise the limit of processes") from None
     return theirs
@@ -56,11 +59,13 @@ def next_text(text: bytes, lines: bytes) -> bytes:
     return wanted if added and wanted.startswith(text) else own
 
 
-def _serve(sock: socket.socket, _program_pidfd: int) -> None:
+def _serve(sock: socket.socket, account: user.UserAccount | None, _program_pidfd: int) -> None:
     """Follow the relay until the switch closes the socket, which it does when all of the program has exited."""
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):  # its lines would stay for good
         signal.signal(number, signal.SIG_IGN)
     os.chdir("/")
+    if account is not None:
+        user.become(account)
     _, files, _, _ = socket.recv_fds(sock, 1, 1)
     if not files:
         return  # the start has failed

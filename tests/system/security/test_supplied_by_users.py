@@ -20,11 +20,12 @@ from appswitch.features.containers.runtime.options import decide
 from appswitch.features.containers.supervisor.name_watch import NameWatch
 from appswitch.features.kernel.launch import network_files
 from appswitch.linux.isolation import untrusted
+from appswitch.linux.process import procfs
 from appswitch.linux.sockets import tcp_table
 from appswitch.switch.loop import SupervisorLoop
 from support.modes import MODES, MYSELF, ORDINARY, Person
 from support.program import DEADLINE, wait_until
-from support.switch import Switch
+from support.switch import Switch, pids_with_environment
 
 pytestmark = [
     pytest.mark.slow,
@@ -97,6 +98,16 @@ def test_the_connection_of_run_user_is_no_longer_roots(altered_run, switch):
     assert "not in a namespace of user" in altered_run("host:route", MYSELF, AS_USER)[1]
     assert "already has an identity" in altered_run("down", MYSELF, AS_USER)[1]
     assert switch.processes()
+
+
+def test_the_writer_of_a_users_hosts_cache_is_not_root(switch):
+    def users():
+        pids = pids_with_environment(f"APPSWITCH_RUN_DIR={switch.run_dir}")
+        return [procfs.status(pid)["Uid"].split() for pid in pids if procfs.process_name(pid) == "appswitch-hosts"]
+
+    program = switch.run(["sleep", "600"], options=[AS_USER, "--generator=kernel", "--hosts-cache"], user=MYSELF)
+    wait_until(lambda: users() == [[str(ORDINARY.uid)] * 4], lambda: f"{users()} {program}")
+    program.stop()
 
 
 def test_a_trace_file_is_written_with_the_users_rights(switch, python):

@@ -272,7 +272,7 @@ def _confine_and_attach(
     )
     trace_fds = _open_trace(values.one("--trace"), switch.uid)
     report_fds = [_start_reporter()] if values.flag(_REPORT.name) else []
-    connect_hosts_writer = _start_hosts_writer(plan) if values.flag(_HOSTS_CACHE.name) else None
+    connect_hosts_writer = _start_hosts_writer(plan, values) if values.flag(_HOSTS_CACHE.name) else None
     handover = confine_process(plan)
     apparmor_label.leave_own_profile()
     further = {  # in the order in which the switch expects them
@@ -332,11 +332,12 @@ def _start_reporter() -> int:
     return denial_reporter.start()
 
 
-def _start_hosts_writer(plan: NamespacePlan) -> Callable[[], int]:
+def _start_hosts_writer(plan: NamespacePlan, values: Values) -> Callable[[], int]:
     """Start the writer. Return the function to call once this process is confined, which gives the switch's socket."""
     from appswitch.launch import hosts_writer
 
-    return partial(hosts_writer.send_file, hosts_writer.start(), plan.private_dir)
+    user = _find_user(values.one("--user")) if os.geteuid() == 0 else None  # the kernel generator drops root later
+    return partial(hosts_writer.send_file, hosts_writer.start(user), plan.private_dir)
 
 
 def _check_readable(path: str, switch: ControlConnection) -> None:
