@@ -81,6 +81,8 @@ def test_a_file_is_read_as_editors_save_it(path, encoding):
         ("leftovers = true", "auto, stop or keep"),
         ('read = ["a\\u0000"]', "zero byte"),
         ("\nsandbox = yes", "line 2"),
+        ("sandbox\xa0= true", "NO-BREAK SPACE (U+00A0)"),
+        ('name = "web”\n', "RIGHT DOUBLE QUOTATION MARK"),
         pytest.param("read = " + "[" * 9999, "too deeply", id="nested"),
         pytest.param("#" * (files.MAX_FILE_SIZE + 1), "exceeds 1 MiB", id="large"),
     ],

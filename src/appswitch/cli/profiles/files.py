@@ -9,7 +9,7 @@ from typing import Any
 from appswitch.control.errors import SwitchError
 from appswitch.model.options import profile
 from appswitch.model.sandbox.user_folders import UserFolders
-from appswitch.text import saved_text, toml_limits
+from appswitch.text import saved_text, toml_errors, toml_limits
 
 EXAMPLES = f"{os.path.dirname(__file__)}/examples"
 MAX_FILE_SIZE = 1 << 20
@@ -73,5 +73,9 @@ def read(path: str) -> dict[str, Any]:
         raise SwitchError(f"cannot read the profile {path} ({error}): save it as UTF-8") from None
     except RecursionError:
         raise SwitchError(f"the profile {path} nests its values too deeply: use plain lists") from None
+    except tomllib.TOMLDecodeError as error:
+        example = 'write options as in sandbox = true and pass-env = ["API_KEY"]'
+        hint = toml_errors.character_hint(text, str(error)) or example
+        raise SwitchError(f"the profile {path} is not valid TOML: {error}; {hint}") from None
     except ValueError as error:
         raise SwitchError(f"the profile {path} is not valid TOML: {error}") from None

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from appswitch.cluster import policy_heads
 from appswitch.cluster.policy_heads import CutReport, Head, PolicyFailure
 from appswitch.control.errors import SwitchError
-from appswitch.model.policy.document.reader import Invalid, PolicyDocument, read, read_stored
+from appswitch.model.policy.document.reader import Invalid, PolicyDocument, needs_toml_1_1, read, read_stored
 from appswitch.model.policy.document.review import failed_tests
 from appswitch.model.policy.owners import Owners
 from appswitch.model.policy.versions import MAX_PACKED_SIZE, Version, id_of, is_behind, number_of
@@ -34,6 +34,10 @@ log = logging.getLogger("appswitch.policy")
 
 #: Seconds for the supervisor and the router to withdraw the names and addresses that new `[[owner]]` entries deny.
 _WITHDRAWAL_TIMEOUT = 2.0
+
+
+class _NeedsNewerPython(SwitchError):
+    """Raised for a stored policy in TOML 1.1, which releases up to 0.6.0 accepted under Python 3.15."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +174,8 @@ class Store:
         except (SwitchError, OSError) as error:
             if isinstance(error, OSError):
                 text = _save_error_message(updated.current, self.view.run_dir.path, error)
+            elif isinstance(error, _NeedsNewerPython):
+                text = str(error)
             else:
                 text = f"cannot read policy {updated.current}: upgrade AppSwitch on it"
             failure = PolicyFailure(updated.current, text)
@@ -282,4 +288,9 @@ def _parse_version(stored: History, id_: str) -> PolicyDocument:
     try:
         return read_stored(stored.version(id_).text)
     except Invalid as invalid:
+        if needs_toml_1_1(stored.version(id_).text):
+            raise _NeedsNewerPython(
+                f"cannot read policy {id_}, whose line {invalid.problem.line} needs TOML 1.1: apply a corrected "
+                "policy on a switch that runs with Python 3.15 or later"
+            ) from None
         raise SwitchError(f"this version of AppSwitch cannot read policy {id_} ({invalid}): upgrade it") from None

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 import tomllib
-import unicodedata
 from collections.abc import Callable, Collection
 from typing import Any
 
@@ -23,7 +21,7 @@ from appswitch.model.identity import Refusal, check_address, check_name
 from appswitch.model.options import host_ports
 from appswitch.model.options.program_spec import FIELDS, Flag, ProgramSpec, Repeated
 from appswitch.model.policy.document.positions import Positions
-from appswitch.text import duration
+from appswitch.text import duration, toml_errors
 from appswitch.text.similar import similar_names
 from appswitch.text.toml_limits import TooComplex, check_limits
 
@@ -97,13 +95,10 @@ def _load_toml(path: str, text: str) -> tuple[dict[str, Any], Positions]:
     except RecursionError:
         raise FileError(path, 1, "its brackets are nested too deeply") from None
     except ValueError as error:
-        reason, _, where = str(error).partition(" (at ")
-        lines = text.split("\n")
-        line, column = map(int, re.findall(r"\d+", where) or (len(lines), 1))
-        char = lines[line - 1][column - 1 : column]
-        hint = 'write tables as [web], and values as run = "npm start" or needs = ["db"]'
-        if char and char != "\t" and not " " <= char <= "~":
-            hint = f"replace the {unicodedata.name(char, 'control character')} (U+{ord(char):04X}) by plain ASCII"
+        reason = str(error).partition(" (at ")[0]
+        line, _ = toml_errors.position(text, str(error))
+        example = 'write tables as [web], and values as run = "npm start" or needs = ["db"]'
+        hint = toml_errors.character_hint(text, str(error)) or example
         raise FileError(path, line, f"this is not TOML ({reason}): {hint}") from None
 
 

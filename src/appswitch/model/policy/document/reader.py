@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from ipaddress import IPv4Network
@@ -22,6 +20,7 @@ from appswitch.model.policy.rules import ALLOW, AUDIT, DENY, Rule, Selector, is_
 from appswitch.model.policy.verdict import Policy
 from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import DEFAULT_RANGE
+from appswitch.text import toml_errors, toml_version
 from appswitch.text.toml_limits import TooComplex, check_limits
 
 #: The maximum size of a policy in bytes, and its maximum number of rules.
@@ -126,9 +125,23 @@ def _read(text: str, *, strict: bool, stored: bool = False) -> PolicyDocument:
         raise Invalid(1, 1, "its brackets are nested too deeply") from None
     except ValueError as error:
         raise _syntax_error(text, str(error)) from None
+    if not stored:
+        _check_toml_version(text)
     if strict and (unknown := list(islice(_unknown_keys(top, positions), _MAX_UNKNOWN_KEYS))):
         raise UnknownKeys(sorted(unknown))
     return _Reader(positions, stored=stored).document(top)
+
+
+def needs_toml_1_1(text: str) -> bool:
+    """Return whether a stored policy has syntax that only some versions of Python read."""
+    return any(toml_version.new_syntax(_normalize_newlines(text)))
+
+
+def _check_toml_version(text: str) -> None:
+    """Raise Invalid unless the text is TOML 1.0, because each host parses it again with its own Python."""
+    if found := next(toml_version.new_syntax(text), None):
+        reason = f"{found.description} needs TOML 1.1, which hosts with Python 3.14 or older cannot read"
+        raise Invalid(*toml_errors.position_at(text, found.offset), f"{reason}: {found.remedy}")
 
 
 def _normalize_newlines(text: str) -> str:
@@ -162,15 +175,8 @@ def _hint(key: str, known: Sequence[str]) -> str:
 
 
 def _syntax_error(text: str, error: str) -> Invalid:
-    lines = text.split("\n")
-    match = re.search(r"\(at line (\d+), column (\d+)\)$", error)
-    line, column = (int(match[1]), int(match[2])) if match else (len(lines), len(lines[-1]) + 1)
-    rest = lines[line - 1][column - 1 :]
-    non_ascii = [char for char in rest[:1] or lines[line - 1] if char != "\t" and not " " <= char <= "~"]
-    hint = 'write as in to = { name = "db", port = 5432 }, on one line'
-    if non_ascii:
-        char = non_ascii[-1]
-        hint = f"replace the {unicodedata.name(char, 'control character')} (U+{ord(char):04X}) by plain ASCII"
+    line, column = toml_errors.position(text, error)
+    hint = toml_errors.character_hint(text, error) or 'write as in to = { name = "db", port = 5432 }, on one line'
     return Invalid(line, column, f"this is not TOML ({error.partition(' (at ')[0]}): {hint}")
 
 
