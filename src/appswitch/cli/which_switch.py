@@ -32,6 +32,13 @@ def choose(command: str, values: Values) -> str:
     return ""
 
 
+def defaults_to_system(values: Values, uid: int) -> bool:
+    """Return whether an ordinary user has chosen no switch, has none that is up, and so uses root's."""
+    if uid == 0 or paths.explicit_run_dir(values.one(RUN_DIR.name), os.environ) is not None:
+        return False
+    return not _is_up(paths.user_run_dir(os.environ, uid), uid) and _is_up(RunDir(paths.SYSTEM_RUN_DIR), uid)
+
+
 def shadowing_notice(uid: int) -> str:
     """Return a notice if this user's own switch hides root's, or else ""."""
     system_dir, own_dir = RunDir(paths.SYSTEM_RUN_DIR), paths.user_run_dir(os.environ, uid)

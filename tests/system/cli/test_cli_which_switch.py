@@ -21,7 +21,7 @@ user() {{ echo "== $1"; setpriv --reuid {ORDINARY.uid} --regid {ORDINARY.gid} --
 user down run --switch system true
 "$0" up --socket-mode 600
 user none status
-user own up
+user own up --upgrade
 user quiet run true
 user barred resolve web
 user refused run --switch system true
@@ -30,6 +30,11 @@ user both run true
 user chosen run --switch own true
 user moved status --switch System
 user twice ps --switch own --run-dir /run/other
+user own-down down
+user forgotten-sudo up --upgrade
+user afterwards status
+APPSWITCH_RUN_DIR=/run/user/named user named-upgrade up --upgrade
+user chosen-upgrade up --upgrade --switch own
 """
 
 
@@ -38,7 +43,7 @@ def test_a_user_is_notified_of_the_other_switch_and_can_move(appswitch_command: 
     environment = {"PATH": PATH, "XDG_RUNTIME_DIR": "/run/user", "APPSWITCH_CONFIG": "/run/empty.toml"}
     command = ["unshare", "-mnp", "--mount-proc", "--kill-child", "bash", "-c", SCRIPT, appswitch_command(ORDINARY)]
     done = subprocess.run(
-        command, cwd="/", env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=2 * DEADLINE
+        command, cwd="/", env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=4 * DEADLINE
     )
     said = dict(part.split("\n", 1) for part in os.fsdecode(done.stdout).split("== ")[1:])
     assert "root's switch is not up" in said["down"]
@@ -51,3 +56,7 @@ def test_a_user_is_notified_of_the_other_switch_and_can_move(appswitch_command: 
     assert said["quiet"] == said["chosen"] == ""
     assert " /run/appswitch\n" in said["moved"]
     assert "mutually exclusive" in said["twice"]
+    assert "run `sudo appswitch up --upgrade`" in said["forgotten-sudo"]
+    assert "/run/user/appswitch" not in said["afterwards"]
+    assert "is up in /run/user/named" in said["named-upgrade"]
+    assert "is up in /run/user/appswitch" in said["chosen-upgrade"]

@@ -5,11 +5,13 @@ from __future__ import annotations
 import gc
 import os
 
+from appswitch.cli import which_switch
 from appswitch.cli.main import disable_features
 from appswitch.cli.parsing.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.settings import already_up, saved
 from appswitch.cli.settings.sources import CONFIG, OPTION_GROUPS, Config, collect
 from appswitch.control import client
+from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.process import own_arguments
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SWITCH_SETTINGS
@@ -34,6 +36,11 @@ def main(values: Values) -> int:
             raise UsageError(f"--keep-settings and {option.name} are mutually exclusive")
     if client.is_up(run_dir, uid=uid):
         return already_up.apply(values, run_dir, config)
+    if values.flag("--upgrade") and which_switch.defaults_to_system(values, uid):
+        raise SwitchError(
+            "your commands use root's switch, which only root can upgrade: run `sudo appswitch up --upgrade`, or add "
+            "--switch own to start a switch of your own"
+        )
     return _start(values, run_dir, config, uid)
 
 
@@ -83,7 +90,7 @@ learn nothing else about the cluster, and nothing that they say is trusted.
 
 --upgrade keeps the running switch's settings, programs and connections. If the new version cannot take over, the
 old one keeps running, and the exit code is 1. It is 0 only once every process of the new version serves. If no switch
-is up, one is started.
+is up, one is started. Only root can upgrade root's switch.
 
 A running switch can join a cluster, add --metrics, and change --tunnel-mtu and --tunnel-ports. Any other setting that
 differs from its own is an error (exit code 1), even with --upgrade. Run `appswitch down` and then `up` to apply it.
