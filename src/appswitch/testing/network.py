@@ -29,7 +29,15 @@ from appswitch.testing.application import RunningApp
 from appswitch.testing.arguments import check_port, check_timeout, signal_number
 from appswitch.testing.fault import ActiveFault
 from appswitch.testing.manager_client import DIRECTORY_VARIABLE, ENCLOSING_DIRECTORY, ManagerClient, start_manager
-from appswitch.testing.options import RunOptions, StrPath, Texts, appswitch_command, flags, with_name
+from appswitch.testing.options import (
+    RunOptions,
+    StrPath,
+    Texts,
+    appswitch_command,
+    flags,
+    has_ignored_allow_list,
+    with_name,
+)
 from appswitch.testing.process import ProcessSpec, RunningProgram, Stream, now
 from appswitch.testing.readiness import Ready, wait_until_ready
 
@@ -377,6 +385,9 @@ class Network:
             raise TypeError('a command is a list of arguments, such as ["sh", "-c", "echo hello"]')
         words = [os.fspath(word) for word in args]
         options = with_name(self._defaults | options if with_defaults else options)
+        if has_ignored_allow_list(options):
+            message = 'an empty egress_allow means no allow list: write egress_allow="none" to allow nothing'
+            warnings.warn(message, RuntimeWarning, stacklevel=3)
         argv = [*appswitch_command(), "run", *flags(options), "--", *words]
         try:
             name = check_name(options["name"])

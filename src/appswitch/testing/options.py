@@ -24,6 +24,9 @@ class RunOptions(TypedDict, total=False):
 
     Each keyword stands for the option of the same name, so `wait_for` is `--wait-for`. An option that can be repeated
     takes a list. A duration takes a number of seconds, or text such as `"2m"`.
+
+    An empty list leaves the option out. `egress_allow=[]` therefore restricts nothing, and gives a `RuntimeWarning`.
+    To allow nothing, write `egress_allow="none"`.
     """
 
     name: str
@@ -80,6 +83,12 @@ def with_name(options: RunOptions) -> RunOptions:
     if "ip" in options:
         return {**options, "name": "ip-" + options["ip"].encode().hex()}
     return {"exclusive_ports": True, **options, "name": DEFAULT_NAME}
+
+
+def has_ignored_allow_list(options: RunOptions) -> bool:
+    """Return whether `egress_allow` is a list that gives no flag, and so restricts nothing."""
+    entries = options.get("egress_allow")
+    return isinstance(entries, Sequence) and not flags({"egress_allow": entries})
 
 
 def flags(options: Mapping[str, object]) -> list[str]:

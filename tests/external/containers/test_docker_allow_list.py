@@ -129,3 +129,8 @@ def test_aliases_need_no_entry_and_extra_hosts_can_be_listed(machine: Machine) -
 
     machine.sh(f"docker exec app sh -c 'echo nameserver {forged} >/etc/resolv.conf'; docker restart -t 0 app")
     assert probe(machine, "app", "look_up good.test", f"ask tcp {forged} 9") == ["unknown", "EACCES"]
+
+
+def test_an_empty_label_gives_a_warning(machine: Machine) -> None:
+    for options in ("-l appswitch.egress-allow=", "--network host -l appswitch.egress-allow="):
+        assert "egress-allow is empty, so it restricts nothing" in machine.sh(f"{RUN} --rm {options} {BOX} true 2>&1")

@@ -13,6 +13,9 @@ import pytest
 
 from appswitch.cli.commands import run
 from appswitch.client import Client
+from appswitch.control import client
+from appswitch.control.paths import RunDir
+from appswitch.control.requests import GetAllowLists
 from appswitch.testing import Network, NotReadyError, RunOptions, SwitchError
 from support.modes import MODES, possible
 from support.needs import need
@@ -246,3 +249,11 @@ def test_nothing_stays_after_the_owner_is_killed(new_switch: Callable[..., Switc
     wait_until(lambda: not pids_with_environment(f"OWNED_BY={place.base}"), lambda: "all processes to end")
     assert not run_dir.parent.exists()
     assert sorted(path.name for path in place.work.iterdir()) == ["app.toml", "owner.py"]
+
+
+def test_an_empty_allow_list_is_no_list_and_warns_at_the_call(network: Network) -> None:
+    with pytest.warns(RuntimeWarning, match='write egress_allow="none"') as caught:
+        network.start(["sleep", "600"], name="unlisted", ready="start", egress_allow=[])
+    assert [warning.filename for warning in caught] == [__file__]
+    [row] = client.request(RunDir(network.run_dir), GetAllowLists(target="unlisted"))["result"]
+    assert row["entries"] is None

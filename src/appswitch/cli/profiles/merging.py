@@ -6,6 +6,7 @@ import os
 from collections.abc import Sequence
 
 from appswitch.cli import which_switch
+from appswitch.cli.main import warn
 from appswitch.cli.parsing.options import RUN_DIR, SWITCH, Option, Values
 from appswitch.cli.profiles import files
 from appswitch.control.errors import SwitchError
@@ -23,6 +24,8 @@ def apply(name: str, values: Values, known: Sequence[Option]) -> AppliedProfile:
         saved = profile.options_of(files.read(path), (*known, SWITCH))
     except ValueError as error:
         raise SwitchError(f"{path}: {error}") from None
+    if not saved:
+        warn(f"the profile {path} has no keys, so it restricts nothing: add options, such as sandbox = true")
     if values.flag(RUN_DIR.name):  # the command line has chosen the switch
         saved.pop(SWITCH.name, None)
     applied = AppliedProfile(path)

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from appswitch.cli.main import warn
 from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.cli.settings import file as settings_file
 from appswitch.control.errors import SwitchError
@@ -74,7 +75,7 @@ def collect(values: Values, environ: Mapping[str, str], uid: int) -> Config:
         flags, variable = values.all(setting.name), environ.get(setting.variable)
         if flags:
             source = SettingSource(f"flag {setting.name}", setting.name)
-            given[setting] = _parse(setting, flags, source)
+            given[setting] = _parse(setting, flags if setting.metavar else [True], source)
         elif variable and variable.strip():
             source = SettingSource(f"environment {setting.variable}", setting.variable, ENVIRONMENT)
             given[setting] = _parse(setting, [variable], source)
@@ -83,6 +84,8 @@ def collect(values: Values, environ: Mapping[str, str], uid: int) -> Config:
             given[setting] = _parse(setting, file.values(key, setting.many), source)
         else:
             source = SettingSource()
+            if key in file.table:
+                warn(f"{setting.variable} is empty, so {key} in {file.path} does not apply: unset it to use the file's")
         layers = [("flag", flags or None), ("env", variable), ("file", file.table.get(key))]
         digests = (hashlib.sha256(ascii(layer).encode()).hexdigest()[:16] for layer in layers if layer[1] is not None)
         sources[setting] = source._replace(digests=tuple(digests))

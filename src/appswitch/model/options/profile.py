@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Mapping, Sequence
 
+from appswitch.model.options import allow_list
 from appswitch.text.command_line import Option, either
 from appswitch.text.digest import sha256
 from appswitch.text.similar import similar_names
@@ -57,6 +58,8 @@ def _values(key: str, value: object, option: Option) -> list[str]:
         raise ValueError(f"{key} takes true or false, without quotes: write {key} = true")
     if value is False and option.name in _DERIVED:
         return []
+    if value == [] and option.name == "--egress-allow":  # without a value, the program would have no list at all
+        return [allow_list.NONE]
     items = value if isinstance(value, list) else [value]
     if isinstance(value, list) != option.many or not all(_has_right_type(item, option) for item in items):
         if option.many:

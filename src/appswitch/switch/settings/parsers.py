@@ -24,8 +24,7 @@ from appswitch.text.number import span, whole
 
 T = TypeVar("T")
 _MAX_ID = 2**32 - 2
-#: A flag without a value arrives as "".
-_BOOLEANS = dict.fromkeys(("", "true", "yes", "on", "1"), "true") | dict.fromkeys(("false", "no", "off", "0"), "false")
+_BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), "true") | dict.fromkeys(("false", "no", "off", "0"), "false")
 
 
 class Parser(NamedTuple, Generic[T]):

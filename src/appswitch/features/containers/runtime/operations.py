@@ -42,7 +42,12 @@ from appswitch.features.containers.runtime import (
     sharing,
     spec,
 )
-from appswitch.features.containers.runtime.options import ContainerOptions, decide, flags_to_labels
+from appswitch.features.containers.runtime.options import (
+    ContainerOptions,
+    decide,
+    empty_value_warnings,
+    flags_to_labels,
+)
 from appswitch.features.containers.runtime.spec import Document
 from appswitch.features.containers.supervisor import firewall, socket_mirror
 from appswitch.launch import host_files, peer_names
@@ -145,7 +150,7 @@ class _RuntimeCall:
             self._run_runc([])
         elif (notes := BundleNotes.of(document)).mode.native:
             if self._args.command == "start":
-                self._start_natively(notes.mode, pid)
+                self._start_natively(notes, pid)
             self._run_runc([])
         elif self._args.command == "exec":
             self._exec(config)
@@ -219,12 +224,16 @@ class _RuntimeCall:
     def _is_host_namespace(self, namespace: str) -> bool:
         return any(os.path.samefile(namespace, f"/proc/{pid}/ns/net") for pid in (self._pid, os.getpid()))
 
-    def _start_natively(self, mode: native.Mode, pid: int) -> None:
-        if mode.firewalled and not self._is_host_namespace(f"/proc/{pid}/ns/net"):
+    def _start_natively(self, notes: BundleNotes, pid: int) -> None:
+        if notes.mode.firewalled and not self._is_host_namespace(f"/proc/{pid}/ns/net"):
             network.mark_firewalled(pid)
             with self._switch() as switch:
                 switch.request(ServeContainer(firewalled=network.engine_namespace_of(network.socket_in_namespace(pid))))
-        self._warn(pid, mode.warning)
+        self._warn_of_options(pid, notes)
+
+    def _warn_of_options(self, pid: int, notes: BundleNotes) -> None:
+        for warning in (notes.mode.warning, *empty_value_warnings(notes.facts)):
+            self._warn(pid, warning)
 
     def _warn(self, pid: int, warning: str, *, logged: bool = False) -> None:
         """Write a warning to the container's stderr, because engines show a runtime's output only on failure."""
@@ -283,7 +292,7 @@ class _RuntimeCall:
             if notes.resolv_conf:
                 content = files.resolver_file(resolv_conf, registration["nameserver"], DOMAIN)
                 Path(notes.resolv_conf).write_bytes(content)
-            self._warn(pid, notes.mode.warning)
+            self._warn_of_options(pid, notes)
             for warning in registration["warnings"]:
                 self._warn(pid, warning, logged=True)
             init.release(to_init)

@@ -35,6 +35,8 @@ _WITHOUT_LABEL = (
 #: The fields that a label of the same name sets.
 _LABELS = {field.option: field for field in FIELDS if field not in _WITHOUT_LABEL}
 _KEYS = (*_LABELS, "ports", "drain", "path")
+#: The keys whose empty value could be mistaken for "nothing", each with a value that restricts.
+_RESTRICTING = {"egress-allow": "none", "egress": "deny", "ports": "none", _TAG + groups.GROUP: "NAME"}
 _MAX_PORTS = 2048
 _MAX_UNSCOPED_LENGTH = 136
 #: The default and maximum time, in seconds, that open connections get before a container receives its stop signal.
@@ -219,6 +221,16 @@ def _user_settings(facts: Facts) -> dict[str, str]:
         if settings.setdefault(key, value) != value:
             raise Refusal(f"{label} has one value as a label and another as an annotation: give only one")
     return {key: value for key, value in settings.items() if value}
+
+
+def empty_value_warnings(facts: Facts) -> list[str]:
+    """Return a warning for each restricting key that is empty, and so unset, as when a Compose file's variable is."""
+    warnings = []
+    for key, example in _RESTRICTING.items():
+        label = _PREFIX + key
+        if facts.annotations.get(label, facts.labels.get(label)) == "":
+            warnings.append(f"{label} is empty, so it restricts nothing: to restrict, write {label}={example}")
+    return warnings
 
 
 def _split(text: str) -> list[str]:
