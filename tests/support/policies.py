@@ -1,6 +1,8 @@
 """Policies for tests."""
 
+import re
 import subprocess
+from pathlib import Path
 
 from appswitch.model.policy.document.reader import read
 from appswitch.table.store import Table
@@ -19,6 +21,13 @@ def rule(action: str, client: str = "", server: str = "") -> str:
 def owner(claim: str, by: str) -> str:
     """Three lines."""
     return f"[[owner]]\n{claim}\nby = {{ {by} }}\n"
+
+
+def for_a_shared_switch() -> str:
+    """Return the policy that the manual recommends where it introduces the group appswitch."""
+    page = (Path(__file__).parents[2] / "docs/installing.md").read_text()
+    [text] = re.findall(r"^```toml\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
+    return str(text)
 
 
 def enforce(table: Table, text: str, title: str = "policy 1") -> None:

@@ -512,6 +512,11 @@ class Table:
         with self._env.begin() as txn:
             return self._claims.admitted(vip, txn)
 
+    def all_claims(self) -> list[Claim]:
+        """Return what `claims` does, for all virtual IPs."""
+        with self._env.begin() as txn:
+            return [claim for vip in self._claims.all_vips(txn) for claim in self._claims.admitted(vip, txn)]
+
     def own_name(self) -> str:
         with self._env.begin() as txn:
             return self._claims.own_name(txn)

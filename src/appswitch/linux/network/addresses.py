@@ -19,6 +19,7 @@ _IFADDRMSG = struct.Struct("=BBBBI")  # ifaddrmsg: family, prefix length, flags,
 _ADDRESS_GROUPS = 0x10 | 0x100  # RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR
 _RTMGRP_LINK = 0x1
 _RTMGRP_IPV4_ROUTE = 0x40
+_RTMGRP_IPV6_ROUTE = 0x400
 _SCOPE_LINK = 253
 
 
@@ -38,13 +39,14 @@ def assigned(*, tentative: bool = False) -> list[InterfaceAddress]:
     return [address for body in bodies if (address := _parse(body, tentative))]
 
 
-def watch(*, routes: bool = False, devices: bool = False) -> socket.socket:
+def watch(*, routes: bool = False, routes6: bool = False, devices: bool = False) -> socket.socket:
     """Return a non-blocking socket that becomes readable when addresses change, or with `routes` also IPv4 routes.
 
-    With `devices`, it also does when a device changes. The caller need not parse the messages.
+    `routes6` adds IPv6 routes, and `devices` adds changes of devices. The caller need not parse the messages.
     """
     route = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
-    route.bind((0, _ADDRESS_GROUPS | (_RTMGRP_IPV4_ROUTE if routes else 0) | (_RTMGRP_LINK if devices else 0)))
+    route_groups = (_RTMGRP_IPV4_ROUTE if routes else 0) | (_RTMGRP_IPV6_ROUTE if routes6 else 0)
+    route.bind((0, _ADDRESS_GROUPS | route_groups | (_RTMGRP_LINK if devices else 0)))
     route.setblocking(False)
     return route
 

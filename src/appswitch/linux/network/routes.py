@@ -1,4 +1,4 @@
-"""Queries this network namespace's routes: IPv4 in any table (rtnetlink(7)), and the link-local ones of IPv6."""
+"""Queries this network namespace's routes, in any table (rtnetlink(7))."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class RoutedNetwork(NamedTuple):
 
 
 def routed() -> list[RoutedNetwork]:
-    """Return all routes except default routes. Raises OSError."""
+    """Return all IPv4 routes except default routes. Raises OSError."""
     networks = []
     for kind, network, index in _query(_ALL_IPV4_ROUTES, frames.DUMP):
         if kind in (RTN_UNICAST, RTN_LOCAL) and network.prefixlen >= _MIN_PREFIX_LENGTH:
@@ -44,12 +44,24 @@ def routed() -> list[RoutedNetwork]:
 
 def is_routed(address: bytes) -> bool:
     """Return whether this host has the packed address, or a route to it other than a default route."""
-    body = RTMSG.pack(socket.AF_INET, 32, 0, 0, 0, 0, 0, 0, _FIB_MATCH)
-    body += frames.attribute(RTA_DST, address)
-    try:
-        return any(network.prefixlen >= _MIN_PREFIX_LENGTH for _, network, _ in _query(body, frames.REQUEST))
-    except OSError:
-        return False  # no route at all
+    return _matching_prefix_length(socket.AF_INET, address) >= _MIN_PREFIX_LENGTH
+
+
+def network_of(address: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | None:
+    """Return the network of the route to an address of either family, or None if it has at most a default route."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    length = _matching_prefix_length(family, socket.inet_pton(family, address))
+    return ipaddress.ip_network((address, length), strict=False) if length >= _MIN_PREFIX_LENGTH else None
+
+
+def _matching_prefix_length(family: int, address: bytes) -> int:
+    """Return the prefix length of the route that a packed address takes, or 0 if there is none."""
+    request = RTMSG.pack(family, 8 * len(address), 0, 0, 0, 0, 0, 0, _FIB_MATCH) + frames.attribute(RTA_DST, address)
+    with suppress(OSError):  # no route at all
+        for body in netlink.query(_RTM_GETROUTE, frames.REQUEST, request):
+            _, prefix_length, *_ = RTMSG.unpack_from(body)
+            return int(prefix_length)
+    return 0
 
 
 def interface_to(address: str) -> str:

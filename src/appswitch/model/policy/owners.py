@@ -133,6 +133,10 @@ class Owners:
             self._check(party, f"{subject} {name!r}", self._entries_for_name(name)) for name, _ in self._patterns
         )
 
+    def covers_address(self, address: bytes) -> bool:
+        """Return whether an entry reserves this address itself. An owner's choice of `--ip` for a name does not."""
+        return address in self._derived or any(first <= address <= last for (first, last), _ in self._networks)
+
     def gateway_refusal(self, host: str) -> str | None:
         """Return why this host may not be an ingress or egress gateway, or None if it may."""
         covering = [entry for entry in self.entries if entry.gateway]

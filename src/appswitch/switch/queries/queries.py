@@ -34,6 +34,7 @@ from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.model.states import DENIED, UP
 from appswitch.switch import logfile, published_ports, unserved_programs
 from appswitch.switch.api import documents
+from appswitch.switch.outside_claims import OutsideClaims
 from appswitch.switch.policy import exchange
 from appswitch.switch.policy import health as policy_health
 from appswitch.switch.queries import inspection, port_owners, resolution, slow_programs
@@ -111,7 +112,12 @@ def status(view: View, table: Table) -> StatusRow:
         "injected_faults": _injected_faults(table),
         "trust_problems": [] if view.health.is_router_out else table.records.get(TRUST_PROBLEMS, "") or [],
         "problems": [],
-        "warnings": [*view.warnings, *switch_health.warnings(hosts), *slow_programs.warnings(view)],
+        "warnings": [
+            *view.warnings,
+            *switch_health.warnings(hosts),
+            *slow_programs.warnings(view),
+            *OutsideClaims(view.network, view.upstreams, view.outside_addresses).summary(table),
+        ],
         "health": {},
     }
     health = view.health.with_problems(problems(view, table, rows, hosts, document))

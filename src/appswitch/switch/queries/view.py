@@ -50,6 +50,7 @@ class View:
     killed_with_tracer: tuple[str, ...] = ()
     dns_forward: str = "all"  # the setting of that name
     outside_addresses: tuple[str, ...] = ()  # the values of `up --outside-address`
+    upstreams: tuple[str, ...] = ()  # the values of `up --resolver`
     #: Lists the sockets that the workers have not recorded.
     sockets: KernelSocketInventory = field(default_factory=KernelSocketInventory)
 

@@ -28,6 +28,7 @@ from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import EXITS_KEY, LAST_EXIT_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem
 from appswitch.switch.features import Features
 from appswitch.switch.loop import SupervisorLoop
+from appswitch.switch.outside_claims import OutsideClaims
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings.effective import Settings
@@ -123,8 +124,16 @@ class Supervisor:
         self._relay_sockets = ChildSockets(context, self._roles.relay, "relay/")
         self._isolation = Isolation(self._roles.workers, self._add_worker, registry, self._children)
         pool = WorkerPool(context, settings)
+        outside_claims = OutsideClaims(settings.network, settings.upstreams, settings.outside_addresses)
         self._programs = Programs(
-            context, features, self._cluster, pool, self._isolation, self._shutdown, DefaultProxy(settings)
+            context,
+            features,
+            self._cluster,
+            pool,
+            self._isolation,
+            self._shutdown,
+            DefaultProxy(settings),
+            outside_claims,
         )
         self._extensions = self._programs.extensions
         #: The extensions that have a child process, by that child.
@@ -430,6 +439,7 @@ class Supervisor:
             why_no_epoll_reader=self._roles.epoll_reader.reason,
             launched=self._programs.launched,
             outside_addresses=self._settings.outside_addresses,
+            upstreams=self._settings.upstreams,
             killed_with_tracer=tuple(self._programs.tracers.killed),
             dns_forward=self._settings.dns_forward,
             sockets=self._features.kernel_sockets,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import select
+from collections.abc import Callable
 from contextlib import closing
 
 from appswitch.linux.events.timers import Timer
@@ -23,7 +24,8 @@ _RETRY_DELAY = 1.0
 
 
 class Ownership:
-    def __init__(self, context: SupervisorContext) -> None:
+    def __init__(self, context: SupervisorContext, on_refresh: Callable[[], None]) -> None:
+        self._on_refresh = on_refresh
         self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
         self._retry = Timer(self._loop, self._update)
         #: The addresses whose claims in the table are out of date.
@@ -51,6 +53,7 @@ class Ownership:
                     log.warning("a running program has lost its claim: %s", denial.rule)
         self._stale |= {claim.vip for claim in withdrawn ^ self._registry.withdrawn}
         self._registry.withdrawn = withdrawn
+        self._on_refresh()
         for vip in list(self._stale):
             table.set_claims(vip, self._registry.claims(vip))
             self._stale.discard(vip)

@@ -33,6 +33,7 @@ from appswitch.model.service import TCP, program_of
 from appswitch.model.virtual_ip import resolver_address
 from appswitch.switch import instance_addresses, published_ports, unit_filters
 from appswitch.switch.features import Features
+from appswitch.switch.outside_claims import OutsideClaims
 from appswitch.switch.policy import owners, users
 from appswitch.switch.program_request import ProgramRequest, check_request, option_warnings
 from appswitch.switch.registry import ProgramEntry
@@ -49,6 +50,7 @@ from appswitch.switch.supervisor.programs import attach_messages, confinement, c
 from appswitch.switch.supervisor.programs.allow_lists import AllowListChanges
 from appswitch.switch.supervisor.programs.confirmations import Confirmations
 from appswitch.switch.supervisor.programs.device_closer import DeviceCloser
+from appswitch.switch.supervisor.programs.outside_claims_log import OutsideClaimsLog
 from appswitch.switch.supervisor.programs.ownership import Ownership
 from appswitch.switch.supervisor.programs.proxies import DefaultProxy
 from appswitch.switch.supervisor.programs.starting import StartingPrograms
@@ -81,6 +83,7 @@ class Programs:
         isolation: Isolation,
         shutdown: Shutdown,
         default_proxy: DefaultProxy,
+        outside_claims: OutsideClaims,
     ) -> None:
         self._run_dir = context.run_dir
         self._registry = context.registry
@@ -107,7 +110,8 @@ class Programs:
         self.confirmations = Confirmations(context)
         self.tagging = Tagging(context, self.extensions, self.confirmations, self._save)
         self.allow_lists = AllowListChanges(context, self.confirmations, self._save)
-        self.ownership = Ownership(context)
+        self._outside_claims = OutsideClaimsLog(context, outside_claims)
+        self.ownership = Ownership(context, self._outside_claims.check_soon)
         self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Exited programs that are waiting to be removed.
         self._exited: deque[ProgramEntry] = deque()
@@ -196,6 +200,7 @@ class Programs:
             warnings = [] if denied else self._complete(table, entry, client.uid)
         warnings += self._reserve_ports(entry, client.uid)
         client.entry = entry
+        warnings += self._outside_claims.admit(entry.identity)
         self.pool.sample_load()
         self._keeper.put("numbers", {"next": entry.number + 1})
         self._control.reset_timeout(client)
@@ -366,6 +371,7 @@ class Programs:
             self.starting.forget(client.entry.number)
             if not client.entry.attached:
                 self._registry.release(client.entry.number)
+                self._outside_claims.check_soon()  # it may watch the host only for this program
                 self._loop.close_later(published_ports.release(client.entry, self._registry.entries.values()))
                 self._shutdown.stop_if_run_dir_lost()
 

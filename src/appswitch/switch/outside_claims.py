@@ -1,0 +1,52 @@
+"""Compares claims with the host's current routes and resolvers. model/outside_claims.py makes the decision."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from ipaddress import IPv4Network
+from typing import NamedTuple
+
+from appswitch.dns import resolv_conf
+from appswitch.launch import host_files
+from appswitch.linux.network import routes
+from appswitch.model import outside_claims
+from appswitch.model.address import pack
+from appswitch.model.identity import Claim
+from appswitch.table.store import Table
+
+#: The second file has the servers that systemd-resolved asks, for which the first names only a loopback address.
+RESOLVER_FILES = (resolv_conf.HOST_PATH, "/run/systemd/resolve/resolv.conf")
+_MAX_WARNINGS_LISTED = 10
+
+
+class OutsideClaims(NamedTuple):
+    """Finds the claims that hide a real address. The fields are the switch's settings of these names."""
+
+    network: IPv4Network
+    upstreams: Sequence[str]
+    outside_addresses: Sequence[str]
+
+    def warnings(self, table: Table, claims: Iterable[Claim]) -> list[str]:
+        """Return a warning for each user and address. Only root's switch has any, because no other is shared."""
+        if os.geteuid() != 0:
+            return []
+        declared = [IPv4Network(text) for text in self.outside_addresses]
+        outside = outside_claims.Outside(self._resolvers(), declared, routes.network_of)
+        owners = table.policy.owners()
+        found = (outside_claims.warning(claim, owners, outside, self.network) for claim in claims)
+        return sorted(set(filter(None, found)))
+
+    def summary(self, table: Table) -> list[str]:
+        """Return the warnings for `status`. Other hosts' claims count too, because they apply on this host."""
+        warnings = self.warnings(table, table.all_claims())
+        if (more := len(warnings) - _MAX_WARNINGS_LISTED) > 0:
+            rest = f"users' programs have {more} more of this host's outside addresses: see `appswitch services`"
+            return [*warnings[:_MAX_WARNINGS_LISTED], rest]
+        return warnings
+
+    def _resolvers(self) -> set[bytes]:
+        servers = [resolv_conf.parse_server(text) for text in self.upstreams]
+        for path in RESOLVER_FILES:
+            servers += resolv_conf.parse(host_files.read(path).decode(errors="replace")).servers
+        return {pack(address[0].partition("%")[0]) for _, address in servers}
