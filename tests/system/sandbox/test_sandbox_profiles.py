@@ -69,10 +69,10 @@ def test_a_profile_that_the_sandbox_could_write_is_refused_and_others_warn(lapto
     profile.write_text("egress-allow = ['@~/src/project/sites.txt']")
     check()
     profile.unlink()
-    laptop.link(profile, laptop.file(laptop.project / "agent.toml"))
+    laptop.link(profile, laptop.file(laptop.project / "agent.toml", "sandbox = true"))
     check()
     shutil.rmtree(profile.parent)
-    laptop.file(laptop.home / "safe/agent.toml")
+    laptop.file(laptop.home / "safe/agent.toml", "sandbox = true")
     laptop.link(profile.parent, laptop.link(laptop.project / "step", laptop.home / "safe"))
     check()
 
