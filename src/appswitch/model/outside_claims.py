@@ -17,7 +17,7 @@ from appswitch.model.policy.owners import Owners
 _LINK_LOCAL_PREFIX_LENGTH = 16
 
 
-class Outside(NamedTuple):
+class OutsideFacts(NamedTuple):
     """What the host knows of real addresses."""
 
     resolvers: Collection[bytes]
@@ -27,7 +27,7 @@ class Outside(NamedTuple):
     routed_network: Callable[[str], IPv4Network | IPv6Network | None]
 
 
-def warning(claim: Claim, owners: Owners, outside: Outside, virtual_range: IPv4Network) -> str | None:
+def warning(claim: Claim, owners: Owners, outside: OutsideFacts, virtual_range: IPv4Network) -> str | None:
     """Return a warning if an ordinary user's claim hides a real address that has no owner."""
     if claim.uid == 0 or owners.covers_address(claim.vip):
         return None
@@ -40,7 +40,7 @@ def warning(claim: Claim, owners: Owners, outside: Outside, virtual_range: IPv4N
     )
 
 
-def _describe_hidden(claim: Claim, outside: Outside, virtual_range: IPv4Network) -> str | None:
+def _describe_hidden(claim: Claim, outside: OutsideFacts, virtual_range: IPv4Network) -> str | None:
     if claim.vip in outside.resolvers:
         return "that of a resolver of this host"
     address = unpack(claim.vip)

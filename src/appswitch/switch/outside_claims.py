@@ -32,7 +32,7 @@ class OutsideClaims(NamedTuple):
         if os.geteuid() != 0:
             return []
         declared = [IPv4Network(text) for text in self.outside_addresses]
-        outside = outside_claims.Outside(self._resolvers(), declared, routes.network_of)
+        outside = outside_claims.OutsideFacts(self._resolvers(), declared, routes.network_of)
         owners = table.policy.owners()
         found = (outside_claims.warning(claim, owners, outside, self.network) for claim in claims)
         return sorted(set(filter(None, found)))

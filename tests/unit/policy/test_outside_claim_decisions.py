@@ -6,7 +6,7 @@ import pytest
 
 from appswitch.model.address import pack
 from appswitch.model.identity import Claim
-from appswitch.model.outside_claims import Outside, warning
+from appswitch.model.outside_claims import OutsideFacts, warning
 from appswitch.model.policy.document.reader import read
 from appswitch.model.policy.owners import NO_OWNERS
 from appswitch.model.policy.party import Party
@@ -30,14 +30,14 @@ RANGE = IPv4Network(DEFAULT_RANGE)
 )
 def test_an_assigned_address_counts_unless_its_whole_range_is_real(claim, network, warns):
     real = IPv4Network(network)
-    for outside in (Outside((), (), lambda _: real), Outside((), [real], lambda _: None)):
+    for outside in (OutsideFacts((), (), lambda _: real), OutsideFacts((), [real], lambda _: None)):
         assert bool(warning(claim, NO_OWNERS, outside, RANGE)) == warns
 
 
 def test_owning_a_name_does_not_excuse_its_chosen_address():
     claim = Claim("web", pack("192.0.2.53"), 1000)
     owners = read(owner("name = 'web'", "user = 1000")).policy("policy").owners.with_held({claim.vip: ["web"]})
-    assert "resolver" in warning(claim, owners, Outside([claim.vip], (), lambda _: None), RANGE)
+    assert "resolver" in warning(claim, owners, OutsideFacts([claim.vip], (), lambda _: None), RANGE)
 
 
 def test_the_manuals_policy_reserves_only_the_link_local_addresses_that_no_client_gets():
