@@ -197,7 +197,9 @@ coverage: bpf $(INSTALLED)-slow-tests
 
 # Everything that .ci/run leaves out (as root; it takes hours, and resumes after an interruption).
 # The build comes first, so that checks which run side by side find it done.
-check-release: $(if $(filter --list --help -h,$(CHECKS)),$(INSTALLED),bpf)
+runs_no_check = $(filter --list --help -h,$(CHECKS))
+check-release: $(if $(runs_no_check),$(INSTALLED),bpf)
+	@$(if $(runs_no_check),,PYTHONPATH=tests $(VENV_PYTHON) -c 'from support import needs; needs.require_released()')
 	@PYTHONPATH=tools exec $(VENV_PYTHON) -m release $(CHECKS)
 
 # $(call with_new_engine,ENGINE,VARIABLE,TESTS). The variable names the folder with the engine's programs.

@@ -1,7 +1,8 @@
 """A busy machine makes a sound test fail now and then: `--flaky FILE` tries failed ones again, each alone, at the end.
 
-Those that pass then count as passed; the end of the output and FILE list them with their failures, to be mended. Of
-security tests none is tried again, and of the others none when more than LIMIT have failed.
+Those that pass then count as passed; the end of the output and FILE list them with their failures, to be mended.
+A test with the marker `security` is never retried, because a guard that leaks once is broken. No test is retried when
+more than LIMIT others have failed.
 """
 
 import re
@@ -13,7 +14,8 @@ from pathlib import Path
 import pytest
 
 LIMIT = 3
-_SECURITY = "tests/system/security/"
+#: Every test below a folder with one of these names has the marker `security`.
+_SECURITY_FOLDERS = {"security", "hostile", "sandbox", "secure", "policy", "grants"}
 _FAILURES = ("failed", "error")  # an error is a failure of a fixture
 
 
@@ -30,9 +32,15 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(_Flaky(Path(config.option.flaky)))
 
 
-def worth_another_try(failed: Iterable[str]) -> list[str]:
-    """Which of the failed tests are to be run again."""
-    chosen = sorted(test for test in set(failed) if not test.startswith(_SECURITY))
+def pytest_itemcollected(item: pytest.Item) -> None:
+    file = Path(item.nodeid.partition("::")[0])
+    if _SECURITY_FOLDERS.intersection(file.parts):
+        item.add_marker("security")
+
+
+def worth_another_try(failures: Iterable[pytest.TestReport]) -> list[str]:
+    """Return the failed tests to run again. A test whose process has crashed is left out: its markers are unknown."""
+    chosen = sorted({report.nodeid for report in failures if report.keywords and "security" not in report.keywords})
     return chosen if len(chosen) <= LIMIT else []
 
 
@@ -49,7 +57,7 @@ class _Flaky:
             return  # not all tests have run
         reporter = session.config.pluginmanager.getplugin("terminalreporter")
         failures = [report for kind in _FAILURES for report in reporter.stats.get(kind, [])]
-        tests = worth_another_try(report.nodeid for report in failures if isinstance(report, pytest.TestReport))
+        tests = worth_another_try(report for report in failures if isinstance(report, pytest.TestReport))
         passed = {test for test in tests if _passes(session.config, test)}
         self._found = [report for report in failures if report.nodeid in passed]
         for kind in _FAILURES:

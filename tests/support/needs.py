@@ -129,6 +129,12 @@ def released(place: Path, version: str = "0.1.0") -> None:
     shutil.copytree(builds.cached(f"{RELEASES[version]}-{sys.implementation.cache_tag}", build), place)
 
 
+def require_released() -> None:
+    """Exit with an error if this copy of the repository lacks the released versions."""
+    if not _has_released():
+        sys.exit("This clone lacks the released commits, so upgrades cannot be tested: run `git fetch --unshallow`.")
+
+
 def extract(place: Path, version: str, *paths: str) -> None:
     """Put these files and folders of a released version there."""
     archive = subprocess.run([*_GIT, "archive", RELEASES[version], *paths], stdout=subprocess.PIPE, check=True)

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 TESTS = Path(__file__).parents[1]
 #: `once` is true the first time that a test asks.
 BEGINNING = """
-import pathlib, pytest
+import os, pathlib, pytest
 
 def once(name):
     seen = pathlib.Path(__file__).with_suffix(f".{name}")
@@ -30,6 +30,7 @@ def late():
 def test_late(late): pass
 """
 WRONG = "def test_wrong(): assert False"
+CRASH = "def test_crash(): once('crash') and os._exit(1)"
 SKIPPED = """
 def test_skipped():
     assert not once('skipped')
@@ -40,7 +41,7 @@ FOUR = "@pytest.mark.parametrize('number', range(4))\ndef test_four(number): ass
 
 def run(folder: Path, files: dict[str, tuple[str, ...]], *options: str) -> tuple[int, list[str], str, str]:
     """pytest's exit code, the tests that it lists as flaky, its last line, and what build/flaky.txt says."""
-    (folder / "pytest.ini").write_text("[pytest]\naddopts = -ra --import-mode=importlib\n")
+    (folder / "pytest.ini").write_text("[pytest]\naddopts = -ra --import-mode=importlib\nmarkers = security\n")
     for name, tests in files.items():
         path = folder / "tests" / name
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -67,6 +68,16 @@ def test_real_failures_and_those_of_security_stay(tmp_path: Path) -> None:
     code, listed, last, _ = run(tmp_path, files)
     assert (code, listed) == (1, ["tests/test_a.py::test_flaky"])
     assert re.search(r"= 3 failed, 3 passed in ", last)
+
+
+def test_no_security_test_is_retried(tmp_path: Path) -> None:
+    folders = ("hostile", "sandbox", "secure", "policy", "grants")
+    files = {f"system/{folder}/test_b.py": (FLAKY,) for folder in folders}
+    files["test_a.py"] = (FLAKY,)
+    files["test_marked.py"] = ("@pytest.mark.security", FLAKY, "@pytest.mark.security", CRASH)
+    code, listed, last, _ = run(tmp_path, files, "-p", "xdist", "-n1")
+    assert (code, listed) == (1, ["tests/test_a.py::test_flaky"])
+    assert re.search(r"= 7 failed, 1 passed in ", last)
 
 
 def test_four_are_too_many(tmp_path: Path) -> None:

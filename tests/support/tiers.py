@@ -44,6 +44,7 @@ def why_appswitch_cannot_run() -> str:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--no-skips", action="store_true", help="fail every test that would be skipped")
+    parser.addoption("--not-run", metavar="FILE", help="list the tests that were skipped for lack of released commits")
 
 
 def names_tests(config: pytest.Config) -> bool:
@@ -119,6 +120,17 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     if report.skipped and item.config.option.no_skips and needs.NO_RELEASED not in _reason(report):
         report.outcome, report.longrepr = "failed", f"--no-skips, but this test was skipped: {_reason(report)}"
     return report
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Write the file of --not-run, which .ci/run prints at its end."""
+    config = session.config
+    if config.option.not_run is None or hasattr(config, "workerinput"):
+        return
+    skipped = config.pluginmanager.getplugin("terminalreporter").stats.get("skipped", [])
+    file = Path(config.option.not_run)
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text("".join(f"{report.nodeid}\n" for report in skipped if needs.NO_RELEASED in _reason(report)))
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -48,9 +48,10 @@ class BareSystem:
         return subprocess.call(command, env=self._variables)
 
     def save_reports(self) -> None:
-        """Copy the lists of flaky tests into the real checkout."""
-        for report in self._clone_outside.glob("build/flaky-*.txt"):
-            shutil.copyfile(report, CHECKOUT / "build" / report.name)
+        """Copy the lists of flaky tests, and of those that did not run, into the real checkout."""
+        for pattern in ("build/flaky-*.txt", "build/not-run-*.txt"):
+            for report in self._clone_outside.glob(pattern):
+                shutil.copyfile(report, CHECKOUT / "build" / report.name)
 
     def _copy_settings(self) -> dict[str, str]:
         """Let the system reach this machine's package sources, and return its environment."""

@@ -151,7 +151,7 @@ class IngressDatagrams:
         if visible_port != NO_PORT:
             endpoints = client, visible_port, server, row.port
             peer = conversation.peer = RemotePeer(row.real, row.epoch, DATA, row.instance, *endpoints, row.tags)
-            # Hosts up to 0.3.0 know only groups, and must not be sent the client's identity.
+            # Hosts of 0.1.0 know only groups, and must not be sent the client's identity.
             peer.party = None if self._context.table.policy.access().groups_only(row.host) else outsider(client)
             self._by_reply_key[_reply_key(peer)] = conversation
             self._saved.save(conversation.pin, conversation.sock, conversation.address, _instance_id(row), visible_port)

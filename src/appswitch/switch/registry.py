@@ -53,7 +53,7 @@ class ProgramEntry:
     `since` is its start in seconds since the epoch, and `device` the kind of its network device. `fds` has our
     duplicates of its descriptors by purpose; for a container, `fds["engine"]` is a socket in the engine's namespace.
     `places` are its published host ports, one for each of `fds["ports"]`. `fenced` is the reason why it has a worker to
-    itself (`supervisor.isolation`). Its `hostname`, if any, is a second name for its address.
+    itself (`supervisor.workers.isolation`). Its `hostname`, if any, is a second name for its address.
     """
 
     number: int
@@ -274,7 +274,7 @@ class Registry:
         self._shared = tuple(shared)
         self._numbers = itertools.count(1)
         self.entries: dict[int, ProgramEntry] = {}
-        #: The claims of running programs that the policy reserves for others (`supervisor.ownership`).
+        #: The claims of running programs that the policy reserves for others (`supervisor.programs.ownership`).
         self.withdrawn: set[Claim] = set()
 
     def resume(self, store: FdStore) -> None:

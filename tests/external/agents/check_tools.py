@@ -60,7 +60,7 @@ def test_conda_lists_its_packages_and_trusts_certificates(laptop, conda):
     laptop.native("conda env config vars set TOKEN=hunter2; grep -r hunter2 $CONDA_PREFIX/conda-meta")
     assert "pre-commit" in laptop.run("conda list").stdout
     laptop.run("python -c 'import ssl; assert ssl.create_default_context().get_ca_certs()'")
-    laptop.run("! grep -r hunter2 $CONDA_PREFIX/conda-meta")
+    assert laptop.run("grep -r hunter2 $CONDA_PREFIX/conda-meta || true").stdout == ""
     assert laptop.run(f"conda run -p {conda} echo activated").stdout.strip() == "activated"
 
 
@@ -119,7 +119,9 @@ def test_playwright_finds_its_browser(laptop):
 
 def test_pre_commit_runs_an_installed_hook_while_changes_are_unstaged(laptop):
     laptop.native((SOURCES / "pre_commit_projects.sh").read_text())
-    done = laptop.run("echo new | tee staged unstaged; git add staged; git commit -qm partial; ! grep -r hunter2 ~")
+    commit = "echo new | tee staged unstaged; git add staged; git commit -qm partial"
+    done = laptop.run(f"{commit}; grep -rl hunter2 ~ || true")
+    assert done.stdout == "new\n"
     assert "the hook ran" in done.stderr
     assert laptop.native("git status --short") == " M unstaged\n"
 

@@ -75,6 +75,7 @@ def test_the_runtime_is_not_put_where_others_can_replace_it(tmp_path: Path) -> N
     assert "others can write" in container(tmp_path, "install", "docker").stderr
 
 
+@pytest.mark.security
 def test_commands_that_would_bypass_the_switch_are_refused(tmp_path: Path) -> None:
     container(tmp_path, "install", "docker", "--run-dir", str(tmp_path.parent), "--wait", "0")
     for command in ("run", "restore", "create"):
@@ -83,6 +84,7 @@ def test_commands_that_would_bypass_the_switch_are_refused(tmp_path: Path) -> No
         assert "this runtime has no" in json.loads((tmp_path / command).read_text())["msg"]
 
 
+@pytest.mark.security
 def test_only_root_has_containers(switch: Switch, python: str, tmp_path: Path) -> None:
     person = switch.mode.program_owner
     for request in ({"op": "container"}, {"op": "register", "pid": 1, "container": ["id", "", "", None]}):

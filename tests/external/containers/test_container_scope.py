@@ -67,6 +67,7 @@ def test_distinct_engine_names_give_distinct_valid_names(word: str) -> None:
     "key", ["compose.project", "k8s.namespace", "k8s.serviceaccount", "k8s.label.a", "engine.access"]
 )
 @pytest.mark.parametrize("scoped", [True, False])
+@pytest.mark.security
 def test_no_label_forges_a_tag_of_the_engine(key: str, scoped: bool) -> None:
     with pytest.raises(Refusal, match="is set by AppSwitch"):
         options.decide(Facts("a", {f"appswitch.tag.{key}": "x"}), scoped=scoped)
@@ -95,6 +96,7 @@ def test_a_name_or_a_group_keeps_its_reach_across_networks(label: str) -> None:
     assert engine_tags.isolation_reason(client.tags, start(of_project("c"), running, BACK).tags) is not None
 
 
+@pytest.mark.security
 def test_a_pod_is_on_a_network_only_while_no_network_policy_can_select_it() -> None:
     container, found = Container("id", "pod a/b", "", None, access=engine_tags.PUBLIC), [Attachment("10.1.0.2", 24)]
     seen = []

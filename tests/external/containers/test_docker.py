@@ -151,6 +151,7 @@ def test_the_manuals_compose_file_with_its_health_check(docker: Machine) -> None
     docker.sh("docker rm -f $(docker ps -aqf name=shop)")
 
 
+@pytest.mark.security
 def test_an_image_cannot_choose_its_identity(docker: Machine) -> None:
     labels = {f"com.docker.compose.{key}": "web" for key in ("project", "service", "config-hash")}
     env = ["PATH=/bin", "APPSWITCH_TAG_GROUP=admin", "appswitch.name=web"]

@@ -9,7 +9,7 @@ from external.containers.dockerd import RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 GATEWAY, CLIENT, SITE, GIVEN = "10.91.0.1", "10.91.0.10", "192.0.2.1", "192.0.2.53"
 LIST = "-l appswitch.egress-allow=good.test:7"

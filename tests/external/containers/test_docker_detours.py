@@ -77,6 +77,7 @@ def test_rules_that_arrive_later_hold_both_ways_until_they_are_removed(
     assert ask(docker, "app", "web") == own
 
 
+@pytest.mark.security
 def test_rules_by_owner_hold_for_requests_and_replies(docker: Machine) -> None:
     there = enter(docker, "app", "engine")
     rules = "add table ip t; add chain ip t out { type filter hook output priority 0; }"
@@ -169,6 +170,7 @@ def test_a_kill_switch_holds_at_once_with_and_without_keys(docker: Machine) -> N
         assert [line[:3] for line in output.splitlines() if "warning" not in line] == ["172", "ECO"], output
 
 
+@pytest.mark.security
 def test_groups_and_names_hold_on_the_engines_network_and_it_counts_the_traffic(docker: Machine) -> None:
     run = f"{RUN} -d --network front -l appswitch.tag.group"
     docker.sh(f"{run}=1 --name db {SERVE}; {run}=1 -l appswitch.path=engine --name friend {BOX}")
@@ -184,6 +186,7 @@ def test_groups_and_names_hold_on_the_engines_network_and_it_counts_the_traffic(
     assert "takes auto or engine" in docker.refusal(f"{RUN} --rm -l appswitch.path=bridge {BOX} true")
 
 
+@pytest.mark.security
 def test_rules_that_cannot_be_copied_stop_tcp(docker: Machine) -> None:
     for namespace in ("engine", "process"):
         docker.sh(f"{enter(docker, 'app', namespace)} iptables-legacy -t mangle -A OUTPUT -p tcp --dport 9 -j DROP")

@@ -193,6 +193,7 @@ def test_a_port_is_open_at_the_engines_address_when_bind_returns(docker: Machine
     docker.sh("docker rm -f offers")
 
 
+@pytest.mark.security
 def test_groups_hold_at_the_engines_address(docker: Machine) -> None:
     assert hosts(probe(docker, "left", f"ask udp {RIGHT} 7", f"ask udp {DB} 7")) == [LEFT, "EHOSTUNREACH"]
     assert probe(docker, "client", f"ask udp {RIGHT} 7") == ["EHOSTUNREACH"]

@@ -63,6 +63,7 @@ def test_the_advice_suffices_for_root_without_any_capability(inside):
     assert code == 0, output
 
 
+@pytest.mark.security
 def test_with_capabilities_alone_only_the_sandbox_is_refused(inside):
     code, output = inside(ROOT, EXAMPLE)
     assert (code, "hello" in output) == (125, True), output

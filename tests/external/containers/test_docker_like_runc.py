@@ -55,6 +55,7 @@ def test_devices_are_as_in_sysfs_and_carry_datagrams_beyond_their_mtu(docker: Ma
     docker.sh("docker exec one ping -c1 -s 4000 172.29.0.4; docker rm -f one two native")
 
 
+@pytest.mark.security
 def test_a_privileged_exec_is_warned(docker: Machine) -> None:
     """By the runtime, because `docker exec --privileged` fails on a host that lacks any capability."""
     process = {"args": ["/bin/true"], "cwd": "/", "capabilities": {"bounding": ["CAP_NET_ADMIN"]}}
@@ -77,6 +78,7 @@ def test_it_serves_after_its_stop_signal(docker: Machine) -> None:
     assert docker.sh(f"{RUN} --rm --network front {BOX} wget -qO- http://web/") == "hello"
 
 
+@pytest.mark.security
 def test_a_network_connected_later_gives_egress_unless_that_is_denied(docker: Machine) -> None:
     docker.sh("docker network create --internal inner; echo host >index.html; busybox httpd -p 8099")
     get = "wget -qO- http://172.30.0.1:8099/"

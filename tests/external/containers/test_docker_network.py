@@ -62,6 +62,7 @@ def test_a_plain_container_reaches_an_undeclared_port_while_it_is_served(docker:
     docker.until(f'test -z "$(nsenter --net={engine} ss -Hltun)"')
 
 
+@pytest.mark.security
 def test_an_engines_address_does_not_bypass_groups_and_link_gives_the_vip(docker: Machine) -> None:
     group = "-l appswitch.tag.group=1"
     docker.sh(f"{RUN} -d --name closed {group} -l appswitch.ports=8,8/udp {BOX} sh -c 'probe serve 7 & probe serve 8'")
@@ -74,6 +75,7 @@ def test_an_engines_address_does_not_bypass_groups_and_link_gives_the_vip(docker
     assert said.split()[1::2] == [vip, vip]
 
 
+@pytest.mark.security
 def test_a_datagram_from_outside_cannot_pass_for_a_programs(docker: Machine) -> None:
     vip, address = vip_of_client(docker), dockerd.address(docker, "echo")
     docker.sh(f"ip address add {vip} dev lo; ./probe send_from {vip} {address} 7; ip address del {vip}/32 dev lo")
@@ -82,6 +84,7 @@ def test_a_datagram_from_outside_cannot_pass_for_a_programs(docker: Machine) -> 
     assert vip not in docker.sh("docker logs echo")
 
 
+@pytest.mark.security
 def test_a_policy_holds_at_the_engines_address(docker: Machine) -> None:
     address = dockerd.address(docker, "echo")
     rule = '[[rule]]\nfrom = { outside = true, ip = "10.5.5.5" }\nto = { name = "echo" }\naction = "deny"\n'
@@ -103,6 +106,7 @@ def test_isolated_networks_have_no_egress(docker: Machine, hosts: Hosts) -> None
     assert docker.sh(f"{RUN} --rm --network outer {BOX} {outside}")[0].isdigit()
 
 
+@pytest.mark.security
 def test_the_engines_firewall_applies_to_outgoing_traffic(docker: Machine, hosts: Hosts) -> None:
     far = hosts[1]
     server = far.start([str(PROBE), "serve", "9"], "outside", MYSELF)

@@ -15,7 +15,7 @@ from external.containers.machine import Machine
 from external.containers.probing import PROBE
 from system.kernel.using import need_hooks
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 
 def rights(docker: Machine, run: str, options: str) -> list[str]:

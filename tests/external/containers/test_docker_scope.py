@@ -137,6 +137,7 @@ def test_a_network_without_communication_between_containers_has_no_shortcut(dock
     assert "if its engine's network lets it through" in found["ports"][0]["rule"]
 
 
+@pytest.mark.security
 def test_an_internal_network_reaches_no_program_but_programs_reach_it(docker: Machine) -> None:
     docker.sh("appswitch run --name site --ip 10.9.9.9 -- ./probe serve 7 &")
     docker.wait_service("site", 2)
@@ -164,6 +165,7 @@ def test_no_label_or_command_sets_the_tags_of_the_engine(docker: Machine) -> Non
     assert "choose another key" in docker.refusal("appswitch tag proxy compose.project=blog")
 
 
+@pytest.mark.security
 def test_policy_and_groups_hold_under_every_name(docker: Machine, policy: Callable[..., str]) -> None:
     names = ("db", "store", "db.shop", address(docker, "shop-db-1"))
     policy('rule = [{ from = { name = "app" }, to = { name = "db" }, action = "deny" }]')
@@ -316,6 +318,7 @@ def test_search_domains_and_options_are_kept(docker: Machine) -> None:
     assert said.splitlines()[1:] == ["search appswitch lab.test", "options ndots:2"]
 
 
+@pytest.mark.security
 def test_a_container_with_a_firewall_runs_natively_or_is_warned(docker: Machine) -> None:
     script = "iptables-nft -A OUTPUT -p tcp -j REJECT; probe ask tcp app 7"
     warning, result = docker.sh(
@@ -327,6 +330,7 @@ def test_a_container_with_a_firewall_runs_natively_or_is_warned(docker: Machine)
     assert said.startswith("appswitch: warning: this container may set firewall rules")
 
 
+@pytest.mark.security
 def test_a_firewall_holds_for_every_container_that_shares_it(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --network front --name walled {BOX}")
     docker.sh(
@@ -353,6 +357,7 @@ def test_one_project_on_two_hosts(docker: Machine, hosts: Hosts) -> None:
         far.sh("appswitch leave --force || appswitch down --force")
 
 
+@pytest.mark.security
 def test_a_released_host_cannot_reach_a_containers_loopback(
     docker: Machine, hosts: Hosts, appswitch_command: Callable[[Person], Path], public: Path
 ) -> None:
@@ -377,6 +382,7 @@ def test_networks_survive_a_new_supervisor(docker: Machine) -> None:
     wait_until(lambda: "engine.network=back" not in tags(docker, "app.shop"), docker.logs)
 
 
+@pytest.mark.security
 def test_policy_holds_at_the_addresses_of_containers_that_a_released_switch_has_started(
     docker: Machine, appswitch_command: Callable[[Person], Path], public: Path, policy: Callable[..., str]
 ) -> None:

@@ -11,7 +11,7 @@ from support.policies import apply, owner
 from support.program import wait_until
 from system.secure import using
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 __all__ = ["hosts"]
 

@@ -172,6 +172,7 @@ def test_a_pod_on_the_pod_network_or_among_the_endpoints_sends_to_the_cluster_ip
         assert node.transports(2) == {(f"{name}.default.pod", "routed")}
 
 
+@pytest.mark.security
 def test_an_endpoint_that_refuses_or_is_denied_is_skipped(node: Node) -> None:
     node.report("idle", "secret", "a")
     assert node.ask() == answers("a")
@@ -196,6 +197,7 @@ def test_resolve_explains_a_cluster_ip(node: Node) -> None:
         assert "web.default.svc" in output
 
 
+@pytest.mark.security
 def test_an_allow_list_judges_a_service_by_its_name_with_and_without_the_agent(node: Node) -> None:
     machine, zone = node.machine, "default.svc.cluster.local"
     cache, aliased, forged = "192.0.2.53", "192.0.2.7", "192.0.2.8"  # the first is a DNS cache on the node
@@ -287,6 +289,7 @@ def test_a_malformed_report_is_refused(node: Node, report: dict[str, Any]) -> No
         client.request(RunDir(str(node.machine.run_dir)), ControlRequest(op="kubernetes", **report))
 
 
+@pytest.mark.security
 def test_only_root_may_report(node: Node) -> None:
     with pytest.raises(client.Refused, match="only root"):
         client.request(RunDir(str(node.machine.run_dir)), ControlRequest(op="kubernetes", on_behalf_of=1000))

@@ -39,6 +39,7 @@ def test_doctor_names_a_container_whose_labels_are_ignored(machine: Machine, run
     assert finding["text"].endswith("under another runtime: forgetful")
 
 
+@pytest.mark.security
 def test_an_allow_list_takes_the_names_of_add_host(machine: Machine, run: str) -> None:
     """Nothing listens there, so a refusal means that the list has let the connection out."""
     listed = "--annotation appswitch.egress-allow='added.test:9 host.containers.internal:9'"
@@ -49,11 +50,13 @@ def test_an_allow_list_takes_the_names_of_add_host(machine: Machine, run: str) -
     assert said.split() == ["ECONNREFUSED", "ECONNREFUSED", "EACCES"]
 
 
+@pytest.mark.security
 def test_an_exec_has_the_same_rights_as_with_runc(machine: Machine, run: str) -> None:
     machine.sh(f"{run} --runtime runc -d --name plain {BOX}")
     assert machine.sh("podman exec web probe rights 0") == machine.sh("podman exec plain probe rights 0")
 
 
+@pytest.mark.security
 def test_privileged(machine: Machine, run: str) -> None:
     """Here, because Docker 20.10 runs no such container on a machine whose root lacks a capability."""
     plain = machine.sh(f"{run} --runtime runc --rm --privileged {BOX} probe rights 0")
@@ -66,6 +69,7 @@ def test_preserved_descriptors_keep_their_numbers(machine: Machine, run: str) ->
     assert machine.sh(f"{run} --rm --network none --preserve-fds 1 {BOX} sh -c 'cat <&3' 3<<<passed") == "passed"
 
 
+@pytest.mark.security
 def test_an_images_annotations_give_no_identity_and_bypass_nothing(machine: Machine, run: str) -> None:
     claims = {"appswitch.tag.group": "1", "io.kubernetes.cri.container-type": "sandbox", "bundle": "/tmp"}
     path = images.write(machine.folder, "localhost/claims:1", claims, WorkingDir="/www")

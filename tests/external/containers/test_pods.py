@@ -94,6 +94,7 @@ def test_a_pod_has_the_sysctls_of_its_sandbox_and_can_be_forwarded_to(machine: M
     assert [row["name"] for row in machine.ask("ps")].count("tuned.default.pod") == 1
 
 
+@pytest.mark.security
 def test_probes_pass_a_drain_and_one_rule_admits_only_them(machine: Machine, kubelet: Kubelet) -> None:
     pod = kubelet.pod("live", {})
     kubelet.start(pod, "main", "httpd -f -h /www")
@@ -110,6 +111,7 @@ def test_probes_pass_a_drain_and_one_rule_admits_only_them(machine: Machine, kub
         machine.sh(f"""{apply}'default = "group"'""")
 
 
+@pytest.mark.security
 def test_only_root_on_its_node_reaches_a_closed_port_of_a_pod(machine: Machine, kubelet: Kubelet) -> None:
     pod = kubelet.pod("probed", {"appswitch.tag.group": "1"})
     kubelet.start(pod, "main", "httpd -f -h /www")

@@ -12,7 +12,7 @@ from support.internet import RESOLVER, Internet, destinations
 from support.needs import need
 from support.program import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first, pytest.mark.security]
 
 #: ssh and PostgreSQL need a user with an entry in /etc/passwd.
 NOBODY = modes.Person(65534, 65534)

@@ -9,7 +9,7 @@ from support.modes import possible
 from support.needs import need
 from support.switch import PATH
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 PAGE = (Path(__file__).parents[3] / "docs/guides/policy.md").read_text()
 TASK = PAGE.split("\n## ")[1]

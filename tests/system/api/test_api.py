@@ -121,6 +121,7 @@ def test_a_refusal_has_a_status_and_the_cli_error_message(shop: Shop) -> None:
 
 
 @needs_root
+@pytest.mark.security
 def test_a_caller_has_its_own_rights(shop: Shop) -> None:
     assert curl(shop, ORDINARY, "/v1/services")[0] == curl(shop, MYSELF, "/v1/keys")[0] == 200
     status, body = curl(shop, ORDINARY, "/v1/keys")
@@ -134,6 +135,7 @@ def test_a_caller_has_its_own_rights(shop: Shop) -> None:
     ("message", "words"),
     [({"op": "key", "action": "list", ON_BEHALF: 0}, "root"), ({"op": "metrics", "address": "1"}, "owner and root")],
 )
+@pytest.mark.security
 def test_another_user_cannot_act_as_the_owner(shop: Shop, python: str, message: dict[str, Any], words: str) -> None:
     code = (
         "import socket, sys; s = socket.socket(socket.AF_UNIX); s.connect(sys.argv[1]); body = sys.argv[2].encode();"

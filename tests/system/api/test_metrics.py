@@ -71,6 +71,7 @@ def test_many_services_make_a_bounded_number_of_series(shop: Shop) -> None:
     assert sum(sample.value for sample in family.samples) == len(rows)
 
 
+@pytest.mark.security
 def test_the_port_is_on_loopback_and_has_only_metrics(shop: Shop, text: str) -> None:
     socket.create_server(("127.0.0.2", shop.metrics_port)).close()
     assert fetch(shop.metrics_port, "/v1/programs")[0].status == 404

@@ -11,6 +11,8 @@ import pytest
 
 from system.api.shop import Shop, fetch
 
+pytestmark = pytest.mark.security
+
 
 class Visit(NamedTuple):
     port: int

@@ -102,6 +102,7 @@ def test_a_click_shows_details_and_commands_that_work(page: Browser, shop: Shop)
     assert "guest" in shop.switch.cli(*flows)
 
 
+@pytest.mark.security
 def test_the_keyboard_does_all_and_users_text_stays_text(page: Browser, shop: Shop) -> None:
     tag, word = "note=<em>'a'&amp;</em>", "<em>b</em>"
     shop.switch.run(["sh", "-c", "exec sleep 600", word], name="constructor", tags=[tag])

@@ -22,6 +22,7 @@ REQUESTS = (
 )
 
 
+@pytest.mark.security
 def test_only_unconfined_programs_control_an_application(own_host, folder_on, python):
     shop = folder_on(own_host, "shop", '[web]\nrun = "SERVE 8000"')
     shop.app("up", "-d")

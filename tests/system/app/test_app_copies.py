@@ -95,6 +95,7 @@ def test_two_folders_never_share_a_name(folder, roots_host):
     assert (second.parts_left(), len(first.parts_left())) == ([], 1)
 
 
+@pytest.mark.security
 def test_strict_allows_only_needs_and_never_more_than_the_policy(folder, roots_host, python):
     text = """
         strict = true

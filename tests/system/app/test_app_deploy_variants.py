@@ -210,6 +210,7 @@ def test_an_instance_is_drained_if_another_host_has_one(hosts, site_on, removal)
         shop.app("down")
 
 
+@pytest.mark.security
 def test_a_sandboxed_copy_rolls_from_outside_and_inside(site, own_host):
     shop = site("confined", MIGRATED_API)
     command = str(own_host._command(own_host.mode.program_owner))

@@ -60,6 +60,7 @@ def outcome(client, host, label):
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_a_strict_part_reaches_only_its_needs_whatever_the_policy_allows(pair, parts):
     api, db, web = parts["shop/api"], parts["shop/db"], parts["shop/web"]
     for policy in (None, rule("allow")):
@@ -84,6 +85,7 @@ def test_the_servers_host_checks_needs_too(pair, parts):
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_another_folder_cannot_join_and_tag_cannot_change_an_application(pair, parts):
     one = pair[0]
     assert "appswitch app up --as NAME" in one.check(["true"], name="shop", tags=["app.file=other"]).stderr
@@ -154,6 +156,7 @@ def test_flows_denials_and_open_connections_name_parts(pair, parts):
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_a_suggested_policy_allows_only_the_parts_that_were_seen(pair, parts):
     one, web = pair[0], parts["shop/web"]
     assert outcome(web, "127.0.0.1", "shop/api") == ALLOWED
@@ -172,6 +175,7 @@ def test_tag_takes_a_part_of_another_host(pair, parts):
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_health_checks_pass_strict_and_send_a_valid_host(pair, actor_on):
     checked = actor_on(pair[0], "site", tags=tags_of("site/api", "db"), options=["--health", "http:/"])
     checked("s, _ = take(l := listen(80))")

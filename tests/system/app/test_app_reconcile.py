@@ -117,6 +117,7 @@ def test_a_moved_copy_keeps_its_focus_and_host_ports(workstation):
     assert {row["app"]: row["focused"] for row in workstation.ps("--all")} == {"other": False, "shop": True}
 
 
+@pytest.mark.security
 def test_a_sandbox_outlasts_a_move_and_another_shell(workstation):
     secret = workstation.home / "secret"
     secret.touch()
@@ -136,6 +137,7 @@ def test_a_sandbox_outlasts_a_move_and_another_shell(workstation):
 
 
 @pytest.mark.parametrize("is_confined", [False, True])
+@pytest.mark.security
 def test_a_program_cannot_pass_for_a_runner(tmp_path, is_confined):
     (log := tmp_path.resolve() / "apps/switch/shop/runner.log").parent.mkdir(parents=True)
     script = "printf appswitch-app > /proc/$$/comm; echo named; read line"

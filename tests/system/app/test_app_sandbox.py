@@ -12,7 +12,7 @@ from system.app.fixtures import folder_on, own_host, roots_host
 
 __all__ = ["folder_on", "own_host", "roots_host"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first, pytest.mark.security]
 FILE = """
 [web]
 run = "sh -c 'cat $SECRET_FILE; echo at $PWD with $TOKEN/$OWN; exec SERVE 8000'"

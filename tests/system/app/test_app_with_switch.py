@@ -39,6 +39,7 @@ def test_a_restarting_part_waits_for_the_next_switch(folder_on, roots_host):
     shop.wait_state("job", "ready")
 
 
+@pytest.mark.security
 def test_a_copy_loses_its_name_to_the_owner_and_gets_it_back(folder_on, roots_host, python):
     text = 'name = "mall"\n[{}]\nrun = "SERVE 6379"\n'
     roots = Folder(roots_host, python, "roots", text.format("first"), person=modes.MYSELF)

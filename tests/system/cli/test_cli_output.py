@@ -40,6 +40,7 @@ def test_an_empty_list_is_its_header() -> None:
         ("né", "né"),
     ],
 )
+@pytest.mark.security
 def test_a_cell_cannot_send_terminal_control_sequences(value: object, shown: str) -> None:
     assert printable(value) == shown
 

@@ -10,6 +10,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
+@pytest.mark.security
 def test_a_program_that_cannot_be_confined_does_not_start(switch):
     switch.up()
     for action, call, generator, reason in (

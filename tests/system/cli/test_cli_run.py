@@ -233,6 +233,7 @@ def test_a_switch_that_died_is_replaced_by_the_next_run(switch: Switch) -> None:
 
 @pytest.mark.slow
 @user_root
+@pytest.mark.security
 def test_a_user_not_admitted_to_roots_switch_gets_an_error(new_switch: NewSwitch) -> None:
     switch = new_switch()
     switch.control("up", "--socket-mode", "0600", status=0)

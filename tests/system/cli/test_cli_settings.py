@@ -153,6 +153,7 @@ def test_an_empty_variable_overrides_the_file_with_the_default(file: Path) -> No
         ('serf = "plain"\nworkers = 2', 0o644, ""),
     ],
 )
+@pytest.mark.security
 def test_a_secret_that_others_can_read_is_reported(
     file: Path, text: str, mode: int, told: str, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -183,6 +183,7 @@ def test_the_first_run_warns_that_logout_removes_the_run_directory(new_switch: N
 
 
 @as_root
+@pytest.mark.security
 def test_run_warns_that_the_units_address_filter_is_bypassed(
     new_switch: NewSwitch, service: Path, public: Path
 ) -> None:

@@ -16,7 +16,7 @@ from support.switch import Switch
 
 NewSwitch = Callable[..., Switch]
 
-pytestmark = pytest.mark.skipif(MYSELF.uid != 0, reason="only root can give programs to others")
+pytestmark = [pytest.mark.skipif(MYSELF.uid != 0, reason="only root can give programs to others"), pytest.mark.security]
 WHO = f"{ORDINARY.uid}:{ORDINARY.gid}"
 SERVER = """
 import socket

@@ -99,6 +99,7 @@ def test_other_scripts_stay_as_they_are(tmp_path: Path, monkeypatch: pytest.Monk
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_root_leaves_no_folder_in_another_users_installation(tmp_path: Path) -> None:
     """That user could not remove the files in such a folder, so `uv tool uninstall` would fail."""
     if os.geteuid() != 0:

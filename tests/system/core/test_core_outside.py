@@ -185,6 +185,7 @@ def test_the_hosts_file_and_routes_are_followed_at_once(internet, client_with):
     assert free(f"tcp({in_virtual_range!r})") == "EHOSTUNREACH"
 
 
+@pytest.mark.security
 def test_a_new_policy_audits_denies_and_cuts(internet, client_with):
     host, client = internet[0], client_with(name="ruled")
     assert_served_by_core(host, client, GIT4)

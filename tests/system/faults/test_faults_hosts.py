@@ -140,6 +140,7 @@ def test_connects_to_a_url_that_are_released_together_all_arrive(hosts, program_
     assert client("outcome_of(lambda: len(silent.recv(1)))") == "ECONNRESET", "it has reached no server"
 
 
+@pytest.mark.security
 def test_other_users_may_only_list_and_a_restart_ends_all_faults(hosts):
     [host] = hosts(1, mode=modes.MODES[2])
     host.up()

@@ -256,6 +256,7 @@ def test_a_failed_lookup_is_one_hit(host, web):
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_cut_closes_only_the_selected_connections(host, web, program_on):
     by_tcp = program_on(host, "other", "--transport=tcp")
     for client in (web, by_tcp):
@@ -312,6 +313,7 @@ def test_a_fault_opens_nothing(host, web, program_on, python):
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_a_program_with_an_allow_list_may_only_list(host):
     command = host.command_line([])[0]
     script = f"{command} fault list -o json && {command} fault add --to db --refuse"

@@ -113,6 +113,7 @@ def test_hosts_that_do_not_answer_are_reported(hosts, program_on, appswitch_comm
     assert "host old is omitted: its version" in former
 
 
+@pytest.mark.security
 def test_only_the_switchs_user_may_ask_on_behalf_of_another():
     assert other_hosts.acting_user(os.geteuid() + 1, {"on_behalf_of": 0}) == os.geteuid() + 1
 

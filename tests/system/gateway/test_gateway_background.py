@@ -147,6 +147,7 @@ def test_a_thread_that_already_waits_gets_the_data(edge, client, wait):
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_a_cut_ends_a_spliced_connection_only_if_it_is_forbidden(edge, client):
     client("s, _ = begin_call(FAR, ECHO)")
     assert client("events(s, select.POLLOUT) and echoed(s)")
@@ -229,6 +230,7 @@ def test_a_ready_connect_survives_an_upgrade(edge, client):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("cut", [True, False])
+@pytest.mark.security
 def test_a_new_policy_stops_a_pending_connect(edge, client, cut):
     edge.outside.drop(f"tcp dport {ECHO}")
     client("s, _ = begin_call(FAR, ECHO)")

@@ -67,6 +67,7 @@ def real_port(host):
         table.close()
 
 
+@pytest.mark.security
 def test_the_gateways_socket_belongs_to_the_programs_user(edge, actor_on):
     program = actor_on(edge.a, options=["--user", "2345:2345"])
     with edge.outside.call(lambda: socket.create_server((OUTSIDE4, 8123))):
@@ -193,6 +194,7 @@ def test_a_connect_outlasts_an_outage_of_the_destination(edge, client):
     ]
 
 
+@pytest.mark.security
 def test_a_header_with_another_key_is_refused(edge):
     place, far = real_port(edge.g1), pack(OUTSIDE4)
     row, party = egress.row(place, far, 7), Party("x", far)

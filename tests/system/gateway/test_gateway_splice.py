@@ -158,6 +158,7 @@ def test_a_reset_is_delivered_after_the_last_data(bench, order):
         bench.recv(other)
 
 
+@pytest.mark.security
 def test_a_slow_reader_neither_blocks_nor_leaks_data_to_other_pairs(bench):
     slow, sender = bench.pair()
     its = bench.inner[0]

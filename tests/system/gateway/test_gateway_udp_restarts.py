@@ -195,6 +195,7 @@ def arrivals_until_marker(stream):
         ("a", "relay", ("gateway", "remote", "published"), 5030),
     ],
 )
+@pytest.mark.security
 def test_a_new_process_applies_the_current_policy(edge, program, outside, host, role, ways, port):
     direct, inner = program(edge.g1), program(edge.a)
 
@@ -225,6 +226,7 @@ def test_a_new_process_applies_the_current_policy(edge, program, outside, host, 
         apply(edge.g1, 'default = "group"')
 
 
+@pytest.mark.security
 def test_only_earlier_peers_of_open_sockets_get_in(edge, program, outside):
     direct = program(edge.g1)
     stream, closed = (from_outside(label, direct, outside) for label in ("open", "closed"))

@@ -50,6 +50,7 @@ def test_a_first_datagram_reaches_the_next_instance_if_one_has_closed(edge, publ
             assert client.recv(100).startswith(b"game ")
 
 
+@pytest.mark.security
 def test_the_real_port_gets_a_new_epoch_when_its_replay_memory_is_full(edge):
     place = real_port(edge.g1)
     ring = KeyRing([keys.derive(token.decode(edge.token).secret, keys.HEADER)])

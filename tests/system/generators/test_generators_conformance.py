@@ -30,6 +30,7 @@ def test_both_sides_see_names_and_virtual_addresses(shared: GeneratorSwitch, act
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_policy_and_balancing(actor: Actors) -> None:
     for text in "ab":
         actor("pool", tags=["group=one"])(f"greet(listen(80), {text!r})")
@@ -68,6 +69,7 @@ def test_unix_sockets_and_descriptors_are_native(actor: Actors) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_a_unix_server_has_its_own_user_and_groups(actor: Actors) -> None:
     program = actor()
     program("unix = socket(AF_UNIX); unix.bind('\\0here'); unix.listen(); other = socket(AF_UNIX)")

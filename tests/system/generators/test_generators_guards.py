@@ -18,7 +18,11 @@ from support.modes import Person
 from support.program import DEADLINE
 from system.generators.under import KERNEL, PTRACE, Actors, GeneratorSwitch, actors_of, tracer_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(modes.MYSELF.uid != 0, reason="two users need root")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(modes.MYSELF.uid != 0, reason="two users need root"),
+    pytest.mark.security,
+]
 
 #: `appswitch run`, which sends its `attach` request to its standard input instead, and waits.
 _SHOWING = """

@@ -148,6 +148,7 @@ def test_a_start_under_a_debugger_is_refused(shared: GeneratorSwitch) -> None:
     assert "run it without a debugger" in program.errors()
 
 
+@pytest.mark.security
 def test_a_tracer_attaches_only_to_its_users_processes_in_its_namespace(actor: Actors) -> None:
     pid = actor().pid
     scope = Scope(procfs.network_namespace(pid), os.stat(f"/proc/{pid}").st_uid, lambda _: True)

@@ -18,6 +18,8 @@ from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.tracer import injection, process
 from appswitch.trap.tracer.tracees import Scope, Tracees
 
+pytestmark = pytest.mark.security
+
 PR_SET_SECUREBITS, SECBIT_NO_SETUID_FIXUP = 28, 4
 TWO_THREADS = "import os, threading; threading.Thread(target=os.read, args=(0, 1)).start(); os.write(1, b'.')"
 

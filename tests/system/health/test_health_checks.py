@@ -72,6 +72,7 @@ RIGHTS = (
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_a_check_command_has_the_programs_rights_and_ends_with_it(shared: Switch, actor: Start) -> None:
     command = f"cmd:({RIGHTS}) >new; echo $PPID >runner; mv new rights; sleep 1000"
     server = actor("same", options=["--health", command, "--health-timeout", "1000"])

@@ -69,6 +69,7 @@ def test_stop_reports_what_remains_and_undrain_restores_it(shared: Switch, actor
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-root"], ids=str)
+@pytest.mark.security
 def test_a_user_cannot_drain_or_stop_others_programs_or_the_host(switch: Switch, own_actor: Start) -> None:
     roots = site(own_actor("roots", user=modes.MYSELF), "a")
     for words, why in (

@@ -120,6 +120,7 @@ def test_the_released_version_reaches_stalled_but_not_drained_instances(
     wait_until(lambda: f"{name_of(old)}: its version" in new.control("stop", "job", status=1).stderr, new.describe)
 
 
+@pytest.mark.security
 def test_a_user_has_no_more_rights_on_another_host(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up("--socket-mode", "0666")

@@ -37,6 +37,7 @@ def heard(client: Actor, name: str) -> object:
     return client(f"outcome_of(lambda: hear(gethostbyname({name!r}), 80))")
 
 
+@pytest.mark.security
 def test_a_name_that_two_owners_got_on_both_sides_of_a_partition(hosts: Make, actor_on: Start) -> None:
     """Root's switches; an ordinary user's program on one host, another user's on the other."""
     stranger = replace(ORDINARY, uid=ORDINARY.uid + 1)

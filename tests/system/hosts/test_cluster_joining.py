@@ -205,6 +205,7 @@ def test_invalid_cluster_settings_are_refused(hosts: Make) -> None:
     assert not (one.base / "other").exists()
 
 
+@pytest.mark.security
 def test_only_the_switch_s_user_and_root_may_have_the_token(hosts: Make) -> None:
     [one] = hosts(1, mode=MODES[2])
     one.up(*NODE)
@@ -216,6 +217,7 @@ def test_only_the_switch_s_user_and_root_may_have_the_token(hosts: Make) -> None
     assert len(members(one)) == 1
 
 
+@pytest.mark.security
 def test_the_token_does_not_stay_on_the_command_line(hosts: Make) -> None:
     token = cluster(lab := hosts(2))
     for process in lab[1].ask("status")["processes"]:

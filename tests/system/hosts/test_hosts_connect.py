@@ -253,6 +253,7 @@ def test_this_host_s_instances_come_first_unless_spread(a: Host, b: Host, actor_
         assert {client(f"hear('{vip}', 80)") for _ in range(4)} == {"far"}, method
 
 
+@pytest.mark.security
 def test_both_sides_apply_the_policy(a: Host, b: Host, actor_on: Start) -> None:
     server = actor_on(b, "grouped", tags=["group=1", "group=2"])
     server("l = listen(80); greet(l, 'in')")

@@ -20,7 +20,7 @@ from support.program import wait_until
 from system.hosts.by_hand import KEY, Caller, counters, fate, row_of, rows_of, tell, up
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 Start = Callable[..., Actor]
 Giving = Callable[[float], tuple[Host, Caller, Service]]

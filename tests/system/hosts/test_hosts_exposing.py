@@ -14,6 +14,7 @@ pytestmark = pytest.mark.slow
 Start = Callable[..., Actor]
 
 
+@pytest.mark.security
 def test_an_outside_client_reaches_only_published_ports(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     lab = hosts(2)
     gateway, outside = lab

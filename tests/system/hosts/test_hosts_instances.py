@@ -104,6 +104,7 @@ def test_dns_lists_the_instances(pair, actor_on):
     assert client(answers(address)) == ["restarted"]
 
 
+@pytest.mark.security
 def test_policy_applies_as_for_the_name(hosts, actor_on):
     one, two = lab = hosts(2)
     cluster(lab)

@@ -89,6 +89,7 @@ def test_an_ordinary_user_s_cluster(hosts: Callable[..., Hosts], actor_on: Start
     ],
     ids=["wrong key", "foreign cluster", "both"],
 )
+@pytest.mark.security
 def test_a_stranger_is_refused_and_counted(
     hosts: Callable[..., Hosts], change: dict[str, object], counted: str
 ) -> None:

@@ -19,7 +19,7 @@ from support.hosts import PATIENCE, Host, Hosts
 from support.program import wait_until
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 Start = Callable[..., Actor]
 

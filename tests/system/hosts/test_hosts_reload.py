@@ -141,6 +141,7 @@ def test_a_connect_that_waits_for_space_reaches_the_new_listener(lab, actor_on, 
 
 
 @pytest.mark.parametrize("generator", ["seccomp", "kernel"])
+@pytest.mark.security
 def test_policy_is_decided_for_the_new_listener(lab, actor_on, generator):
     web = Service(lab, actor_on, generator)
     apply(lab[1], "default = 'allow'\n" + rule("deny", "tag = 'role=guest'", "tag = 'version=2'"))

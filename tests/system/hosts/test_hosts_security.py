@@ -20,7 +20,7 @@ from support.hosts import Host, Hosts
 from support.program import DEADLINE, wait_until
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 Start = Callable[..., Actor]
 

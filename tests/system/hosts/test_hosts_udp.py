@@ -174,6 +174,7 @@ def test_a_batch_is_segmented_between_hosts(pair: Hosts, udp_on: Start, server_i
     assert server("[s.recvfrom(70000)[0].decode() for _ in range(3)]") == ["A" * 1000, "B" * 1000, "C" * 5]
 
 
+@pytest.mark.security
 def test_errors_and_policy_cross_hosts(pair: Hosts, udp_on: Start) -> None:
     here, there = pair
     server = udp_on(there, "far-guarded", tags=["group=1"])

@@ -110,6 +110,7 @@ def once():
     assert client("[once() for _ in range(100)]") == ["?"] * 100
 
 
+@pytest.mark.security
 def test_the_remote_host_checks_the_policy(pair: Hosts, udp_on: Start) -> None:
     here, there = pair
     server = udp_on(there, "ask-guarded", tags=["group=1"])

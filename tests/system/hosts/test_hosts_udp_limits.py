@@ -72,6 +72,7 @@ def test_idle_sockets_outlast_any_number_of_closed_ones(hosts, program, tmp_path
     assert "UDP conversations of open sockets lost at a limit" in here.control("status", status=0).stdout
 
 
+@pytest.mark.security
 def test_a_late_reply_does_not_reach_the_next_socket_with_that_port(hosts, program, tmp_path):
     [host] = hosts(1)
     host.up(env=environment_with(tmp_path, LIMITS))

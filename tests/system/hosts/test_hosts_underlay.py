@@ -64,6 +64,7 @@ def test_hosts_with_several_interfaces(hosts: Callable[..., Hosts], actor_on: St
 
 
 @pytest.mark.extended
+@pytest.mark.security
 def test_a_name_of_two_owners_on_two_hosts(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     mine, theirs = Person(64123, 64123), Person(64124, 64124)
     one, two, three = lab = hosts(3, mode=replace(MODES[2], program_owner=mine))

@@ -8,7 +8,7 @@ from support.hosts import Host, Hosts
 from support.modes import ORDINARY
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 _SOCKET = "__import__('os').fstat({}.fileno()).st_ino"
 

@@ -12,6 +12,7 @@ from system.service.host_directory import HostWithDirectory
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.security
 def test_the_hosts_resolvers_are_hidden_and_its_files_followed(appswitch_command, kernel_on):
     host = HostWithDirectory(1, modes.MODES[0], appswitch_command)
     host.replace("resolv.conf", "nameserver 127.0.1.1\n")

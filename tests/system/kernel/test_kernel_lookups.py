@@ -221,6 +221,7 @@ def test_the_name_of_another_hosts_program_goes_with_it(hosts, asker_on):
     wait_until(lambda: known not in asker("replies('db.appswitch')"), here.describe)
 
 
+@pytest.mark.security
 def test_a_shorter_allow_list_applies_at_once(host, resolvers_on):
     needs.allow_lists()
     start_server(host, FIRST)
@@ -232,6 +233,7 @@ def test_a_shorter_allow_list_applies_at_once(host, resolvers_on):
     assert answers(resolvers, "api.example") == {FAILED}
 
 
+@pytest.mark.security
 def test_a_program_gets_only_its_own_answers(start_host, asker_on):
     host = start_host()
     start_server(host, FIRST)

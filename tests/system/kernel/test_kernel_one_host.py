@@ -84,6 +84,7 @@ def test_a_listener_is_reached_at_once_and_refused_once_closed(host, kernel_on, 
     assert client("outcome('100.64.9.9', 80)") == "EHOSTUNREACH"
 
 
+@pytest.mark.security
 def test_strangers_are_refused_at_the_real_port(lab, host, kernel_on):
     server, client = kernel_on(host, "web"), kernel_on(host, tags=["group=other"])
     server("web = listen(80, '::'); greet(web, 'hello')")
@@ -110,6 +111,7 @@ def test_strangers_are_refused_at_the_real_port(lab, host, kernel_on):
                 found.recv(1)
 
 
+@pytest.mark.security
 def test_an_announcement_admits_only_its_own_syn(host, kernel_on):
     program = kernel_on(host)
     program("web = listen(80, backlog=0); first = call('127.0.0.1', 80); waiting, _ = begin_call('127.0.0.1', 80)")
@@ -122,6 +124,7 @@ def test_an_announcement_admits_only_its_own_syn(host, kernel_on):
         assert next(each[13] for each in answers if int.from_bytes(each[8:12]) == 12346) == 0x14  # RST, ACK
 
 
+@pytest.mark.security
 def test_the_hosts_loopback_and_names_are_hidden(host, kernel_on):
     program = kernel_on(host, "me", ip="10.9.0.5")
     with host.namespace.call(lambda: socket.create_server(("127.0.0.1", 0))) as secret:
@@ -332,6 +335,7 @@ def test_the_generator_requires_root_and_the_switchs_namespace(host, kernel_on, 
     assert "already under AppSwitch" in nested.stderr
 
 
+@pytest.mark.security
 def test_a_users_group_of_the_same_name_does_not_count(host, kernel_on):
     program = kernel_on(host)
     group = group_of(program.pid)

@@ -17,7 +17,7 @@ from appswitch.model.policy.rule_index import RuleIndex
 from appswitch.model.policy.verdict import Policy, decide
 from support.policies import apply, rule
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first, pytest.mark.security]
 
 NAMES, PORTS, OUTSIDE = ("a1", "a2", "b1"), (80, 81, 90), ("10.77.0.2", "10.77.0.130", "fd77::2")
 TAGS = ("group=1", "group=2", "tier=db", "tier=web")

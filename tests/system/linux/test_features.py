@@ -64,9 +64,10 @@ def test_a_flag_that_the_kernel_does_not_know_is_noticed(
 
 def test_probing_works_with_sigchld_ignored() -> None:
     """As by a caller that lets the kernel reap them (SIG_IGN for SIGCHLD)."""
+    expected = probe.missing()
     before = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     try:
-        assert probe.missing() == probe.missing()
+        assert probe.missing() == expected
     finally:
         signal.signal(signal.SIGCHLD, before)
 

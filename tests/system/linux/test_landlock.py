@@ -15,7 +15,10 @@ from appswitch.linux import libc
 from appswitch.linux.isolation import landlock, namespace
 from system.linux.children import AS_ROOT, in_child
 
-pytestmark = pytest.mark.skipif(landlock.abi() < 4, reason="this kernel has no Landlock for TCP (< 6.7)")
+pytestmark = [
+    pytest.mark.skipif(landlock.abi() < 4, reason="this kernel has no Landlock for TCP (< 6.7)"),
+    pytest.mark.security,
+]
 
 
 USERS = [pytest.param(True, id="user")] + [pytest.param(False, id="root")] * AS_ROOT

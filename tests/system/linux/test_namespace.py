@@ -681,6 +681,7 @@ def test_files_that_the_host_lacks_stay_missing(child: Inside, folder: str) -> N
     assert sorted(os.listdir(folder)) == ["aside", "resolv.conf"]
 
 
+@pytest.mark.security
 def test_a_symlink_stays_covered_when_its_target_is_replaced(child: Inside, folder: str) -> None:
     """As systemd-resolved has it, which replaces its file at each change."""
     os.symlink("stub", folder + "/link")

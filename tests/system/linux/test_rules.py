@@ -102,6 +102,7 @@ def test_setting_rules_never_blocks() -> None:
 
 
 @pytest.mark.skipif(not AS_ROOT, reason="only root has what an ordinary user must not reach")
+@pytest.mark.security
 def test_another_users_socket_cannot_set_rules() -> None:
     def work() -> int | None:
         namespace.enter(user=False)

@@ -54,6 +54,7 @@ def test_an_unknown_user_gets_a_one_line_error(text: str, words: str) -> None:
     assert "\n" not in error.value.args[0]
 
 
+@pytest.mark.security
 def test_supplementary_groups_are_included(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "getgrouplist", lambda name, gid: [gid, 7, 8] if name == "daemon" else [])
     assert user.find("daemon").groups == [1, 7, 8]

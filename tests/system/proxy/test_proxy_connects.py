@@ -23,6 +23,7 @@ def allow(*entries):
 
 
 @pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
+@pytest.mark.security
 def test_only_what_is_listed_goes_through_the_proxy(internet, proxy, client_with, generator):
     host = internet[0]
     entries = allow("four.test:7", "six.test", "*.site.test", "*.far:7", LISTED)
@@ -149,6 +150,7 @@ def test_an_audit_learns_the_names_behind_the_proxy(internet, proxy, client_with
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_a_sandbox_follows_the_changes_of_its_list(internet, proxy, actor_file, client_with):
     host = internet[0]
     (home := host.base / "home").mkdir()  # a sandbox refuses the home folder as its working folder

@@ -70,6 +70,7 @@ def test_parts_of_an_application_use_the_setting(internet, proxy):
     assert "set it with `appswitch up --egress-proxy`" in program.errors()
 
 
+@pytest.mark.security
 def test_passwords_reach_only_their_own_proxy_and_appear_nowhere(internet, proxy, actor_file, client_with):
     host = internet[0]
     path = host.work / "own"
@@ -105,6 +106,7 @@ def test_passwords_reach_only_their_own_proxy_and_appear_nowhere(internet, proxy
     assert "(Permission denied)" in host.check(["true"], options=options, status=125).stderr
 
 
+@pytest.mark.security
 def test_a_users_own_proxy_must_be_within_that_users_reach(internet, proxy, client_with):
     host = internet[0]
     server = client_with("--expose=127.0.0.1:3129:80", name="published")

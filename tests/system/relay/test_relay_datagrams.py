@@ -54,6 +54,7 @@ def test_reserved_addresses_are_unicast_and_multicast_ones_are_not(bench: Bench)
     assert bench.stats["egress"] == bench.stats["refused"] == 0
 
 
+@pytest.mark.security
 def test_a_program_cannot_send_from_anothers_address(bench: Bench) -> None:
     one, two, three = bench.attach(A), bench.attach(B), bench.attach(C)
     one.send(datagram(A, 1000, B, 2000))
@@ -170,6 +171,7 @@ def test_an_error_is_returned_to_the_sender(bench: Bench) -> None:
         one.recv(100)
 
 
+@pytest.mark.security
 def test_a_remote_host_cannot_reach_a_program_without_an_identity(bench: Bench) -> None:
     """Whatever its relay says: policy holds on both hosts."""
     known, unknown = A, "169.254.7.7"
@@ -186,6 +188,7 @@ def test_a_remote_host_cannot_reach_a_program_without_an_identity(bench: Bench) 
     assert bench.stats["udp_misdirected"] == 1
 
 
+@pytest.mark.security
 def test_only_the_contacted_remote_peer_may_answer_from_any_port(bench: Bench) -> None:
     vip, life = "169.254.7.7", b"another!"
     who = Identity(None, pack(vip), (("group", "1"),), 0, named=False)

@@ -196,6 +196,7 @@ def test_a_program_without_an_address_of_the_family(new_inhabitant: Callable[...
                 sock.recv(100)
 
 
+@pytest.mark.security
 def test_a_forged_source_gets_nothing(web: Any, relay: Any) -> None:
     before = relay.count("spoofed")
     message = query("web")

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -50,6 +51,7 @@ def test_the_total_limit_evicts_from_the_busiest_program() -> None:
     assert table.find("modest", b"there0", 60.0) is not None
 
 
+@pytest.mark.security
 def test_an_answer_from_another_port_matches_only_the_asking_client() -> None:
     table, _ = flows()
     flow = table.create("client", 0.0)

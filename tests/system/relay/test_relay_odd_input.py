@@ -64,6 +64,7 @@ def test_the_checksum_of_icmpv6_covers_the_addresses():
 
 
 @pytest.mark.parametrize("protocol", [packets.UDP, packets.ICMP])
+@pytest.mark.security
 def test_half_a_header_reaches_nobody(bench, caplog, protocol):
     with bench.attach(A) as client, bench.attach(B) as server:
         for packet in (wire.ip(protocol, b"\3\3\0\1", A, B), whole := datagram(A, 1000, B, 80)):

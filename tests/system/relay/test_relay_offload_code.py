@@ -218,6 +218,7 @@ def test_unusual_packets_go_to_the_relay(kind: str, version: int) -> None:
     in_child(work)
 
 
+@pytest.mark.security
 def test_the_hub_forwards_no_forged_frames(kind: str) -> None:
     """Whatever a program puts into its door: frames of its own making."""
 

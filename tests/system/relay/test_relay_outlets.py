@@ -81,6 +81,7 @@ def server() -> Iterator[socket.socket]:
         yield made
 
 
+@pytest.mark.security
 def test_the_hosts_socket_belongs_to_the_programs_user(bench: Bench, server: socket.socket) -> None:
     """Its firewall goes by that: `meta skuid` (nft(8))."""
     if os.geteuid() != 0:

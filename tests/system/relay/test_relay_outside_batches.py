@@ -215,6 +215,7 @@ def test_a_batch_to_a_closed_port_gets_an_icmp_error(talk: Conversation) -> None
     assert {each.transport[:2] for each in errors} <= {b"\3\3", b"\1\4"}
 
 
+@pytest.mark.security
 def test_a_stream_stops_when_the_allow_list_forbids_it(talk: Conversation) -> None:
     codec.send(talk.bench.control, messages.SetAllowList(1, "allowed.test:443", 1))
     assert talk.download() == []

@@ -80,6 +80,7 @@ def framed(*messages: bytes) -> bytes:
     return b"".join(struct.pack("!H", len(message)) + message for message in messages)
 
 
+@pytest.mark.security
 def test_only_this_user_may_connect(bench: Bench) -> None:
     found = os.stat(bench.path)
     assert stat.S_ISSOCK(found.st_mode)
@@ -256,6 +257,7 @@ def test_wrong_descriptors_are_closed(bench: Bench) -> None:
     assert os.listdir("/proc/self/fd") == before
 
 
+@pytest.mark.security
 def test_another_users_worker_is_turned_away(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     ours, theirs = socket.socketpair()
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)

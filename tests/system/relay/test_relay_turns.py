@@ -210,6 +210,7 @@ def test_one_question_of_two_programs_is_answered_to_each_as_it_asked(bench: Ben
     assert heard(two) == [(4002, 8, "SAME.test.", ["192.0.2.1"])]
 
 
+@pytest.mark.security
 def test_a_program_cannot_forge_answers_by_guessing_ids(bench: Bench) -> None:
     """It knows all that a client can know, and sends answers, also under the right id, wherever one is awaited."""
     victim, guesser = bench.attach(1), bench.attach(2)

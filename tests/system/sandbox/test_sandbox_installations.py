@@ -35,7 +35,7 @@ def test_an_installation_has_its_files_and_no_secrets(laptop, name):
     lines = [f"~/{program}" for program in installation.get("programs", [])]
     lines += [f"grep -q needs ~/{file}; test ! -w ~/{file}" for file in installation.get("needs", [])]
     lines += [f'test "${variable}" = {value}' for variable, value in variables.items()]
-    done = laptop.run("\n".join([*lines, "! grep -rs secret ~"]), env=variables)
+    done = laptop.run("\n".join([*lines, "grep -rs secret ~ || true"]), env=variables)
     assert (done.stdout, done.stderr) == ("", "")
 
 
@@ -48,7 +48,7 @@ def test_the_user_can_add_what_is_left_out(laptop, granted):
 
 def test_a_lasting_home_follows_a_change_of_version(laptop):
     variables = install(laptop, INSTALLATIONS["sdkman"])
-    laptop.run("mvn; ! grep -rs secret ~", "--home", laptop.top / "lasting", env=variables)
+    assert laptop.run("mvn; grep -rs secret ~ || true", "--home", laptop.top / "lasting", env=variables).stdout == ""
     laptop.native("cd ~/sdk/candidates/maven; mv 3 4; ln -sfn 4 current; echo 'echo new' >> 4/bin/mvn")
     assert laptop.run("mvn", "--home", laptop.top / "lasting", env=variables).stdout == "new\n"
 

@@ -71,6 +71,7 @@ def test_programs_idle_and_the_next_switch_adopts_them(switch: Switch, own_actor
 
 @pytest.mark.slow
 @one_mode
+@pytest.mark.security
 def test_adopted_programs_get_the_new_settings_and_keep_policy_and_drain(switch: Switch, own_actor: Start) -> None:
     port = free_port()
     server = own_actor("web", options=["--egress", "allow", "--expose", f"127.0.0.1:{port}:80"])

@@ -248,6 +248,7 @@ def refused_outside(client: Actor, near: str, target: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_egress_may_be_denied(shared: Switch, actor: Start, host4: HostServer) -> None:
     before = shared.cli("status", "-o", "json")
     actor("near")("greet(listen(80), 'near')")
@@ -371,6 +372,7 @@ def test_waiting_datagrams_keep_their_boundaries(
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_datagrams_that_may_not_leave(shared: Switch, actor: Start, host_udp: socket.socket) -> None:
     host, port = host_udp.getsockname()[:2]
     client = actor(f"udp-confined-{host_udp.family:d}", options=["--egress", "deny"])

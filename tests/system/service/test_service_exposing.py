@@ -97,6 +97,7 @@ def test_a_polling_server_sleeps_until_a_client_connects(shared: Switch, actor: 
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_only_what_was_published_is_open(shared: Switch, actor: Start, port: int) -> None:
     """Another port of the same program, another address of the host, and the service's real port stay shut."""
     server, client = actor("half", options=["--expose", f"127.0.0.1:{port}:80"]), actor()

@@ -76,6 +76,7 @@ def test_the_file_gets_only_a_few_names(switch, own_actor):
     await_cached(client, addresses)
 
 
+@pytest.mark.security
 def test_it_is_refused_with_an_allow_list(switch):
     done = switch.check(["true"], options=[OPTION, "--egress-allow", "none"], status=125)
     assert "cannot be used with an allow list" in done.stderr

@@ -131,6 +131,7 @@ def test_every_tool_shows_the_same_interfaces(shared: Switch) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_without_name_and_address_a_program_serves_only_itself(shared: Switch, actor: Start) -> None:
     alone, other = actor(), actor("delta")
     vip = alone("[a for i, a in getifaddrs() if i == 'lo' and a.startswith('169.254.')]")

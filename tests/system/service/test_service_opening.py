@@ -275,6 +275,7 @@ def test_a_running_program_opens_a_port(shared: Switch, actor: Start, port: int)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-root"], ids=str)
+@pytest.mark.security
 def test_users_share_a_port_but_open_only_their_own(switch: Switch, own_actor: Start, python: str, port: int) -> None:
     switch.up()
     user = switch.mode.program_owner
@@ -296,6 +297,7 @@ def test_users_share_a_port_but_open_only_their_own(switch: Switch, own_actor: S
 
 @pytest.mark.slow
 @one_mode
+@pytest.mark.security
 def test_ports_survive_the_switch_and_follow_policy(
     new_switch: Callable[..., Switch], actor_file: Path, python: str, port: int
 ) -> None:

@@ -10,6 +10,7 @@ from system.service.killing import kill, status
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(landlock.abi() < landlock.NETWORK_ABI, reason="this kernel has no Landlock for TCP"),
+    pytest.mark.security,
 ]
 
 ALL = [81, 82, 83]

@@ -9,6 +9,8 @@ import pytest
 from support.switch import Row, Switch
 from system.service.acting import Actor
 
+pytestmark = pytest.mark.security
+
 Start = Callable[..., Actor]
 
 TAGS: dict[str, tuple[str, ...]] = {

@@ -108,6 +108,7 @@ def test_secure_member_answers_trust(hosts, versions):
 
 @pytest.mark.extended
 @pytest.mark.parametrize("versions", ["0.3.0", "0.4.0"], indirect=True)
+@pytest.mark.security
 def test_secure_member_applies_a_policy_and_removes_its_tunnel(hosts, versions, tmp_path):
     [host] = hosts(1)
     use(host, versions.released)

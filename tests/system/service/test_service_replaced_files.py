@@ -91,6 +91,7 @@ def test_resolvers_that_start_again_are_not_asked_past_the_switch(
         host.close()
 
 
+@pytest.mark.security
 def test_a_program_cannot_make_roots_switch_write_another_file(
     appswitch_command: Callable[[Person], Path], actor_file: Path, python: str
 ) -> None:

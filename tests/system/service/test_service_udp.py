@@ -121,6 +121,7 @@ def test_a_missing_receiver_is_reported_immediately(udp_actor: Start, ip: str) -
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_policy_holds_for_each_conversation(shared: Switch, udp_actor: Start) -> None:
     server = udp_actor("udp-guarded", tags=["group=1"])
     server("echo(udp(4000, '::'))")

@@ -257,6 +257,7 @@ def test_each_conversation_keeps_its_instance_until_that_goes(scene: Scene) -> N
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_policy_applies_to_a_later_program_with_the_same_ports(scene: Scene) -> None:
     """The same addresses and ports, other tags: nothing of the old conversation lets anybody through."""
     server = scene.actor("guarded", ip="10.31.3.1", tags=["group=1"])
@@ -294,6 +295,7 @@ def test_a_closed_socket_is_reported_to_the_sender(scene: Scene) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_a_forged_source_is_detected(scene: Scene) -> None:
     """Another program's address, by the device and by the way past the relay, with the ports of what is established."""
     server, client, liar = (scene.actor(ip=f"10.31.5.{number}") for number in (1, 2, 3))

@@ -119,6 +119,7 @@ def test_a_port_is_reached_as_soon_as_it_is_bound(udp_actor: Start) -> None:
     wait_until(lambda: server("ask('127.0.0.1', 4451)") == "?!", lambda: "the port that could not be bound")
 
 
+@pytest.mark.security
 def test_policy_is_checked(udp_actor: Start) -> None:
     server = udp_actor(ip="10.41.5.1", tags=["group=a"])
     server("s = server(4500)")

@@ -46,6 +46,7 @@ def await_text(path, text):
     wait_until(lambda: text in path.read_text(), lambda: f"{text!r} in\n{path.read_text()}")
 
 
+@pytest.mark.security
 def test_an_inherited_udp_socket_cannot_take_a_port_of_the_machine(shared, python):
     code = "import socket; socket.socket(fileno=0).bind(('127.0.0.1', 0))"
     with socket.socket(type=socket.SOCK_DGRAM) as sock:

@@ -112,6 +112,7 @@ def test_only_what_is_named_is_waited_for(shared: Switch, actor: Start) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_policy_is_not_waited_for(shared: Switch, actor: Start) -> None:
     server = actor("grouped", tags=["group=1"])
     server("l = listen(80)")
@@ -276,6 +277,7 @@ def test_connects_wait_in_the_background(shared: Switch, actor: Start, generator
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_a_wait_in_the_background_ends_at_the_timeout_or_by_the_policy(shared: Switch, actor: Start) -> None:
     hurried = actor(options=["--wait-for=absent", "--wait-in-background", "--wait-timeout=0.2"])
     hurried("s, code = begin_call(gethostbyname('absent'), 80)")

@@ -43,6 +43,7 @@ def test_only_early_exits_are_crashes(status: Exit, uptime: float | None, is_cra
     assert (backoff.crash_loop(0) is not None) == is_crash
 
 
+@pytest.mark.security
 def test_another_users_failure_file_is_ignored(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     run_dir, other_user = RunDir(str(tmp_path / "run")), os.geteuid() + 1
     last_failure.save(run_dir, "reason")

@@ -131,6 +131,7 @@ def test_a_programs_descriptors_are_refused_when_one_thing_is_wrong(switch: Swit
         assert refusal(right) == "None"
 
 
+@pytest.mark.security
 def test_only_sock_diag_sockets_are_accepted_as_such() -> None:
     """Another kind of netlink socket would never answer, and hold up whoever asks."""
     cases = {
@@ -356,6 +357,7 @@ def _connects(pid: int) -> bool:
 
 
 @one_mode
+@pytest.mark.security
 def test_a_connection_gets_only_one_identity(switch: Switch) -> None:
     with Caller(switch).connect() as sock:
         wire.send(sock, {"op": "register", "name": "first"})

@@ -122,6 +122,7 @@ def test_clients_over_the_limit_are_asked_to_retry(desk: Desk, monkeypatch: pyte
         assert third.recv(1) == b""
 
 
+@pytest.mark.security
 def test_one_user_cannot_take_all_slots(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control, "MAX_CLIENTS_PER_USER", 1)
     me = os.geteuid()

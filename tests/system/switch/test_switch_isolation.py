@@ -13,6 +13,8 @@ from appswitch.switch.supervisor.workers.isolation import (
     Strikes,
 )
 
+pytestmark = pytest.mark.security
+
 
 def test_strikes_count_for_a_while() -> None:
     strikes = Strikes()

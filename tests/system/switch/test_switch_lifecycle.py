@@ -101,6 +101,7 @@ def test_down_is_refused_while_programs_run(switch: Switch) -> None:
 
 
 @only("user-root")
+@pytest.mark.security
 def test_only_its_user_and_root_may_take_it_down(switch: Switch) -> None:
     refused = switch.control("down", "--force", user=ORDINARY, status=1)
     assert "only that user and root" in refused.stderr

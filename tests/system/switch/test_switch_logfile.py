@@ -82,6 +82,7 @@ def test_several_writers_lose_no_line_when_the_file_is_rotated(tmp_path: Path, m
 
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
+@pytest.mark.security
 def test_strangers_do_not_fill_the_log_which_outlives_the_switch(switch: Switch, python: str) -> None:
     server = "import socket, time; s = socket.create_server(('', 80)); print('ready', flush=True); time.sleep(60)"
     program = switch.run([python, "-c", server], name="web")

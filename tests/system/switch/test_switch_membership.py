@@ -53,6 +53,7 @@ def test_a_file_of_the_first_release_is_read() -> None:
     assert document.items() <= json.loads(json.dumps(found.document())).items()
 
 
+@pytest.mark.security
 def test_a_file_of_another_user_does_not_choose_the_cluster(tmp_path: Path) -> None:
     path = tmp_path / "cluster.json"
     membership.save(str(path), NEW)
@@ -84,6 +85,7 @@ def test_a_damaged_file_says_how_to_recover(tmp_path: Path, damage: dict) -> Non
             membership.load(str(path))
 
 
+@pytest.mark.security
 def test_the_token_of_the_first_join_never_replaces_later_keys() -> None:
     request = ClusterSpec.from_request({"token": NEW.token(("127.0.0.1", 7942), []), "interface": "127.0.0.1"})
     rotated = replace(resolve_membership(request, None, lambda: "a"), ring=Ring.initial(b"k" * 32))

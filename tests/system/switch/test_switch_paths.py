@@ -26,6 +26,7 @@ def test_a_session_directory_is_taken_if_it_is_ours(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("session", ["", "relative", "/does/not/exist", "/usr"])
+@pytest.mark.security
 def test_the_fallback_is_a_private_directory_below_tmp(session: str) -> None:
     assert paths.user_run_dir({"XDG_RUNTIME_DIR": session}, 64123).path == "/tmp/appswitch-64123"
 
@@ -55,6 +56,7 @@ def test_the_longest_path_that_fits_works(tmp_path: Path) -> None:
         paths.check_path(RunDir(str(tmp_path / (name + "x"))))
 
 
+@pytest.mark.security
 def test_another_users_directory_is_refused(tmp_path: Path) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
     os.mkdir(run_dir.path)

@@ -93,6 +93,7 @@ def test_query_slots_are_limited_to_two_per_user_and_six_for_all_users(desk: Des
     assert desk.asked[6:] == [ME, 0], "eight in all"
 
 
+@pytest.mark.security
 def test_the_sandboxes_of_the_switchs_owner_count_as_another_user(desk: Desk) -> None:
     with socket.socket(socket.AF_UNIX) as sock:
         account = ControlClient(sock, SimpleNamespace(identity=SimpleNamespace(uid=ME))).account  # type: ignore[arg-type]

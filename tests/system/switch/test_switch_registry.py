@@ -75,6 +75,7 @@ def test_a_name_is_held_from_the_claim_to_the_release() -> None:
     assert claim(registry, uid=1001, name="web").identity.vip == first.identity.vip
 
 
+@pytest.mark.security
 def test_its_user_may_join_a_name_and_root_may_join_any() -> None:
     registry = Registry(RANGE)
     vips = {claim(registry, uid=uid, name="web").identity.vip for uid in (1000, 1000, 0)}

@@ -9,6 +9,8 @@ from appswitch.model.options import exposure
 from appswitch.switch.unit_filters import warnings
 from appswitch.trap.options import ProgramOptions
 
+pytestmark = pytest.mark.security
+
 UNIT = "my-web@1.service"
 DENY, RESET = "IPAddressDeny=any", "IPAddressDeny="
 

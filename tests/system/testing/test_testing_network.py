@@ -191,6 +191,7 @@ def test_a_caller_outside_is_told_of_a_busy_port(network: Network, tmp_path: Pat
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_a_policy_ends_with_its_scope(network: Network) -> None:
     network.start([*SERVER, "80", "hello"], name="web")
     with network.scope() as outer:
@@ -219,6 +220,7 @@ def test_a_fault_counts_its_hits_and_ends_with_its_scope(network: Network) -> No
 
 
 @pytest.mark.slow
+@pytest.mark.security
 def test_a_program_cannot_use_the_manager(network: Network) -> None:
     """It could else start a program without its allow list or sandbox."""
     environment = f"PYTEST_APPSWITCH={Path(network.run_dir).parent}"

@@ -172,6 +172,7 @@ def test_without_the_option_the_fixture_works_from_outside(project: Project) -> 
         ),
     ],
 )
+@pytest.mark.security
 def test_a_run_that_cannot_be_isolated_is_refused(
     project: Project, args: list[str], variables: dict[str, str], message: str
 ) -> None:

@@ -118,6 +118,7 @@ def test_added_link_local_addresses_have_their_scope(actor: Start) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can enter a program's namespace")
+@pytest.mark.security
 def test_only_the_switchs_connections_reach_the_programs_port(actor: Start, python: str) -> None:
     program = actor()
     program("server = listen(80); server.setblocking(False)")

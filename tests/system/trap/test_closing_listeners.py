@@ -42,6 +42,7 @@ def test_a_listener_closes_while_a_connect_holds_a_place_in_its_queue(tmp_path, 
 
 
 @pytest.mark.parametrize("private", [False, True])
+@pytest.mark.security
 def test_a_private_loopback_gets_no_connection_of_another_program(private):
     namespaces = SimpleNamespace(under=lambda _: [SimpleNamespace(private=private)], owns=lambda _, row: row is NEW)
     worker = SimpleNamespace(table=SimpleNamespace(engine_namespaces=namespaces))

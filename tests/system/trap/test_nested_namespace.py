@@ -19,6 +19,7 @@ OF_TRAPS = ("accept_with_timeout_and_restart", "other_calls_are_interrupted", "a
 """What differs wherever a call is trapped (docs/reference/differences.md)."""
 
 
+@pytest.mark.security
 def test_a_sandbox_reaches_itself_alone(switch: Switch, compare: Callable[..., None]) -> None:
     for transport in ("unix", "tcp"):
         compare(switch, "sandbox.py", options=("--transport", transport))

@@ -42,6 +42,7 @@ except OSError as error:
 
 
 @pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str, indirect=True)
+@pytest.mark.security
 def test_options_are_set_with_the_programs_own_rights(switch: Switch, python: str) -> None:
     """Also where the switch is root's."""
     program = switch.check([python, "-c", FORCED], options=("--transport", "unix"))

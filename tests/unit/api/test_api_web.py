@@ -153,6 +153,7 @@ def test_a_head_is_not_read_after_its_deadline(monkeypatch: pytest.MonkeyPatch) 
             web._receive_head(ours)
 
 
+@pytest.mark.security
 def test_the_metrics_port_tells_strangers_no_cause_of_an_outage(tmp_path: Path) -> None:
     port = server.MetricsPort(partial(server._ask, RunDir(str(tmp_path)), 0))
     with pytest.raises(web.HttpRefusal, match=r"^the switch does not answer: see its log$") as caught:

@@ -89,6 +89,7 @@ def test_a_copy_keeps_only_its_own_bound_ports(tmp_path, monkeypatch):
         assert ports.get(db, 5432) is None
 
 
+@pytest.mark.security
 def test_a_runner_ignores_notices_of_other_users(tmp_path):
     if os.geteuid() != 0:
         pytest.skip("sending as another user needs root")

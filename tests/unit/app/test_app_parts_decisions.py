@@ -29,6 +29,7 @@ def party(label, *needs, tags=()):
 
 
 @pytest.mark.parametrize("policy", [None, read(rule("allow")).policy("p")], ids=["groups", "allow-all"])
+@pytest.mark.security
 def test_a_strict_part_reaches_itself_its_needs_and_the_outside(policy):
     api = party("shop/api", "db", "pay.shop/*")
     allowed = [party("shop/api"), party("shop/db"), party("pay.shop/web"), party("pay.shop"), outsider(pack("::9"))]
@@ -40,6 +41,7 @@ def test_a_strict_part_reaches_itself_its_needs_and_the_outside(policy):
     assert not decide(policy, party("shop/web", "db"), party("pay.shop/db"), 80, TCP).allowed
 
 
+@pytest.mark.security
 def test_needs_never_allow_what_is_denied_without_them():
     random, changes = Random(1), Counter()
     selectors = ["", "name = 'shop'", "name = '*.shop'", "tag = 'app.part=shop/db'", "tag = 'group=1'"]

@@ -71,6 +71,7 @@ def test_of_duplicates_the_one_under_the_switch_in_use_stays():
 @pytest.mark.parametrize(
     "changes", [{}, {"name": "store"}, {"file": "/old/shop/app.toml", "folder": ELSEWHERE, "is_folder_gone": True}]
 )
+@pytest.mark.security
 def test_only_the_option_ends_a_sandbox(changes):
     copies = [copy(is_sandboxed=True, **changes)]
     keep, replace, refusal = decide(TARGET, copies)

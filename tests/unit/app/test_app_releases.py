@@ -72,6 +72,7 @@ def test_other_links_and_real_paths_name_their_folder(site):
     assert site.up().name == "one"
 
 
+@pytest.mark.security
 def test_the_next_release_inherits_the_sandbox(site):
     first = site.up("--sandbox --hide private")
     site.link("two")
@@ -94,6 +95,7 @@ def test_going_back_keeps_the_latest_settings(site):
     assert site.up().sandbox.pass_env == ()
 
 
+@pytest.mark.security
 def test_a_sandbox_that_was_stored_without_the_link_is_not_lifted(site):
     (site.path / "current").unlink()  # so that the files are those of 0.5.0
     site.enter("releases/one")
@@ -108,6 +110,7 @@ def test_a_sandbox_that_was_stored_without_the_link_is_not_lifted(site):
     assert site.up().sandbox is None
 
 
+@pytest.mark.security
 def test_changing_another_link_lifts_no_sandbox(site):
     site.link("two", "live")
     site.enter("live")
@@ -118,6 +121,7 @@ def test_changing_another_link_lifts_no_sandbox(site):
         site.up()
 
 
+@pytest.mark.security
 def test_the_next_release_cannot_be_included_without_its_sandbox(site):
     site.up("--sandbox")
     site.link("two")

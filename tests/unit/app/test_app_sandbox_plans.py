@@ -17,6 +17,8 @@ from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.plan import Plan
 
+pytestmark = pytest.mark.security
+
 FILE = """name = "shop"
 egress-allow = ["a.example:80,443", "@sites.txt"]
 [web]

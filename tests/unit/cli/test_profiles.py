@@ -10,6 +10,8 @@ from appswitch.cli.profiles import files, merging
 from appswitch.control.errors import SwitchError
 from appswitch.model.options.profile import project_names
 
+pytestmark = pytest.mark.security
+
 
 @pytest.fixture
 def path(tmp_path, monkeypatch):

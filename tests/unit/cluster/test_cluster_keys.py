@@ -1,7 +1,11 @@
 """Keys from the cluster's secret."""
 
+import pytest
+
 from appswitch.cluster import keys
 from appswitch.header.keys import HeaderKey
+
+pytestmark = pytest.mark.security
 
 
 def test_keys_and_macs_are_those_that_version_0_2_computes():

@@ -45,6 +45,7 @@ def test_omitted_settings_and_keys_changed_by_serf_are_preserved() -> None:
         ),
     ],
 )
+@pytest.mark.security
 def test_invalid_settings_are_refused_without_showing_the_secret(
     which: str | None, port: str | None, seeds: str | None
 ) -> None:

@@ -1,9 +1,12 @@
 """How worn a key is: no host sees all packets, and none may be left out."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.cluster.key_usage import LIMIT, KeyUsage
+
+pytestmark = pytest.mark.security
 
 HOSTS = 4
 

@@ -47,6 +47,7 @@ def usable(host):
 @pytest.mark.parametrize(
     ("claim", "left"), [("name = 'web'", []), ("name = 'web-*'", [OWN]), ("ip = '100.64.2.1'", [])]
 )
+@pytest.mark.security
 def test_owners_apply(filled, claim, left):
     _, b = filled
     enforce(b.table, owner(claim, "host = 'b'"))
@@ -55,6 +56,7 @@ def test_owners_apply(filled, claim, left):
     assert usable(b) == [OWN, NAMED]
 
 
+@pytest.mark.security
 def test_the_owners_of_a_name_own_its_list(filled):
     policy = filled[1].table.policy
     enforce(filled[1].table, owner("name = 'web'", "host = 'a'"))
@@ -64,6 +66,7 @@ def test_the_owners_of_a_name_own_its_list(filled):
 
 
 @pytest.mark.parametrize("rival", ["virtual IP", "instance"])
+@pytest.mark.security
 def test_a_contested_address_is_not_used_unless_owners_protect_the_name(filled, rival):
     _, b = filled
     vip = NAMED if rival == "virtual IP" else OTHER

@@ -21,6 +21,8 @@ from support.policies import enforce, owner
 from support.program import wait_until
 from unit.cluster.mirrors import VIP, hosts, row
 
+pytestmark = pytest.mark.security
+
 __all__ = ["hosts"]
 BOX = pack("100.64.1.2")
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import copy
 import functools
 import operator
 import tracemalloc
 
+import msgpack
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
@@ -402,12 +404,20 @@ JUNK = st.recursive(
 @given(JUNK | st.tuples(st.sampled_from([1, 2]), st.just("b"), JUNK, JUNK, JUNK).map(list), st.binary(max_size=40))
 def test_malformed_updates_change_nothing(junk: object, raw: bytes) -> None:
     one = Replica("a", 1)
-    for data in (raw, wire.pack(junk)):
+    author = Replica("b", 1)
+    author.change({b"k": b"old"})
+    one.alive("b")
+    one.merge(author.states())
+    assert one.rows("b") == {b"k": b"old"}
+    author.change({b"k": b"new"})
+    partly_valid = wire.pack([*msgpack.unpackb(author.states()), junk])
+    for data in (raw, wire.pack(junk), partly_valid):
         for take in (one.on_broadcast, one.merge):
+            before = copy.deepcopy(vars(one))
             try:
                 take(data)
             except MalformedUpdate:
-                pass
+                assert vars(one) == before
     assert one.rows("a") == {}
 
 

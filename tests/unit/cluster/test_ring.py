@@ -110,6 +110,7 @@ def test_a_ring_round_trips(ring: Ring) -> None:
     assert rows.ring(rows.ring_value(ring)) == ring
 
 
+@pytest.mark.security
 def test_no_secret_shows_by_accident() -> None:
     ring = Ring.initial(NEW)
     assert NEW.hex() not in repr(ring)

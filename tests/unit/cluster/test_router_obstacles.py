@@ -154,6 +154,7 @@ def test_unusable_serf_messages_are_counted(message, refusals):
     assert counts["serf_refused"] == refusals
 
 
+@pytest.mark.security
 def test_a_serf_seed_with_another_key_is_reported(caplog, monkeypatch):
     monkeypatch.setattr(serf_member, "_JOIN_TIMEOUT", None)
 
@@ -180,6 +181,7 @@ def test_a_silent_serf_seed_is_reported_once(caplog, monkeypatch):
 @pytest.mark.parametrize(
     ("mode", "admits_group", "admits_others"), [(0o600, False, False), (0o660, True, False), (0o606, False, True)]
 )
+@pytest.mark.security
 def test_another_hosts_user_has_the_rights_that_the_control_socket_gives(
     tmp_path, monkeypatch, mode, admits_group, admits_others
 ):
@@ -213,6 +215,7 @@ def test_an_overlong_answer_is_not_sent_to_another_host(tmp_path_factory):
     assert "ask for less" in json.loads(asyncio.run(ask()))["error"]
 
 
+@pytest.mark.security
 def test_an_isolated_host_does_not_rotate_the_key_by_itself(tmp_path, caplog):
     with closing(Table(str(tmp_path / "table"))) as table:
         mirror = Mirror(table, "a", 1, pytest.fail, pytest.fail)

@@ -36,6 +36,7 @@ def test_decoding_ignores_case_and_whitespace():
     assert token.decode(text[:30] + "\n" + text[30:]) == ONE
 
 
+@pytest.mark.security
 def test_the_secret_does_not_show_by_accident():
     assert "secret" not in repr(ONE)
 

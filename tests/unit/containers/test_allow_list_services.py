@@ -24,6 +24,8 @@ from appswitch.table.outside.grant_writer import GrantWriter
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
+pytestmark = pytest.mark.security
+
 DOMAINS = ["shop.svc.cluster.local", "svc.cluster.local", "cluster.local"]
 DB = "db.shop.svc.cluster.local"
 AT, UNDER_RUNC, UNDER_APPSWITCH = (pack("10.96.0.5"), 80), (pack("10.244.1.7"), 8080), (pack("10.244.0.2"), 8080)

@@ -20,6 +20,8 @@ from appswitch.model.routing.cluster_ip import ClusterIp
 from appswitch.relay.dns.grants import is_trusted, needs_grant
 from appswitch.table.store import Table
 
+pytestmark = pytest.mark.security
+
 SERVICE, CACHE, NEIGHBOUR, POD = "10.96.0.10", "169.254.20.10", "10.244.0.9", "pod shop/app"
 SEARCH = "shop.svc.cluster.local svc.cluster.local cluster.local corp.example"
 CONTAINER = Container("id", "", "", None, attachments=[Attachment("10.89.0.2", 24, "shop")])

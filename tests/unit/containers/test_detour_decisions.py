@@ -43,6 +43,7 @@ def test_a_virtual_ip_is_replaced_only_where_the_engine_connects_the_two() -> No
 
 @pytest.mark.parametrize("access", ["", engine_tags.MEMBERS])
 @pytest.mark.parametrize("cause", detours.EXPLANATIONS)
+@pytest.mark.security
 def test_only_rules_forbid_direct_connections_and_only_while_they_last(cause: str, access: str) -> None:
     container = Container("id", "", "", None, attachments=box(1).attachments, access=access)
     tags = namespace_changes.tags((), namespace_changes.with_detour(container, (), cause), None).tags
@@ -100,6 +101,7 @@ def test_a_free_address_of_the_range_is_outside_only_for_a_container_without_key
     assert type(outside("169.254.3.4", virtual=True, protocol=protocol)) is Refuse
 
 
+@pytest.mark.security
 def test_rules_are_bypassed_neither_by_a_gateway_nor_when_they_cannot_be_copied() -> None:
     assert "bypass" in outside("192.0.2.1", egress="gateway", detour=detours.FIREWALL).rule
     assert type(outside("192.0.2.1", detour=detours.UNCOPIED_RULES)) is Deny
@@ -118,6 +120,7 @@ def test_who_sends_to_the_cluster_ip_itself() -> None:
     assert not is_left(direct, "10.0.0.1", is_judged=True)
 
 
+@pytest.mark.security
 def test_policy_still_judges_the_endpoints_of_a_cluster_ip_that_is_left_to_kube_proxy() -> None:
     allowed = Party("client"), Verdict(True, "")
     decisions = {1: ByEngine(*allowed, "pod"), 2: Deny("rule", "pod"), 3: Deny("rule", "outside", outside=True)}
@@ -133,6 +136,7 @@ def test_policy_still_judges_the_endpoints_of_a_cluster_ip_that_is_left_to_kube_
 
 
 @pytest.mark.parametrize("aggregated", [True, False])
+@pytest.mark.security
 def test_other_policy_apis_are_found_by_group_or_by_kind(aggregated: bool) -> None:
     kinds = {"networking.k8s.io": "NetworkPolicy", "apps": "Deployment", "x.test": "FQDNNetworkPolicy"}
     kinds |= {"networking.k8s.aws": "PolicyEndpoint", "projectcalico.org": "IPPool"}

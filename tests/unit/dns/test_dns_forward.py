@@ -249,6 +249,7 @@ def test_servfail_when_all_are_silent(bench: Bench) -> None:
     assert bench.loop.next_timeout() is None
 
 
+@pytest.mark.security
 def test_forged_answers_are_ignored(bench: Bench) -> None:
     other = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     other.bind(("127.0.0.1", 0))

@@ -235,6 +235,7 @@ def test_errors_and_truncated_answers_are_not_cached(rcode: int) -> None:
     assert len(core.cache._entries) == 0
 
 
+@pytest.mark.security
 def test_a_forged_answer_changes_nothing() -> None:
     core = TimedInquiries()
     (first,) = core.ask(query(), "web", "a", False, HOST, 0.0)

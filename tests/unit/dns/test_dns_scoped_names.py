@@ -64,6 +64,7 @@ def test_a_short_name_works_while_it_is_unambiguous(table: Table) -> None:
     assert names.vip_for(table, "db", *HOST) is None
 
 
+@pytest.mark.security
 def test_groups_and_networks_choose_among_short_names(table: Table) -> None:
     start(table, "db.shop", "shop", (("group", "1"),))
     start(table, "db.blog", "blog")
@@ -100,6 +101,7 @@ def test_the_virtual_ip_overrides_the_engine_for_keys_and_other_hosts(table: Tab
     assert overriding() == ["db", "api"]
 
 
+@pytest.mark.security
 def test_a_scoped_name_stands_for_its_short_one_only_if_the_owners_allow(table: Table) -> None:
     start(table, "db.shop", "back")
     web = start(table, "web.shop", "back")

@@ -6,7 +6,7 @@ import msgpack
 import pytest
 from fuzz import secure
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 ODD: list[object] = [None, True, -1, 0, 1 << 16, 1 << 62, (1 << 64) - 1, 0.5, "", "é\n", "247.0.0.1", b"", b"!", [], {}]
 

@@ -5,7 +5,7 @@ from fuzz.targets import TARGETS, seeds
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 
 def altered(seed: bytes) -> st.SearchStrategy[bytes]:

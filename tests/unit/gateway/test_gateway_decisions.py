@@ -48,6 +48,7 @@ def test_a_new_claim_comes_last_and_a_new_instance_inherits_its_rank():
     assert publication.claim(wish("other", proto=UDP), [EDGE], known).stamp == 1
 
 
+@pytest.mark.security
 def test_without_a_gateway_only_another_users_claim_is_no_conflict():
     assert publication.claim(wish("shop"), [], [wish("squat", 1, uid=9)]).stamp == 2
     with pytest.raises(Refusal, match="first:80"):
@@ -129,6 +130,7 @@ def test_another_hosts_damaged_record_does_not_hide_the_good_ones(at, damage):
 @pytest.mark.parametrize(
     "address", ["127.0.0.9", "::1", "0.0.0.0", "169.254.1.1", "fe80::1", "224.0.0.1", "10.1.1.1", "192.0.2.1"]
 )
+@pytest.mark.security
 def test_an_egress_gateway_denies_forbidden_destinations(tmp_path, address):
     with closing(Table(str(tmp_path / "table"))) as table:
         table.set_claims(pack("10.1.1.1"), [Claim("web", pack("10.1.1.1"), 0)])

@@ -97,6 +97,7 @@ def test_a_different_publication_does_not_count_before_the_gateway_has_allowed_i
     assert not reload.is_open
 
 
+@pytest.mark.security
 def test_an_instance_gets_no_clients_once_the_port_is_another_user_s(context):
     reload = Reload(context)
     reload.publish(2, uid=1000)

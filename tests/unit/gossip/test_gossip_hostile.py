@@ -20,6 +20,8 @@ from . import messages
 from .messages import COUNTERS
 from .simulator import PORT, World
 
+pytestmark = pytest.mark.security
+
 STRANGER = ("10.66.6.6", 666)
 KEY = bytes(range(16))
 

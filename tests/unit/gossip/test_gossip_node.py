@@ -85,6 +85,7 @@ def test_a_death_is_detected_and_a_leave_is_seen_immediately() -> None:
         ({"versions": (2, 2, 2)}, "gossip_incompatible"),
     ],
 )
+@pytest.mark.security
 def test_strangers_are_refused_with_a_counted_reason(change: dict[str, object], reason: str) -> None:
     async def scene() -> None:
         async with started(settings("a"), settings("b", **change)) as [a, b]:

@@ -154,6 +154,7 @@ async def false_suspicions_are_refuted(a: SerfPeer, c: SerfPeer, one: Agent, two
     assert a.notes.counts["gossip_refuted"] >= 1
 
 
+@pytest.mark.security
 def test_serf_with_another_key_is_refused_and_refuses(tmp_path: Path, agents: list[Agent]) -> None:
     async def scene() -> None:
         async with started(settings("a", ADDRESS, label="", versions=VERSIONS)) as [a]:

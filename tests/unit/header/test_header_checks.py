@@ -11,6 +11,8 @@ from appswitch.model.policy.party import Party
 from unit.header.datagrams import GOOD, LIFE, RING
 from unit.header.identities import CLIENT, row
 
+pytestmark = pytest.mark.security
+
 PARTY = Party("client", CLIENT, (), 1000, "ann", "a")
 
 

@@ -11,6 +11,8 @@ from appswitch.header.refused import HeaderRefused, MalformedHeader, Replayed, S
 from appswitch.header.window import Windows
 from unit.header.datagrams import GOOD, LIFE, RING
 
+pytestmark = pytest.mark.security
+
 addresses = st.binary(min_size=16, max_size=16)
 ports = st.integers(0, 65535)
 

@@ -26,6 +26,8 @@ from appswitch.model.address import MAPPED, pack
 from appswitch.model.identity import MAX_TAGS_SIZE, Refusal, check_tags
 from unit.header.identities import CLIENT, row
 
+pytestmark = pytest.mark.security
+
 KEY, OTHER_KEY = b"k" * 32, b"o" * 32
 RING = KeyRing([KEY])
 TAGS = (("env", "prod"), ("group", "1"))

@@ -15,6 +15,8 @@ from appswitch.linux.events.timers import Timers
 from appswitch.model.identity import MAX_TAGS_SIZE
 from support.manual_clock import ManualClock
 
+pytestmark = pytest.mark.security
+
 RING, LIFE = KeyRing([b"k" * 32]), b"the life"
 LONGEST_TAGS = tuple((letter, letter * (MAX_TAGS_SIZE // 4 - 3)) for letter in "abcd")
 

@@ -1,10 +1,13 @@
 """The window of counters against the plainest thing that is right: a set of all that were seen."""
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
 from appswitch.header import window
 from appswitch.header.window import SIZE, Window, Windows
+
+pytestmark = pytest.mark.security
 
 STEPS = st.lists(st.integers(-50, 50) | st.integers(-2 * SIZE, 2 * SIZE) | st.integers(2**63, 2**64 - 1), max_size=60)
 

@@ -36,6 +36,7 @@ def test_late_imports_load_nothing_else_of_this_version(version, tmp_path):
     assert output.splitlines() == [f"{name} {'works' if name in SELF_CONTAINED else 'upgrades'}" for name in late]
 
 
+@pytest.mark.security
 def test_the_stub_signs_policies_as_this_version_does():
     signer = signing.Signer.generate()
     signature = trust.signing.Signer(signer.secret).sign(trust.signing.POLICY, b"data")

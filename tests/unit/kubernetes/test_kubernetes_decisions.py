@@ -90,6 +90,7 @@ def test_what_the_switch_cannot_do_is_left_to_kube_proxy() -> None:
     assert targets(service(), slice_of(*map(endpoint, range(cluster_ip.MAX_ENDPOINTS + 1)))) == {}
 
 
+@pytest.mark.security
 def test_endpoints_are_tried_in_turn_and_denied_only_if_all_are() -> None:
     allowed = Party("client"), Verdict(True, "")
     closed = ByEngine(*allowed, "web", no_listener=True)
@@ -146,6 +147,7 @@ def test_generated_labels_are_dropped_first_at_the_limit_and_reported() -> None:
         ({"matchExpressions": [{"key": "app", "operator": "New"}]}, True),
     ],
 )
+@pytest.mark.security
 def test_a_network_policy_selects_pods_of_its_namespace(selector: Object, selected: bool) -> None:
     assert pods.is_selected(pod({"app": "web"}), [pods.NetworkPolicy("shop", selector)]) == selected
     assert not pods.is_selected(pod({"app": "web"}), [pods.NetworkPolicy("other", selector)])
@@ -163,6 +165,7 @@ def test_there_is_a_lease_only_while_every_kind_is_confirmed() -> None:
 
 
 @pytest.mark.parametrize(("ignore", "selected"), [(False, None), (True, False)])
+@pytest.mark.security
 def test_policies_of_other_kinds_keep_pods_on_the_pod_network(ignore: bool, selected: bool | None) -> None:
     known = AgentState("n1", ignore_other_policies=ignore)
     known.apply(Update(PODS, {"shop/web": pod({})}))

@@ -63,6 +63,7 @@ def test_an_outage_of_the_api_server_leaves_a_synced_agent_ready() -> None:
     assert not probe.is_agent_ready(100, 0, is_api_current=False)
 
 
+@pytest.mark.security
 def test_one_live_admin_keeps_a_valid_token_in_the_secret() -> None:
     ours, plain = Token("c", b"key", (("10.0.0.1", 1),), b"pin"), Token("c", b"key", (("10.0.0.1", 1),))
     foreign = Token("other", b"key", ours.addresses, b"pin")

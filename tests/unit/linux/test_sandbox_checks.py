@@ -10,6 +10,8 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.sandbox.launch import builder, lasting_home, paths, survey
 from appswitch.features.sandbox.supervisor import extension
 
+pytestmark = pytest.mark.security
+
 
 def test_a_home_must_be_writable(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "access", lambda *_: False)  # no mode would stop root

@@ -6,6 +6,8 @@ from appswitch.model.address import pack
 from appswitch.model.options import allow_list
 from appswitch.model.options.allow_list import AllowList, NameMatch, normalize
 
+pytestmark = pytest.mark.security
+
 
 def test_entries_are_normalized():
     for given, expected in {

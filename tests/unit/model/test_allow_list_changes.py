@@ -5,6 +5,8 @@ import pytest
 from appswitch.model.options import allow_list
 from appswitch.model.options.allow_list_changes import added, removed, still_allowed
 
+pytestmark = pytest.mark.security
+
 
 def test_added_entries_are_merged_within_the_limits():
     assert added("none", "a.test:1") == "a.test:1"

@@ -24,6 +24,8 @@ from appswitch.switch.program_request import check_request
 from appswitch.switch.supervisor.programs import confinement
 from appswitch.trap.options import ProgramOptions
 
+pytestmark = pytest.mark.security
+
 LISTED = {ProgramSpec.egress_allow: ["a.test"]}
 CONTAINER = Container("id", "", "", None)
 

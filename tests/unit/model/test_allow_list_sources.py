@@ -13,6 +13,8 @@ from appswitch.model.identity import Refusal
 from appswitch.model.options.allow_list_suggestion import suggest
 from appswitch.switch.program_request import check_request
 
+pytestmark = pytest.mark.security
+
 
 def test_files_have_comments_and_errors_name_their_line(tmp_path):
     file = tmp_path / "list"

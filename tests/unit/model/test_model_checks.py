@@ -63,6 +63,7 @@ def join(name: str | None, *claims: Claim) -> Identity:
     return virtual_ip.assign(name=name, ip=VIP, tags=(), uid=1000, live={VIP: claims}, network=network, seed=b"")
 
 
+@pytest.mark.security
 def test_a_user_may_share_a_name_with_root_but_not_with_another_user() -> None:
     own = Claim("web", VIP, 1000)
     assert join("web", own, Claim("web", VIP, 0)).vip == VIP

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -57,6 +58,7 @@ def test_claims_admitted_in_turn_by_one_host_are_never_barred(claims):
     assert settle(lived).barred == []
 
 
+@pytest.mark.security
 def test_the_earliest_owner_holds_the_address_and_root_may_join():
     first, other, root = claim("web"), claim("web", 1001, 2, "h2"), claim("web", 0, 3, "h3")
     assert settle([other, root, first]) == ([first, root], [other])

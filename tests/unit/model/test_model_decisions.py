@@ -46,6 +46,7 @@ def who(vip=CLIENT, tags=()):
 
 
 @given(GROUPS, GROUPS)
+@pytest.mark.security
 def test_groups_must_share_a_value_and_one_sided_is_refused(client, service):
     ours, theirs = {v for _, v in client}, {v for _, v in service}
     expected = bool(ours & theirs) or not (ours or theirs)
@@ -99,6 +100,7 @@ def test_an_unrelated_key_is_not_a_typo(key):
     assert not groups.is_group_typo(key)
 
 
+@pytest.mark.security
 def test_policy_leaves_out_instances_and_denies_when_none_is_left():
     rows = [row(1, tags=(("group", "1"),)), row(2, tags=(("group", "2"),))]
     found = resolve(who(tags=(("group", "2"),)), WEB, 80, rows, Access())
@@ -159,6 +161,7 @@ def test_hosts_that_did_not_answer_lately_are_tried_last():
         assert [r.instance for r in ordered[:2]] == [4, 2]
 
 
+@pytest.mark.security
 def test_remote_clients_cannot_reach_a_program_without_an_identity():
     assert may_deliver(row(), CLIENT, WEB, 80)
     assert not may_deliver(row(alone=True), CLIENT, WEB, 80)

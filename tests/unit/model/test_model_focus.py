@@ -19,6 +19,7 @@ def test_a_label_is_valid_and_distinct():
     assert all(re.fullmatch(r"(?!-)[a-z0-9-]{1,63}(?<!-)", label) for label in labels)
 
 
+@pytest.mark.security
 def test_a_label_stays_with_its_owner_unless_it_is_another_name():
     labels = assign_labels(["a.shop", "a_shop"], {})
     assert assign_labels(["a_shop", "a.shop"], labels) == labels == {"a-shop": "a.shop"}

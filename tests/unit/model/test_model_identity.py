@@ -64,6 +64,7 @@ def test_a_live_name_keeps_the_address_it_was_given():
 
 
 @pytest.mark.parametrize("request_", [{"name": "web"}, {"ip": address.pack("10.1.2.3")}])
+@pytest.mark.security
 def test_another_user_s_identity_is_refused_unless_shared_or_root(request_):
     vip = address.pack("10.1.2.3")
     live = {vip: [Claim("web", vip, 1000)]}

@@ -11,6 +11,7 @@ from appswitch.features.containers.runtime.operations import _request_like
 from appswitch.features.containers.runtime.options import decide
 from appswitch.model.identity import Refusal
 from appswitch.model.options import run_arguments
+from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import Registry
@@ -19,6 +20,14 @@ from appswitch.text import duration
 INHERITED = {"name": "web", "balance": "hash", "weight": "7", "transport": "tcp", "egress": "deny"}
 INHERITED |= {"wait-for": "db:5432", "wait-timeout": "1m30s"}
 GIVEN = INHERITED | {"expose": "8080:80", "health": "tcp", "health-timeout": "10 sec", "health-failures": "4"}
+NOT_INHERITED = {
+    # Only the container's first program has ports and a health check.
+    *("expose", "at", "open", "health", "health-interval", "health-timeout", "health-failures", "health-successes"),
+    # No label sets these.
+    *("hostname", "sandbox", "allow-renames", "host-port", "forward"),
+    # These do not come from the exec's request.
+    *("ip", "generator", "egress-proxy"),
+}
 
 
 def from_flags(given):
@@ -47,12 +56,26 @@ def test_options_are_stored_in_the_released_format():
     assert check_request(from_flags(GIVEN)).options.message() == expected | {"health": ["tcp", 0, "", 10, 10, 4, 2]}
 
 
-def test_an_exec_inherits_all_but_ports_and_health_check():
-    link = {"link": "db=db.shop", "egress-allow": "a.test:22,443 *.b.test"}
-    request = from_labels(GIVEN | link | {"open": "5173"}).request
+def request_of_exec(request):
     entry = Registry(check_range(DEFAULT_RANGE)).claim(check_request(request), uid=0, pid=1)
-    assert entry.options.open == ((5173, 5173),)
-    assert check_request(json.loads(json.dumps(_request_like(entry)))) == check_request(from_flags(INHERITED | link))
+    return json.loads(json.dumps(_request_like(entry)))
+
+
+@pytest.mark.security
+@pytest.mark.parametrize("field", FIELDS, ids=lambda field: field.option)
+def test_an_exec_inherits_each_option_that_is_not_exempt(field):
+    labels = GIVEN | {"open": "5173", "link": "db=db.shop", "tag.a": "b", "restart-calls": "never"}
+    labels |= {"egress-allow": "a.test:22,443 *.b.test", "egress-audit": "true", "egress": "gateway"}
+    labels |= {"exclusive-ports": "true", "wait-in-background": "true"}
+    request = from_labels(labels).request
+    inherited = ProgramSpec.from_request(request_of_exec(request))
+    if field.option in NOT_INHERITED:
+        assert not inherited.given.get(field)
+    else:
+        own = ProgramSpec.from_request(request)
+        assert getattr(own, field.key) != field.default, "give this option a label above, or list it in NOT_INHERITED"
+        mixed = ProgramSpec(own.given | {field: inherited.given.get(field)})
+        assert check_request(mixed.request()) == check_request(request)
 
 
 @pytest.mark.parametrize("text", ["30", "30.0", " 30S ", "30 sec", ".5m", "0.5 min", "29s 1000ms", "0d0h0m30s"])

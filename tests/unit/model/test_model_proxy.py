@@ -131,6 +131,7 @@ def test_a_stand_in_address_leads_to_the_proxy_or_nowhere():
         assert isinstance(decide("", STAND_IN, ("a.test",), used=None, **changes), Deny)
 
 
+@pytest.mark.security
 def test_the_proxy_gets_only_a_name_that_the_list_and_the_policy_allow():
     address, names = pack("192.0.2.1"), ("a.test", "b.test")
     policy = "default = 'deny'\n[[rule]]\nfrom = {}\nto = { domain = 'b.test' }\naction = 'allow'\n"

@@ -26,6 +26,7 @@ PROXY = parse_option("http://127.0.0.1:3128")
 PROXY_PORT = MachinePort(LOOPBACK4, 3128, MACHINE)
 
 
+@pytest.mark.security
 def test_a_program_that_may_not_have_its_name_resolves_nothing(tmp_path):
     client = Party("web", IDENTITY.vip, (), 1000, "ann", "a")
     with closing(Table(str(tmp_path / "table"))) as table:

@@ -77,6 +77,7 @@ def decide(address, policy=None, **keywords):
     return route(caller, Lookup(pack(address), 80, TCP, virtual=True), Access(policy and read(policy).policy("p")))
 
 
+@pytest.mark.security
 def test_the_policy_applies_to_an_opened_address():
     rule = f"[[rule]]\naction = 'deny'\nfrom = {{ name = '*' }}\nto = {{ outside = true, ip = '{ROLES}' }}\n"
     assert type(decide(ROLES, "default = 'allow'\n" + rule)) is Deny

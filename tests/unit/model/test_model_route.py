@@ -92,6 +92,7 @@ def test_gateways_up_drained_and_absent(protocol):
 
 
 @pytest.mark.parametrize("gateways", [[UP], [DRAINED], []])
+@pytest.mark.security
 def test_policy_is_checked_before_gateways(gateways):
     denial = decide(FAR, "gateway", "default = 'deny'", gateways=gateways)
     assert denial == Deny("the default at line 1 of policy", "outside", 1, outside=True)
@@ -114,6 +115,7 @@ def test_a_container_reaches_another_directly_or_by_the_engines_network(egress):
     assert to_neighbour(policy="default = 'deny'").service == "web"
 
 
+@pytest.mark.security
 def test_an_on_link_address_needs_no_gateway_but_passes_policy():
     def on_link(**keywords):
         return decide("172.17.0.1", "gateway", container=CONTAINER, caller_namespace=OWN, **keywords)
@@ -156,20 +158,24 @@ UNLISTED = Deny("not in the allow list: add --egress-allow web:80", "web", name=
 
 
 @pytest.mark.parametrize("entry", ["web", "web:80", "web.appswitch", "*.appswitch", "site", "100.64.1.2:80"])
+@pytest.mark.security
 def test_a_sandbox_reaches_a_listed_program(entry):
     assert from_sandbox(entry, WEB).instances == [WEB]
 
 
 @pytest.mark.parametrize("entry", ["none", "web:81", "site:81", "*.web", "100.64.1.2:81"])
+@pytest.mark.security
 def test_a_sandbox_reaches_no_other_program(entry):
     assert from_sandbox(entry, WEB) == UNLISTED
     assert from_sandbox(entry, WEB, audit=True).unenforced == UNLISTED
 
 
+@pytest.mark.security
 def test_a_sandbox_reaches_only_the_listed_name_at_a_shared_address():
     assert from_sandbox("web", replace(WEB, name="proxy", program=2), WEB).instances == [WEB]
 
 
+@pytest.mark.security
 def test_a_sandbox_reaches_the_parts_of_its_own_application_file():
     tags = (("app.file", "1234"),)
     assert type(from_sandbox("none", replace(WEB, tags=tags), tags=tags)) is Reach
@@ -178,6 +184,7 @@ def test_a_sandbox_reaches_the_parts_of_its_own_application_file():
 
 
 @pytest.mark.parametrize("rows", [(), (WEB,)])
+@pytest.mark.security
 def test_a_sandbox_needs_an_entry_for_a_container_at_its_engine_address(rows):
     assert from_sandbox("none", *rows, address=NEIGHBOUR, target=TARGET) == UNLISTED
     assert type(from_sandbox("", *rows, address=NEIGHBOUR, target=TARGET)) is Deny

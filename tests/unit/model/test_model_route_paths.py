@@ -96,6 +96,7 @@ def test_no_other_connection_has_a_fallback(caller, to):
     assert type(route(caller, to, Access())) is Reach
 
 
+@pytest.mark.security
 def test_no_path_allows_what_the_policy_denies():
     assert isinstance(route(IN_POD, to_web([FAR_WEB], pod(2, host="far"), is_redirected=True), DENY_ALL), Deny)
     assert isinstance(route(IN_POD, to_web([WEB], pod(2, detour=detours.FIREWALL)), DENY_ALL).untranslated, Deny)
@@ -109,6 +110,7 @@ def test_a_cluster_ip_is_translated_for_pods_alone():
     assert not isinstance(route(IN_POD, to._replace(caller_namespace=pod(1)._replace(pod=False)), Access()), Translate)
 
 
+@pytest.mark.security
 def test_a_pod_that_is_an_endpoint_leaves_its_cluster_ip_to_the_proxy_unless_there_is_a_policy():
     service = ClusterIp("default/web", ((pack("10.0.0.1"), 8080),))
     to = Lookup(pack("10.96.0.10"), 80, TCP, caller_namespace=pod(1, plain=True), cluster_ip=service)

@@ -56,6 +56,7 @@ def test_a_successor_takes_only_addresses_that_lead_to_it():
         (owner("tag = 'version=2'", "user = 7"), {"tags": (("version", "2"),)}, False),
     ],
 )
+@pytest.mark.security
 def test_an_unknown_client_passes_only_between_servers_that_policy_treats_alike(policy, changes, expected):
     access, old = Access(policy and read(policy).policy("policy 1")), Party("web", WEB, (), 0, "root", "here")
     assert access.admits_clients_of(old, old, 80, TCP)

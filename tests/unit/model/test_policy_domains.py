@@ -10,6 +10,8 @@ from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import decide
 from appswitch.model.service import TCP
 
+pytestmark = pytest.mark.security
+
 
 def rule(to, action="allow"):
     return f'[[rule]]\nto = {{ {to} }}\naction = "{action}"\n'

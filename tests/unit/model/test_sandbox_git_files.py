@@ -7,6 +7,8 @@ import pytest
 from appswitch.model.sandbox import git_config, git_index
 from support.needs import need
 
+pytestmark = pytest.mark.security
+
 
 @pytest.mark.parametrize("hash_function", ["sha1", "sha256"])
 @pytest.mark.parametrize("version", [3, 4])

@@ -8,6 +8,8 @@ from appswitch.model.sandbox import git_config, layout
 from appswitch.model.sandbox.layout import FIXED, HIDDEN, PRIVATE, READ, WRITE, SandboxLayout
 from appswitch.model.sandbox.request import SandboxError
 
+pytestmark = pytest.mark.security
+
 
 def random_path(rng):
     return "".join("/" + rng.choice(["a", "b", "a-b", "a b"]) for _ in range(rng.randint(1, 4)))

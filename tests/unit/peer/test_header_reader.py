@@ -10,6 +10,8 @@ from appswitch.header import balancer, proxy2
 from appswitch.model.address import pack
 from appswitch.peer.header_reader import HeaderReader, Inbound
 
+pytestmark = pytest.mark.security
+
 CLIENT = pack("192.0.2.1"), 1234
 HEADERS = [b"PROXY TCP4 192.0.2.1 192.0.2.2 1234 80\r\n", proxy2.encode(*CLIENT, pack("192.0.2.2"), 80, b"")]
 

@@ -111,6 +111,7 @@ def test_a_relay_without_a_free_port_announces_none(new_process, bound, caplog):
     assert "no port on 127.0.0.1" in caplog.text
 
 
+@pytest.mark.security
 def test_full_replay_windows_start_a_new_epoch(new_process, monkeypatch):
     monkeypatch.setattr(window, "MAX_SENDERS", 1)
     sender, receiver = new_process(), new_process()

@@ -67,6 +67,7 @@ def test_a_private_loopback_stays_in_its_container(program: RelayProgram) -> Non
     assert not may_ask(program, VIP)
 
 
+@pytest.mark.security
 def test_strangers_with_the_same_address_share_no_loopback(program: RelayProgram) -> None:
     assert may_ask(program, LOOPBACK4)
     assert not may_ask(program, LOOPBACK4, owner="winner")

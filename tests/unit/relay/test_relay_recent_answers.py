@@ -245,6 +245,7 @@ def test_an_answer_is_not_reused_if_its_grants_cannot_be_stored(scene, confined,
     assert scene.queries.reuse(query(), confined, pack(DOCKER_DNS)) is None
 
 
+@pytest.mark.security
 def test_an_allow_list_sees_each_missing_name(scene, confined):
     scene.answer = partial(answer, addresses=[], rcode=dns.NXDOMAIN)
     assert not scene.is_reused(confined)

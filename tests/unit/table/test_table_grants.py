@@ -25,6 +25,8 @@ from appswitch.table.outside.grant_writer import GrantWriter
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
+pytestmark = pytest.mark.security
+
 A, B = pack("192.0.2.1"), pack("192.0.2.2")
 
 

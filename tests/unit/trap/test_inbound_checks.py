@@ -19,6 +19,8 @@ from support.program import DEADLINE
 from unit.header.datagrams import RING
 from unit.header.identities import CLIENT, row
 
+pytestmark = pytest.mark.security
+
 SOURCE = ("127.0.0.1", 4000)
 
 

@@ -60,7 +60,7 @@ def read_all(directory: str) -> list[tuple[str, str, str]]:
 
 
 class Timeline(NamedTuple):
-    """The names of one address for one client. `names[0]` holds until `changes[0]` (by linux.clock), and so on."""
+    """The names of one address for one client. `names[0]` holds until `changes[0]` (linux.events.clock), etc."""
 
     changes: list[int]
     names: list[str | None]

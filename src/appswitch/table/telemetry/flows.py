@@ -51,7 +51,7 @@ class Entry(NamedTuple):
 
 
 class Recorder:
-    """Records one process's flows. `started_at` is always a connect's start by linux.clock, or 0 if not measured."""
+    """Records one process's flows. `started_at` is a connect's start by linux.events.clock, or 0 if not measured."""
 
     def __init__(self, directory: str) -> None:
         try:

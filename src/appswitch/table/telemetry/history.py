@@ -1,7 +1,7 @@
 """A ring buffer of one writer's recent records, in a mapped file. Readers take no lock, and detect overwritten data.
 
     head          three words: records written, bytes of descriptions written, and a random ID
-    records       two words each: the time (linux.clock), and a description's position << VALUE_BITS | a value
+    records       two words each: the time (linux.events.clock), and a description's position << VALUE_BITS | a value
     descriptions  a second ring of two-byte lengths, each followed by MessagePack; many records share one
 
 Words have 64 bits. Flows, events and DNS names use such rings. native/core/transports/flows.c also writes records.

@@ -1,0 +1,52 @@
+"""What .ci/run and `make check-release` do in a clone that lacks the released commits."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from release.checks import CHECKOUT
+
+from support import needs
+
+pytestmark = pytest.mark.slow
+
+OTHER_TEST = "def test_other(): pass\n"
+UPGRADE_TEST = "from support import needs\ndef test_upgrade(tmp_path): needs.released(tmp_path / 'old')\n"
+
+
+@pytest.fixture
+def environment(tmp_path):
+    """Return an environment in which git finds an empty history."""
+    subprocess.run([needs.need("git"), "init", "--quiet", tmp_path], check=True)
+    return {
+        "GIT_DIR": str(tmp_path / ".git"),
+        "PATH": needs.PATH,
+        "INTERPRETER": sys.executable,
+        "PYTHONPATH": str(CHECKOUT / "tests"),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    }
+
+
+def test_ci_ends_with_the_tests_that_did_not_run(tmp_path, environment):
+    shutil.copytree(CHECKOUT / ".ci", tmp_path / ".ci")
+    shutil.copy(Path(__file__).with_name("src") / "sample_ci.mk", tmp_path / "Makefile")
+    (tmp_path / "tests/unit").mkdir(parents=True)
+
+    def run_ci(tests):
+        (tmp_path / "tests/unit/test_a.py").write_text(tests)
+        return subprocess.check_output(["bash", ".ci/run"], cwd=tmp_path, env=environment, text=True).splitlines()
+
+    lines = run_ci(UPGRADE_TEST + OTHER_TEST)
+    assert lines[-3:-1] == ["== NOT RUN", "tests/unit/test_a.py::test_upgrade"]
+    assert "lacks the released commits" in lines[-1]
+    assert "== NOT RUN" not in run_ci(OTHER_TEST)
+
+
+def test_the_release_checks_fail_before_any_starts(environment):
+    command = ["make", "--assume-old=bpf", "check-release", "CHECKS=unknown", f"VENV_PYTHON={sys.executable}"]
+    done = subprocess.run(command, cwd=CHECKOUT, env=environment, capture_output=True, text=True)
+    assert done.returncode != 0
+    assert "lacks the released commits" in done.stderr
+    assert "there is no check" not in done.stderr
