@@ -43,7 +43,7 @@ ENGINE_SUITES ?= trixie experimental
 RELEASE ?= 1
 # The name that `make image` gives the DaemonSet's image, also in the manifest.
 IMAGE ?= localhost/appswitch:latest
-PYTHONS ?= python3.11 python3.12 python3.13 python3.14 python3.14t
+PYTHONS ?= python3.11 python3.12 python3.13 python3.14 python3.14t python3.15 conda-python3.13
 # How many programs `make differential` generates, and the first seed. DIFF_PROGRAM replays one that a failure printed.
 DIFF_EXAMPLES ?= 10000
 DIFF_SEED ?= 1
@@ -283,12 +283,16 @@ test-distro: packages
 kernels: bpf
 	@PYTHONPATH=tools $(VENV_PYTHON) -m kernels $(KERNELS_ARGS)
 
-# The demo with each interpreter in PYTHONS. Those that are missing come from conda-forge, which needs micromamba.
+# The demo and a sandbox with each interpreter in PYTHONS. Those that are missing or start with "conda-" come from
+# conda-forge, which needs micromamba. Its builds lack parts of the standard library (linux/stdlib_gaps.py).
+# Sandboxes run as an ordinary user, who must be able to read the checkout.
 pythons: core
 	@tools/debian-packages.sh curl >/dev/null
 	@for python in $(PYTHONS); do \
 	  python=$$(tools/python.sh "$$python" build/interpreters) && PYTHON=$$python tools/venv.sh build/python || exit 1; \
 	  build/python/bin/python tools/demo.py >build/python/demo.log || { cat build/python/demo.log; exit 1; }; \
+	  build/python/bin/python -m pip install --quiet --disable-pip-version-check pytest pytest-timeout hypothesis && \
+	  build/python/bin/python -m pytest -q tests/system/sandbox/test_sandbox_leftovers.py $(PYTEST_ARGS) || exit 1; \
 	  echo "It works with $$(build/python/bin/python --version)"; \
 	done
 

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # Print the path of an interpreter.  If python3.N does not run here, install conda-forge's into a folder.
+# conda-python3.N always means conda-forge's.
 #
 #   python.sh INTERPRETER FOLDER
 set -euo pipefail
-python=$1 folder=$(realpath -m "$2")/$1
-if "$python" -c 'import sys; print(sys.executable)' 2>/dev/null; then
+python=${1#conda-}
+folder=$(realpath -m "$2")/$python
+if [[ $1 != conda-* ]] && "$python" -c 'import sys; print(sys.executable)' 2>/dev/null; then
   exit
 fi
 [[ $python =~ ^python3\.[0-9]+t?$ ]] || { echo "$python does not run: give PYTHONS paths, or names such as python3.13." >&2; exit 1; }

@@ -27,6 +27,8 @@ from appswitch.linux.sockets.view import View, view
 REQUEST = struct.Struct("=Qd")
 #: A result holds the run's sequence number and its exit code, which is negative for a signal.
 RESULT = struct.Struct("=Qi")
+#: A message that is longer than a result says why the runner itself has failed.
+MAX_MESSAGE_SIZE = 512
 _EXIT_NOT_EXECUTED = 127
 _NAME = "appswitch-check"
 #: The maximum number of a process's ancestors that are searched for a runner.
@@ -44,9 +46,12 @@ class CheckRunner:
     def start(self, environment: Mapping[bytes, bytes]) -> None:
         """Start the runner with a double fork, so that the program has no unexpected child. Raises LaunchError."""
         try:
-            companion.start(_NAME, partial(self._serve, environment), keep=[self._socket_fd])
+            companion.start(_NAME, partial(self._serve, environment), keep=[self._socket_fd], report=self._send_failure)
         except OSError:
             raise LaunchError("no process can be started for --health cmd: raise the limit of processes") from None
+
+    def _send_failure(self, message: str) -> None:
+        os.write(self._socket_fd, message.encode())
 
     def _serve(self, environment: Mapping[bytes, bytes], program_pidfd: int) -> None:
         """Answer requests until the program exits or the socket closes."""

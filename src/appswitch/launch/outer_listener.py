@@ -17,6 +17,7 @@ from appswitch.launch import filter
 from appswitch.linux import libc
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.bpf import classic
+from appswitch.linux.process import forked
 from appswitch.linux.syscalls import seccomp
 
 _PR_GET_SECCOMP = 21
@@ -39,13 +40,7 @@ def find() -> frozenset[str] | None:
     with open(read_fd, encoding="ascii") as pipe:
         try:
             if not (child := os.fork()):  # probe in a child, because a filter cannot be removed
-                try:
-                    signal.signal(signal.SIGALRM, signal.SIG_DFL)
-                    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
-                    answer = " ".join(_intercepted_calls()) if _listener_exists() else _NO_LISTENER
-                    os.write(write_fd, f"{answer}\n".encode())
-                finally:
-                    os._exit(0)
+                forked.run_and_exit("the probe for another seccomp supervisor", lambda: _send_answer(write_fd))
         finally:
             os.close(write_fd)
         report = pipe.read()
@@ -54,6 +49,13 @@ def find() -> frozenset[str] | None:
     if not report:
         raise OSError(errno.ETIMEDOUT, "the trial was killed, or got no answer")
     return None if report.strip() == _NO_LISTENER else frozenset(report.split())
+
+
+def _send_answer(pipe: int) -> None:
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
+    answer = " ".join(_intercepted_calls()) if _listener_exists() else _NO_LISTENER
+    os.write(pipe, f"{answer}\n".encode())
 
 
 def _listener_exists() -> bool:

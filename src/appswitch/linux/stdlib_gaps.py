@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]  # code that must start quickly uses it in place of `signal`
 import fcntl
 import os
 import signal
@@ -33,6 +34,7 @@ NAMES: dict[object, dict[str, object]] = {
         "MFD_ALLOW_SEALING": 2,
     },
     signal: {"pidfd_send_signal": _pidfd_send_signal},
+    _signal: {"pidfd_send_signal": _pidfd_send_signal},
     fcntl: {
         "F_ADD_SEALS": 1033,
         "F_GET_SEALS": 1034,

@@ -21,7 +21,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import features as kernel_features
 from appswitch.linux.isolation import control_groups
-from appswitch.linux.process import priority
+from appswitch.linux.process import forked, priority
 from appswitch.switch import logfile, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import STOPPING_KEY, FdStore, ProcessLink, StoredItem
@@ -134,14 +134,20 @@ def serve_in_background(settings: Settings, features: Features, lock: int, level
     """Start the switch detached from this process and terminal, and wait until it is up. Raises SwitchError."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # a caller that ignores it would leave nothing to wait for
     read, write = os.pipe()
-    if (child := os.fork()) == 0:
+
+    def detach() -> None:
+        os.close(read)
+        os.setsid()
         try:
-            os.close(read)
-            os.setsid()
-            if os.fork() == 0:
-                _run_daemon(settings, features, lock, level, write)
-        finally:
-            os._exit(0)
+            pid = os.fork()
+        except OSError as error:
+            _report(write, f"the switch could not be started ({error.strerror}): raise the limit of processes")
+            return
+        if pid == 0:
+            _run_daemon(settings, features, lock, level, write)
+
+    if (child := os.fork()) == 0:
+        forked.run_and_exit("the switch", detach)
     os.close(write)
     os.close(lock)
     os.waitpid(child, 0)

@@ -11,6 +11,7 @@ The manager's directory is removed when it ends, and has these entries:
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import select
@@ -80,16 +81,25 @@ class ManagerClient:
 
 def start_manager(up_options: Sequence[str]) -> ManagerClient:
     """Start a manager with its switch. Both end when this process does. Raises SwitchError."""
-    with libc.closing_fd(os.pidfd_open(os.getpid())) as owner:
-        reaper = [sys.executable, "-P", "-m", "appswitch.testing.reaper", str(os.getpid()), str(owner), *up_options]
+    with libc.closing_fd(_copy_stderr()) as stderr, libc.closing_fd(os.pidfd_open(os.getpid())) as owner:
+        reaper = [sys.executable, "-P", "-m", "appswitch.testing.reaper", str(os.getpid()), str(owner), str(stderr)]
         started = subprocess.run(
-            [*_THROUGH_SHELL, *reaper],
+            [*_THROUGH_SHELL, *reaper, *up_options],
             stdin=subprocess.DEVNULL,
             capture_output=True,
-            pass_fds=[owner],
+            pass_fds=[owner, stderr],
             start_new_session=True,
         )
     if not started.stdout.endswith(b"\n"):
         reason = started.stderr.decode(errors="replace").strip().removeprefix("appswitch: ")
         raise SwitchError(f"the private switch cannot start: {reason or 'run `appswitch doctor`'}")
     return ManagerClient(json.loads(started.stdout.splitlines()[-1]))
+
+
+def _copy_stderr() -> int:
+    """Return a copy of standard error, or of /dev/null if that is closed, with a number above the standard ones."""
+    with libc.closing_fd(os.open(os.devnull, os.O_WRONLY)) as null:
+        try:
+            return fcntl.fcntl(2, fcntl.F_DUPFD_CLOEXEC, 3)
+        except OSError:
+            return fcntl.fcntl(null, fcntl.F_DUPFD_CLOEXEC, 3)

@@ -3,7 +3,7 @@
 It is a subreaper (prctl(2)), so daemons such as the switch stay its descendants. It is not a child of the network's
 owner, so a test that waits for all of its children does not wait for it.
 
-    python -m appswitch.testing.reaper OWNER_PID OWNER_PIDFD [OPTION OF `appswitch up`]...
+    python -m appswitch.testing.reaper OWNER_PID OWNER_PIDFD OWNER_STDERR [OPTION OF `appswitch up`]...
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
+from appswitch.control.errors import SwitchError
 from appswitch.linux import libc
-from appswitch.linux.process import procfs, signalling, subreaper
+from appswitch.linux.process import forked, procfs, signalling, subreaper
 from appswitch.testing.manager import NetworkManager
 from appswitch.testing.manager_client import DIRECTORY_PREFIX
 
@@ -27,7 +28,7 @@ from appswitch.testing.manager_client import DIRECTORY_PREFIX
 _MAX_TEMPORARY_PATH = 40
 
 
-def main(owner_pid: int, owner_pidfd: int, up_options: Sequence[str]) -> int:
+def main(owner_pid: int, owner_pidfd: int, owner_stderr: int, up_options: Sequence[str]) -> int:
     if os.fork():
         return 0
     subreaper.adopt_orphans()
@@ -38,9 +39,10 @@ def main(owner_pid: int, owner_pidfd: int, up_options: Sequence[str]) -> int:
     directory = tempfile.mkdtemp(prefix=DIRECTORY_PREFIX, dir=parent if len(parent) <= _MAX_TEMPORARY_PATH else "/tmp")
     try:
         if (manager := os.fork()) == 0:
-            _manage(directory, owner_pid, owner_pidfd, up_options)
+            manage = partial(_manage, directory, owner_pid, owner_pidfd, owner_stderr, up_options)
+            forked.run_and_exit("the manager of a private network", manage)
         signal.signal(signal.SIGTERM, lambda *_: os.kill(manager, signal.SIGTERM))
-        _close_output()
+        _release_pipes(owner_stderr)
         while os.waitpid(-1, 0)[0] != manager:
             pass
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -50,26 +52,26 @@ def main(owner_pid: int, owner_pidfd: int, up_options: Sequence[str]) -> int:
     return 0
 
 
-def _manage(directory: str, owner_pid: int, owner_pidfd: int, up_options: Sequence[str]) -> None:
-    """Be the manager, and never return. The owner reads the directory from standard output, or else the error."""
+def _manage(directory: str, owner_pid: int, owner_pidfd: int, owner_stderr: int, up_options: Sequence[str]) -> None:
+    """Be the manager. The owner reads the directory from standard output, or else the error."""
     try:
         manager = NetworkManager(directory, owner_pid)
         manager.start_switch(up_options)
-        with suppress(BrokenPipeError):
-            print(json.dumps(directory), flush=True)
-        _close_output()
-        manager.serve(owner_pidfd)
-    except Exception as error:
+    except (SwitchError, OSError) as error:
         print(error, file=sys.stderr, flush=True)
-    finally:
-        os._exit(0)
+        return
+    with suppress(BrokenPipeError):
+        print(json.dumps(directory), flush=True)
+    _release_pipes(owner_stderr)
+    with suppress(SwitchError):  # a test has stopped the switch, and the reaper kills the programs
+        manager.serve(owner_pidfd)
 
 
-def _close_output() -> None:
-    """Release the pipes whose end the owner waits for."""
+def _release_pipes(owner_stderr: int) -> None:
+    """Close the pipes whose end the owner waits for. Later errors go to the owner's standard error."""
     with libc.closing_fd(os.open(os.devnull, os.O_WRONLY)) as null:
         os.dup2(null, 1)
-        os.dup2(null, 2)
+    os.dup2(owner_stderr, 2)
 
 
 def _kill_descendants() -> None:
@@ -93,4 +95,4 @@ def _kill(pid: int) -> bool:
 
 
 if __name__ == "__main__":
-    sys.exit(main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3:]))
+    sys.exit(main(int(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]), sys.argv[4:]))

@@ -69,7 +69,7 @@ ALWAYS_PRESENT = {
 }
 FILLED = {f"{module.__name__}.{name}" for module, names in stdlib_gaps.NAMES.items() for name in names}
 REMOVE_FILLED = f"""
-import _socket, fcntl, os, signal
+import _signal, _socket, fcntl, os, signal
 for name in {sorted(FILLED)}:
     module, _, name = name.partition(".")
     vars(globals()[module]).pop(name, None)
@@ -110,6 +110,10 @@ def test_each_form_of_use_is_found() -> None:
 def test_the_source_uses_no_name_that_an_old_build_lacks(uses) -> None:
     known = FILLED | {f"{module}.{name}" for module, names in ALWAYS_PRESENT.items() for name in names.split()}
     assert {str(path): names - known for path, names in uses.items() if names - known} == {}
+
+
+def test_a_name_is_also_filled_in_the_module_behind_its_wrapper() -> None:
+    assert {f"_{name}" for name in FILLED if name.startswith(("signal.", "socket."))} <= FILLED
 
 
 def test_filled_constants_have_the_values_of_this_build() -> None:

@@ -99,6 +99,23 @@ def test_by_default_readers_of_the_terminal_end_and_other_holders_are_named(lapt
     assert f"(pid {(laptop.project / 'holder').read_text()}), which can still read what you type" in warning
 
 
+def customize_python(laptop, code):
+    """Make the Python of `appswitch run` execute this code at its start."""
+    laptop.env["PYTHONPATH"] = str(laptop.file(laptop.top / "site/sitecustomize.py", code).parent)
+
+
+def test_the_monitor_works_with_a_python_that_lacks_pidfds(laptop, terminal):
+    code = "import _signal, os; vars(_signal).pop('pidfd_send_signal', None); vars(os).pop('pidfd_open', None)"
+    customize_python(laptop, code)
+    assert "--leftovers keep" in terminal.run(["reader"], way="python")
+    await_only(laptop)
+
+
+def test_a_monitor_that_fails_says_so(laptop, terminal):
+    customize_python(laptop, "import _signal; _signal.pidfd_send_signal = None")
+    assert "appswitch-mon failed unexpectedly (TypeError at processes.py:" in terminal.run(["reader"], way="python")
+
+
 def test_keep_ends_nothing(laptop, terminal):
     assert terminal.run(["reader"], "--leftovers", "keep") == ""
     assert alive(laptop) == {"reader"}

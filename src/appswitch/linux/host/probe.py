@@ -18,7 +18,7 @@ from appswitch.linux.features import FEATURES, left_out
 from appswitch.linux.host import privileges
 from appswitch.linux.isolation import landlock, namespace, namespace_calls
 from appswitch.linux.network import device
-from appswitch.linux.process import access, pidfd, user
+from appswitch.linux.process import access, forked, pidfd, user
 from appswitch.linux.sockets.sockopt import SO_PASSRIGHTS
 from appswitch.linux.syscalls import seccomp
 
@@ -55,13 +55,14 @@ def _in_child(probe: Callable[[], object]) -> Any:
 def _fork(probe: Callable[[], object]) -> tuple[int, int]:
     """Start `probe` in a child process. Return its pid, and the pipe on which it reports."""
     read_fd, write_fd = os.pipe()
+
+    def send_result() -> None:
+        os.close(read_fd)
+        os.write(write_fd, json.dumps(probe()).encode())
+
     pid = os.fork()
     if pid == 0:
-        try:
-            os.close(read_fd)
-            os.write(write_fd, json.dumps(probe()).encode())
-        finally:
-            os._exit(0)
+        forked.run_and_exit("a probe of the kernel", send_result)
     os.close(write_fd)
     return pid, read_fd
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from appswitch.linux import libc
 from appswitch.linux.arch import NR
 from appswitch.linux.isolation import namespace
-from appswitch.linux.process import pidfd
+from appswitch.linux.process import forked, pidfd
 from appswitch.linux.syscalls import ptrace
 
 _KCMP_FILE = 0
@@ -75,7 +75,10 @@ def _run_as_sibling(inspect: Callable[[_TestProgram], Iterator[str]]) -> str:
     def act_as_program() -> None:
         os.close(exit_write)
         if os.geteuid() != 0:
-            namespace.enter(user=True)  # like the programs of an ordinary user
+            try:
+                namespace.enter(user=True)  # like the programs of an ordinary user
+            except OSError:
+                return  # the sibling sees that it has not started
         os.write(ready_write, b"+")
         os.read(exit_read, 1)  # returns when the sibling has exited
 
@@ -99,10 +102,7 @@ def _run_as_sibling(inspect: Callable[[_TestProgram], Iterator[str]]) -> str:
 def _fork(work: Callable[[], None]) -> int:
     pid = os.fork()
     if pid == 0:
-        try:
-            work()
-        finally:
-            os._exit(0)
+        forked.run_and_exit("the probe of access to other processes", work)
     return pid
 
 

@@ -7,33 +7,55 @@ import errno
 import os
 
 from appswitch.linux import libc
+from appswitch.linux.arch import NR
+from appswitch.linux.process import forked
 
 TYPE_CHECKING = False  # `typing` and `collections` are slow to import, and every start of a sandbox waits for this
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
 _PR_SET_NAME = 15
+_STDERR = 2
 
 
-def start(name: str, body: Callable[[int], object], keep: Collection[int], pid: int = 0) -> None:
+def start(
+    name: str,
+    body: Callable[[int], object],
+    keep: Collection[int],
+    pid: int = 0,
+    report: Callable[[str], object] | None = None,
+) -> None:
     """Call `body` with a pidfd of this process, in a double-forked process with a session of its own. Raises OSError.
 
     Only the descriptors in `keep` stay open there. The other standard ones lead to /dev/null. With a `pid`, the pidfd
     is of that process instead.
+
+    If `body` raises an exception, `report` gets its description. By default, that goes to the accompanied process's
+    standard error.
     """
+
+    def run() -> None:
+        _detach(name, {*keep, pidfd})
+        body(pidfd)
+
+    def print_failure(message: str) -> None:
+        if _STDERR not in keep:  # holding it all along would keep a pipe open
+            os.dup2(libc.syscall(NR.pidfd_getfd, pidfd, _STDERR, 0), _STDERR)
+        forked.print_failure(message)
+
+    def fork_again() -> None:
+        os.setsid()
+        try:
+            if not os.fork():
+                forked.run_and_exit(name, run, report or print_failure)
+        except OSError:
+            os._exit(1)  # the caller reports this
+
     old_handler = _signal.signal(_signal.SIGCHLD, _signal.SIG_DFL)
     try:
         with libc.closing_fd(os.pidfd_open(pid or os.getpid())) as pidfd:
             if not (child := os.fork()):
-                code = 1
-                try:
-                    os.setsid()
-                    if not os.fork():
-                        _detach(name, {*keep, pidfd})
-                        body(pidfd)
-                    code = 0
-                finally:
-                    os._exit(code)
+                forked.run_and_exit(name, fork_again)
         if os.waitpid(child, 0)[1]:
             raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN))
     finally:

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from appswitch.linux.arch import NR
 from appswitch.linux.libc import last_error, libc
+from appswitch.linux.process import forked
 
 _KCMP_FILE = 0
 _KCMP_EPOLL_TFD = 7
@@ -193,16 +194,16 @@ def _change_at_number(epoll: int, number: int, *changes: _Change) -> None:
     if number not in never_lent:
         _borrow_number(epoll, number, changes)
         return
-    child = os.fork()
-    if child == 0:
-        code = errno.EIO
+
+    def change() -> None:
         try:
             _borrow_number(epoll, number, changes)
-            code = 0
         except OSError as error:
-            code = error.errno or code
-        finally:
-            os._exit(code)
+            os._exit(error.errno or errno.EIO)
+
+    child = os.fork()
+    if child == 0:
+        forked.run_and_exit("changing an epoll", change, failure_code=errno.EIO)
     code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     if code:
         raise OSError(code, os.strerror(code))

@@ -6,12 +6,13 @@ with the reason for a failure, or with "" on success.
 
 from __future__ import annotations
 
+import logging
 import socket
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
-from appswitch.launch.check_runner import REQUEST, RESULT
+from appswitch.launch.check_runner import MAX_MESSAGE_SIZE, REQUEST, RESULT
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import is_any, loopback_like
 from appswitch.model.options.health import ACCEPTED_HOST, HOST_REFUSALS, HTTP, Check, http_failure, http_request
@@ -21,6 +22,8 @@ from appswitch.table.connections.ends import INGRESS, UNIX
 from appswitch.trap import options
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
+
+log = logging.getLogger("appswitch.worker")
 
 Report = Callable[[str], None]
 
@@ -54,11 +57,13 @@ class CommandProbe:
 
     def read(self) -> None:
         try:
-            data = view(self._runner).recv(RESULT.size, _NONBLOCKING)
+            data = view(self._runner).recv(MAX_MESSAGE_SIZE, _NONBLOCKING)
         except BlockingIOError:
             return
         except OSError:
             data = b""
+        if len(data) > RESULT.size:
+            log.warning("the runner of a health check says: %r", data.decode(errors="replace"))
         failure = _NO_RUNNER
         if len(data) == RESULT.size and self._stale_results < _MAX_TRIES:
             number, code = RESULT.unpack(data)

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import features
+from appswitch.linux.process import forked
 
 NEEDS_ROOT = "it needs a switch that runs as root"
 _MAX_REPORT = 1024
@@ -41,10 +42,7 @@ def _ask_child() -> tuple[bytes, list[int]]:
     with ours:
         with theirs:
             if (pid := os.fork()) == 0:
-                try:
-                    _report(theirs)
-                finally:
-                    os._exit(0)
+                forked.run_and_exit("its test", lambda: _report(theirs), lambda failure: theirs.send(failure.encode()))
         try:
             return socket.recv_fds(ours, _MAX_REPORT, 1)[:2]
         finally:

@@ -160,7 +160,6 @@ def _trace(
     entry: ProgramEntry, tracees: Tracees, attach: Callable[[Tracees], None], link: int, report: int, log_path: str
 ) -> None:
     """Run a signal tracer. `link` leads to the worker, and `report` is a pipe for the start's outcome."""
-    tracers.prepare_process(entry.pid, entry.identity.uid)
-    with socket.socket(fileno=link) as sock:
+    with tracers.tracer_process(entry.pid, entry.identity.uid, log_path), socket.socket(fileno=link) as sock:
         tracer = SignalTracer(sock, tracees)
-        tracers.attach_and_run(partial(attach, tracees), tracer.run, report, log_path)
+        tracers.attach_and_run(partial(attach, tracees), tracer.run, report)

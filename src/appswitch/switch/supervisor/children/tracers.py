@@ -11,8 +11,8 @@ import os
 import select
 import socket
 from collections import deque
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 
 from appswitch.control.errors import SwitchError
@@ -119,8 +119,18 @@ def read_report(pipe: int) -> str | None:
     return None if report == _SEIZED else _refusal(report.decode() or "its tracer has died")
 
 
-def prepare_process(pid: int, uid: int) -> None:
-    """Set up this process as the tracer of a user's program."""
+@contextmanager
+def tracer_process(pid: int, uid: int, log_path: str) -> Iterator[None]:
+    """Set up this process as the tracer of a user's program. After an exception, standard error leads to the log."""
+    try:
+        _prepare_process(pid, uid)
+        yield
+    except Exception:
+        os.dup2(os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW), 2)
+        raise
+
+
+def _prepare_process(pid: int, uid: int) -> None:
     own_arguments.replace(f"{NAME} {pid}")
     os.chdir("/")
     with open(os.devnull, "r+b") as devnull:  # a reader of the output of `up --foreground` must get EOF
@@ -132,7 +142,7 @@ def prepare_process(pid: int, uid: int) -> None:
         priority.reset_priority()
 
 
-def attach_and_run(attach: Callable[[], None], run: Callable[[], None], report: int, log_path: str) -> None:
+def attach_and_run(attach: Callable[[], None], run: Callable[[], None], report: int) -> None:
     """Attach to the program, write the outcome to the pipe `report`, and serve the program if that has worked."""
     try:
         attach()
@@ -142,17 +152,12 @@ def attach_and_run(attach: Callable[[], None], run: Callable[[], None], report: 
     with suppress(BrokenPipeError):  # the supervisor has died
         os.write(report, _SEIZED)
     os.close(report)
-    try:
-        run()
-    except Exception:
-        os.dup2(os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW), 2)
-        raise
+    run()
 
 
 def _trace(pid: int, uid: int, link: int, report: int, done: int, log_path: str) -> None:
     """Run a tracer. `link` leads to the worker, `report` is a pipe for the start's outcome, and `done` the eventfd."""
-    prepare_process(pid, uid)
-    with socket.socket(fileno=link) as sock:
+    with tracer_process(pid, uid, log_path), socket.socket(fileno=link) as sock:
         tracer = process.Tracer(sock)
-        attach_and_run(partial(process.seize, pid, uid), tracer.run, report, log_path)
+        attach_and_run(partial(process.seize, pid, uid), tracer.run, report)
         os.eventfd_write(done, 1)
