@@ -98,7 +98,8 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         advice = "check that Landlock and sock_diag are allowed here, or run appswitch outside of this container"
         remedy = namespace_setup.remedy(error, advice)
         raise LaunchError(f"the program cannot be confined ({error.strerror or error}): {remedy}") from None
-    prefix = landlock_filter.build(NOTIFY if ptrace_filter is None else TRACE) if plan.traps_landlock else b""
+    trap = NOTIFY if ptrace_filter is None else TRACE
+    prefix = landlock_filter.build(trap, rulesets=plan.traps_rulesets) if plan.traps_landlock else b""
     try:
         if ptrace_filter is not None:
             seccomp.install(prefix + ptrace_filter, listener=False)

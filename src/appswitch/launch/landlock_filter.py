@@ -1,4 +1,4 @@
-"""Builds the part of the seccomp filter that lets the switch apply a program's own Landlock rules for TCP connects.
+"""Builds the part of the seccomp filter that lets the switch apply a program's own Landlock rules for ports.
 
 It traps the calls that make such rules, and protects the resource limit that marks a confined process
 (`trap/calls/landlock.py`). It precedes the rest of the filter, and passes on every call that it does not decide.
@@ -13,19 +13,20 @@ from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import NOTIFY, FilterAssembler
 from appswitch.linux.isolation import landlock
 
-TRAPPED = ("landlock_add_rule", "landlock_restrict_self")
+TRAPPED = ("landlock_create_ruleset", "landlock_add_rule", "landlock_restrict_self")
 #: The kernel has not enforced this limit since Linux 2.4.25 (getrlimit(2)).
 RLIMIT_LOCKS = 10
 #: The numbers of setrlimit and prlimit64 for 32-bit programs.
 _LIMIT_CALLS_32_BITS = {"x86_64": (75, 340), "aarch64": (75, 369)}
 
 
-def build(trap: int = NOTIFY) -> bytes:
-    """Return the code. `trap` is the verdict for a trapped call."""
+def build(trap: int = NOTIFY, *, rulesets: bool = True) -> bytes:
+    """Return the code. `trap` is the verdict for a trapped call. `rulesets` also traps the creation of those."""
     asm = FilterAssembler()
     asm.load_arch()
     asm.jump_equal(AUDIT_ARCH, no="foreign")
     asm.load_nr()
+    asm.jump_equal(NUMBERS["landlock_create_ruleset"], yes="create" if rulesets else "rest")
     asm.jump_equal(NUMBERS["landlock_add_rule"], yes="add-rule")
     asm.jump_equal(NUMBERS["landlock_restrict_self"], yes="restrict")
     asm.jump_equal(NUMBERS["setrlimit"], yes="setrlimit")
@@ -38,6 +39,11 @@ def build(trap: int = NOTIFY) -> bytes:
     asm.jump_equal(setrlimit, yes="setrlimit")
     asm.jump_equal(prlimit, yes="prlimit", no="rest")
 
+    asm.label("create")
+    asm.load_arg(2)
+    asm.jump_equal(0, no="rest")  # with flags, it only asks for the version
+    asm.load_arg(landlock.OWN_RULESET_ARGUMENT)
+    asm.jump_equal(landlock.OWN_LAYER, yes="rest", no="trap")
     asm.label("add-rule")
     asm.load_arg(1)
     asm.jump_equal(landlock.RULE_NET_PORT, yes="trap", no="rest")

@@ -184,11 +184,11 @@ class TrappedProgram:
         self.members = {number}
         #: The ports of localhost whose refusal was explained to its user (`calls.host_loopback`).
         self.explained_ports: set[int] = set()
-        #: What its own Landlock rules allow, the ports of its latest rules, and whether its user was warned of a
-        #: ruleset that is not enforced (`calls.landlock`).
+        #: What its own Landlock rules allow, the ports of its latest rules, and the warnings that its user got of
+        #: rules that are not enforced (`calls.landlock`).
         self.landlock_domains: list[Domain] = []
         self.landlock_ports: dict[int, None] = {}
-        self.has_landlock_warning = False
+        self.landlock_warnings: set[str] = set()
         self.failover_clients = FailoverClients()
         self.direct_until = self.failover_clients.direct_until
         self.interruptions = Interruptions()

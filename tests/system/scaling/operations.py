@@ -339,6 +339,13 @@ def epoll_create1(own):
 
 
 @operation
+def landlock_create_ruleset(own):
+    yield
+    libc.syscall(444, bytes(16), 16, 0, 0)
+    yield
+
+
+@operation
 def landlock_add_rule(own):
     yield
     libc.syscall(445, -1, 2, struct.pack("QQ", 2, 443), 0)

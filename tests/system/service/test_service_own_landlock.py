@@ -1,10 +1,16 @@
-"""Programs that confine themselves with Landlock: their rules for TCP connects, and `--allow-renames`."""
+"""Programs that confine themselves with Landlock: their rules for ports, and `--allow-renames`."""
+
+from contextlib import closing
 
 import pytest
 
 from appswitch.linux.isolation import landlock
+from support import modes
+from support.constants import environment_with
 from support.needs import need
-from system.service.acting import source
+from support.released import Versions, use
+from support.switch import Switch
+from system.service.acting import source, start_actor
 from system.service.killing import kill, status
 
 pytestmark = [
@@ -14,6 +20,13 @@ pytestmark = [
 ]
 
 ALL = [81, 82, 83]
+#: The calls that the kernel denies if a right is granted only for port 91.
+DENIED = {"BIND_TCP": ["tcp bind 0", "tcp bind 92"], "CONNECT_TCP": ["tcp connect 92"]}
+FLAGS = "0"
+if landlock.abi() >= landlock.NO_NEW_PRIVS_ABI:
+    FLAGS = "NO_NEW_PRIVS"
+    DENIED["BIND_UDP"] = ["udp bind 0", "udp bind 92", "udp connect 91", "udp connect 92"]
+    DENIED["CONNECT_UDP"] = ["udp connect 92"]
 
 
 def prepared(actor):
@@ -50,6 +63,63 @@ def test_the_mark_cannot_be_removed(actor, generator):
     assert program("open_ports()") == [81]
 
 
+def check_each_right(program, *steps, host="127.0.0.1"):
+    for right, denied in DENIED.items():
+        restrict = f"restrict(ports=[91], rights={right}, flags={FLAGS})"
+        assert after(program, restrict, *steps, f"denied_calls({host!r})") == denied
+    assert program("denied_calls()") == []
+    assert program.program.errors() == ""
+
+
+@pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str, indirect=True)
+@pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
+def test_each_right_of_this_kernel_holds(own_actor, generator):
+    """The program is an ordinary user's, because root needs no NO_NEW_PRIVS."""
+    program = prepared(own_actor(options=["--generator", generator]))
+    check_each_right(program)
+    check_each_right(program, host="::1")
+    check_each_right(program, "enter_own_network()")
+
+
+@pytest.mark.parametrize(
+    "mode", [mode for mode in modes.possible() if not mode.program_owner.uid], ids=str, indirect=True
+)
+def test_each_right_holds_under_the_kernel_generator(own_actor):
+    check_each_right(prepared(own_actor("web", options=["--generator", "kernel"])))
+
+
+def test_layers_with_different_rights_add_up(actor):
+    layers = [f"restrict(ports=[91], rights={right})" for right in DENIED]
+    assert set(after(prepared(actor()), *layers, "denied_calls()")) == set().union(*DENIED.values())
+
+
+def test_an_unknown_right_gives_one_warning(new_switch, python, actor_file):
+    known = {"linux.isolation.landlock_probe.KNOWN_RIGHTS": landlock.ACCESS_NET_CONNECT_TCP}
+    site = actor_file.with_name("fewer-rights")
+    site.mkdir(exist_ok=True)
+    switch = new_switch(env=environment_with(site, known))
+    switch.up()
+
+    def count_warnings(step):
+        code = "\n".join([source("own_landlock"), step, step])
+        return switch.check([python, "-S", "-c", code], status=0).stderr.count("AppSwitch does not know")
+
+    assert count_warnings("restrict(ports=[], rights=BIND_TCP)") == 1
+    assert count_warnings("restrict(ports=[], files=True)") == 0
+    assert count_warnings("assert _libc.syscall(444, struct.pack('QQ', 0, 1 << 60), 16, 0, 0) < 0") == 0
+
+
+def test_rules_survive_an_upgrade_from_the_earlier_format(mode, appswitch_command, public, actor_file, python):
+    versions = Versions(appswitch_command, public, "0.5.0")
+    with closing(Switch(mode, versions.released)) as switch:
+        switch.up()
+        use(switch, versions.today)  # today's `run` must trap only the calls that this switch knows
+        with closing(start_actor(switch, actor_file.parent, python, None)) as program:
+            prepared(program)("restrict(ports=[91])")
+            switch.cli("up", "--upgrade")
+            assert program("denied_calls()") == DENIED["CONNECT_TCP"]
+
+
 def test_other_threads_are_spared(actor):
     program = prepared(actor(options=["--trace=/dev/null"]))
     program("seen = []; thread = threading.Thread(target=lambda: (restrict(ports=[]), seen.append(open_ports())))")
@@ -62,17 +132,19 @@ def test_rules_that_cannot_be_enforced_are_reported(shared, python):
     line = [need("prlimit"), "--locks=10", *shared.command_line([python, "-S", "-c", code])]
     program = shared.start(line, "limited", shared.mode.program_owner)
     assert program.wait() == 0
-    assert program.errors().count("own Landlock rules for TCP connects are not enforced") == 1
+    assert program.errors().count("own Landlock rules for TCP and UDP are not enforced") == 1
 
 
 def test_rules_survive_the_switchs_processes(switch, own_actor):
     program = prepared(own_actor())
-    program("restrict(ports=[82])")
+    program("restrict(ports=[82]); restrict(ports=[91], rights=BIND_TCP)")
     kill(switch, *(role for role in status(switch)[0] if role.startswith("worker")))
     assert program("open_ports()") == [82]
     switch.cli("down", "--force")
+    program("restrict(files=True)")
     switch.up()
     assert program("open_ports()") == [82]
+    assert "tcp bind 0" in program("denied_calls()")
 
 
 def test_files_move_between_folders_with_the_option(actor, shared, actor_file):

@@ -266,6 +266,7 @@ def _confine_and_attach(
         hostname=spec.hostname or "",
         traps_debuggers=registration.get("traps_debuggers", False),  # up to 0.4.0, the call would fail
         traps_landlock=registration.get("traps_landlock", False),  # likewise
+        traps_rulesets=registration.get("traps_rulesets", False),  # likewise, up to 0.6.0
         sandbox=spec.sandbox,
         allow_renames=spec.allow_renames,
         hostname_address=registration.get("hostname_address", ""),

@@ -9,28 +9,31 @@ import struct
 from appswitch.linux import features, libc
 from appswitch.linux.arch import NR
 
-TYPE_CHECKING = False  # `typing`, `socket` and `collections` are slow to import
-if TYPE_CHECKING:
-    import socket
-    from collections.abc import Collection
-
 _CREATE_RULESET_VERSION = 1
 _RULE_PATH_BENEATH = 1
 RULE_NET_PORT = 2
 _ACCESS_FS_REFER = 1 << 13
+ACCESS_NET_BIND_TCP = 1 << 0
 ACCESS_NET_CONNECT_TCP = 1 << 1
+ACCESS_NET_BIND_UDP = 1 << 2
+ACCESS_NET_CONNECT_SEND_UDP = 1 << 3
 _SCOPE_SIGNAL = 1 << 1
 _RESTRICT_SELF_LOG_SAME_EXEC_OFF = 1
+_RESTRICT_SELF_NO_NEW_PRIVS = 1 << 4
 _PR_SET_NO_NEW_PRIVS = 38
-#: An argument of landlock_restrict_self() that the kernel ignores. It tells our layers from those of the program.
+#: An extra argument, which the kernel ignores. It tells our layers from those of the program.
 OWN_LAYER = 0x4153_4C4C
+#: Its position in landlock_restrict_self(), and in landlock_create_ruleset().
 OWN_LAYER_ARGUMENT = 2
+OWN_RULESET_ARGUMENT = 3
 #: The first ABI version that has rules for TCP (Linux 6.7).
 NETWORK_ABI = 4
 #: The first ABI version that can confine signals (Linux 6.12).
 SIGNALS_ABI = 6
 #: The first ABI version that writes denials to the audit log (Linux 6.15).
 _AUDIT_ABI = 7
+#: The first ABI version in which landlock_restrict_self() can set NO_NEW_PRIVS (Linux 7.3).
+NO_NEW_PRIVS_ABI = 11
 
 
 def abi() -> int:
@@ -62,17 +65,15 @@ def restrict(*, tcp_connect: bool = False, signals: bool = False, allow_renames:
     """
     if not is_available(SIGNALS_ABI if signals else NETWORK_ABI):
         return False
-    # struct landlock_ruleset_attr. An older kernel accepts the fields that it does not know if they are zero.
-    attributes = struct.pack(
-        "=QQQ",
-        _ACCESS_FS_REFER if allow_renames else 0,
-        ACCESS_NET_CONNECT_TCP if tcp_connect else 0,
-        _SCOPE_SIGNAL if signals else 0,
+    ruleset = create_ruleset(
+        files=_ACCESS_FS_REFER if allow_renames else 0,
+        network=ACCESS_NET_CONNECT_TCP if tcp_connect else 0,
+        scopes=_SCOPE_SIGNAL if signals else 0,
     )
-    with libc.closing_fd(libc.syscall(NR.landlock_create_ruleset, attributes, len(attributes), 0)) as ruleset:
+    with libc.closing_fd(ruleset):
         if allow_renames:
             _grant_renames(ruleset)
-        _enforce(ruleset)
+        enforce(ruleset)
     return True
 
 
@@ -84,27 +85,11 @@ def deny_tcp_connect(*, allow_renames: bool = False) -> bool:
     return restrict(tcp_connect=True, allow_renames=allow_renames)
 
 
-def allowed_ports(ruleset: int, ports: Collection[int], listener: socket.socket) -> frozenset[int] | None:
-    """Return those of `ports` to which a ruleset allows TCP connects, or None if it is invalid. Raises OSError.
-
-    A new thread applies the ruleset, and calls connect() on `listener`, a listening TCP socket. The kernel asks
-    Landlock before it refuses that, so nothing is sent.
-    """
-    from appswitch.linux.process.threads import call_in_thread  # imported late, because `run` does not need it
-
-    address = listener.getsockname()[0]
-    flags = _RESTRICT_SELF_LOG_SAME_EXEC_OFF if abi() >= _AUDIT_ABI else 0
-
-    def try_ports() -> frozenset[int] | None:
-        try:
-            _enforce(ruleset, flags)
-        except OSError as error:
-            if error.errno in (errno.EBADFD, errno.EPERM, errno.ENOSYS, errno.EOPNOTSUPP):
-                return None
-            raise
-        return frozenset(port for port in ports if listener.connect_ex((address, port)) != errno.EACCES)
-
-    return call_in_thread(try_ports)
+def create_ruleset(*, files: int = 0, network: int = 0, scopes: int = 0) -> int:
+    """Return a new ruleset that handles these rights. Raises OSError."""
+    # struct landlock_ruleset_attr. An older kernel accepts the fields that it does not know if they are zero.
+    attributes = struct.pack("=QQQ", files, network, scopes)
+    return libc.syscall(NR.landlock_create_ruleset, attributes, len(attributes), 0, OWN_LAYER)
 
 
 def _grant_renames(ruleset: int) -> None:
@@ -113,7 +98,14 @@ def _grant_renames(ruleset: int) -> None:
         libc.syscall(NR.landlock_add_rule, ruleset, _RULE_PATH_BENEATH, rule, 0)
 
 
-def _enforce(ruleset: int, flags: int = 0) -> None:
+def sets_no_new_privs(flags: int) -> bool:
+    """Return whether landlock_restrict_self() with these flags sets NO_NEW_PRIVS itself."""
+    return bool(flags & _RESTRICT_SELF_NO_NEW_PRIVS) and abi() >= NO_NEW_PRIVS_ABI
+
+
+def enforce(ruleset: int, *, audit: bool = True) -> None:
+    """Apply a ruleset to this thread. Without `audit`, its denials stay out of the audit log. Raises OSError."""
+    flags = 0 if audit or abi() < _AUDIT_ABI else _RESTRICT_SELF_LOG_SAME_EXEC_OFF
     try:
         libc.syscall(NR.landlock_restrict_self, ruleset, flags, OWN_LAYER)
     except OSError as error:

@@ -1,4 +1,4 @@
-"""Describes what a program's own Landlock rules (landlock(7)) let one of its processes connect to.
+"""Describes what a program's own Landlock rules (landlock(7)) let one of its processes bind and connect to.
 
 A *domain* is the result of all the rulesets that a process has applied or inherited. A program's domains are numbered,
 and a process carries the number of its own in a resource limit, as its *mark*.
@@ -6,7 +6,7 @@ and a process carries the number of its own in a resource limit, as its *mark*.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 #: The mark of the first domain. Nobody would choose it as a limit.
@@ -16,20 +16,30 @@ MAX_DOMAINS = 64
 
 
 class Domain(NamedTuple):
-    """The TCP `ports` that are allowed.
+    """The allowed `ports` for each of Landlock's network rights. A right without an entry is not restricted.
 
     A limit belongs to a whole process, but Landlock confines single threads. If all of those had NO_NEW_PRIVS, which
     is inherited in the same way, the domain `spares_other_threads`: those without that flag.
     """
 
-    ports: frozenset[int] = frozenset()
+    ports: Mapping[int, frozenset[int]]
     spares_other_threads: bool = False
+
+    def allows(self, right: int, port: int) -> bool:
+        return right not in self.ports or port in self.ports[right]
 
     def within(self, outer: Domain | None) -> Domain:
         """Return the domain of a process that was in `outer`, and has applied this one."""
         if outer is None:
             return self
-        return Domain(self.ports & outer.ports, self.spares_other_threads and outer.spares_other_threads)
+        ports = dict(outer.ports)
+        for right, allowed in self.ports.items():
+            ports[right] = allowed & ports.get(right, allowed)
+        return Domain(ports, self.spares_other_threads and outer.spares_other_threads)
+
+
+#: It restricts each bit of a 64-bit mask of rights.
+_NOTHING_ALLOWED = Domain({1 << bit: frozenset() for bit in range(64)})
 
 
 def domain_of(limit: int, domains: Sequence[Domain]) -> Domain | None:
@@ -37,4 +47,4 @@ def domain_of(limit: int, domains: Sequence[Domain]) -> Domain | None:
     index = limit - FIRST_MARK
     if not 0 <= index <= MAX_DOMAINS:
         return None
-    return domains[index] if index < len(domains) else Domain()
+    return domains[index] if index < len(domains) else _NOTHING_ALLOWED

@@ -38,7 +38,7 @@ from appswitch.model.service import UDP
 from appswitch.model.serving.port_conflicts import PortBinding
 from appswitch.trap.addresses import bound_ports, own_addresses, port_range
 from appswitch.trap.addresses.port_claims import binding_for
-from appswitch.trap.calls import host_loopback, restarts
+from appswitch.trap.calls import host_loopback, landlock, restarts
 from appswitch.trap.inspection.namespaces import is_nested, is_of_host
 from appswitch.trap.other_hosts import lease_barrier
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -68,6 +68,7 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
             program.proceed(call)
             return
         given = program.read(call, call.a1, length)
+        landlock.check_bind(program, call, sock, given)
         raw = own_addresses.for_bind(worker.table, program.identity.vip, given)
         cookie = cookie_of(sock)
         # The socket's name alone proves no bind(): after a refused connect(), it still shows the port that it had.
@@ -187,6 +188,7 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
         program.proceed(call)
         return
     raw = own_addresses.for_bind(worker.table, program.identity.vip, program.read(call, call.a1, length))
+    landlock.check_bind(program, call, sock, raw)
     cookie = cookie_of(sock)
     port = int.from_bytes(raw[2:4], "big")
     if _lacks_privilege(program, call, sock, port):

@@ -87,6 +87,7 @@ def call_libc(name: str, *args: libc.Argument) -> int:
 
 def bind(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     raw = read_address(program, call)
+    landlock.check_bind(program, call, sock, raw)
     is_privileged = 0 < int.from_bytes(raw[2:4], "big") < _FIRST_UNPRIVILEGED_PORT
     if is_privileged and not capabilities.has(call.tid, capabilities.NET_BIND_SERVICE, sock.fileno()):
         raise Failure(errno.EACCES)
@@ -156,7 +157,10 @@ def _int_buffer(value: int) -> ctypes.Array[ctypes.c_char]:
 
 def connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, deadline: float | None = None) -> None:
     raw, fd = read_address(program, call), sock.fileno()
-    if raw[:2] == _UNSPEC or sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP:
+    protocol = sock.getsockopt(SOL_SOCKET, SO_PROTOCOL)
+    if raw[:2] != _UNSPEC and protocol == socket.IPPROTO_UDP:
+        landlock.check_udp_connect(program, call, sock, raw)
+    if raw[:2] == _UNSPEC or protocol != IPPROTO_TCP:
         code = raw_connect(fd, raw)  # this never blocks
     else:
         landlock.check_connect(program, call, int.from_bytes(raw[2:4], "big"))

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
 from appswitch.features.kernel.launch import network_files
-from appswitch.launch import confine, filter, host_files, namespace_setup
+from appswitch.launch import confine, filter, host_files, landlock_filter, namespace_setup
 from appswitch.launch.confine import Handover, LaunchError
 from appswitch.launch.namespace_setup import NamespacePlan
 from appswitch.linux import libc
@@ -66,8 +66,9 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
                 f"cannot create a control group for the program ({error.strerror}): make the cgroup2 file system "
                 f"writable (in a systemd unit, ProtectControlGroups=no), or {_OTHER_GENERATOR}"
             ) from None
+        prefix = landlock_filter.build() if plan.traps_rulesets else b""
         try:
-            listener = seccomp.install(build_filter(debuggers=plan.traps_debuggers))
+            listener = seccomp.install(prefix + build_filter(debuggers=plan.traps_debuggers))
         except (seccomp.AlreadyFiltered, OSError):
             raise LaunchError(
                 f"the kernel generator needs a seccomp listener, and cannot get one here: {_OTHER_GENERATOR}"

@@ -28,6 +28,7 @@ from appswitch.features.kernel.worker.compiled_maps import CompiledMaps
 from appswitch.features.kernel.worker.inbound import KernelListener
 from appswitch.features.kernel.worker.outbound import FallbackPort
 from appswitch.features.kernel.worker.tcp_tables import TcpTables
+from appswitch.launch import landlock_filter
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.process import procfs
@@ -40,7 +41,7 @@ from appswitch.peer import tcp
 from appswitch.trap.addresses import own_addresses
 from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.answering import new_descriptors
-from appswitch.trap.calls import HANDLERS, listen, restarts
+from appswitch.trap.calls import HANDLERS, landlock, listen, restarts
 from appswitch.trap.calls.bind import bind_ephemeral, claiming_port, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
@@ -81,6 +82,7 @@ class KernelCalls(WorkerExtension):
             NUMBERS["listen"]: partial(self._dispatch, self._listen, HANDLERS["listen"]),
             NUMBERS["ioctl"]: HANDLERS["ioctl"],
             NUMBERS["ptrace"]: HANDLERS["ptrace"],
+            **{NUMBERS[name]: HANDLERS[name] for name in landlock_filter.TRAPPED},
         }
         self._compiled_maps = CompiledMaps(worker.table, worker.pending, self._sweep)
         #: The stored Unix listeners of the program that is being recovered, by cookie.
@@ -216,6 +218,7 @@ class KernelCalls(WorkerExtension):
 
     def _bind(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
         raw = read_address(program, call)
+        landlock.check_bind(program, call, sock, raw)
         state = hooks.state(sock)
         raw = own_addresses.for_bind(self._worker.table, program.identity.vip, raw)
         wanted_port = int.from_bytes(raw[2:4])

@@ -172,6 +172,7 @@ class Programs:
             "traps_debuggers": entry.options.allows_signal_tracer,
             "uses_proxy": entry.options.proxies.used is not None,
             "traps_landlock": True,
+            "traps_rulesets": True,
             "running_names": self.pool.running_names(),
         }
         if not self._control.reply(client, reply):
