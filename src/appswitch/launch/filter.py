@@ -53,6 +53,7 @@ GET_SOCKET = (
     sockopt.SO_BUF_LOCK,
     sockopt.SO_TXREHASH,
     sockopt.SO_INQ,
+    sockopt.SO_RIGHTS_NOTRUNC,
     *sockopt.SO_TIMESTAMPS,
     sockopt.SO_RCVTIMEO_NEW,
     sockopt.SO_RCVTIMEO,  # the switch sets its own timeout on a listener
@@ -76,6 +77,7 @@ SET_SOCKET = (
     sockopt.SO_BUF_LOCK,
     sockopt.SO_TXREHASH,
     sockopt.SO_INQ,
+    sockopt.SO_RIGHTS_NOTRUNC,
     *sockopt.SO_TIMESTAMPS,
     *sockopt.REUSEPORT_PROGRAMS,
     # These are rarely set. Trapping them lets connect() read them only from sockets on which they were set.

@@ -13,7 +13,13 @@ from collections.abc import Mapping
 from appswitch.linux.host.systemd_units import Settings
 from appswitch.trap.options import DENY, KERNEL, ProgramOptions
 
-_BOTH_WAYS = ("IPAddressDeny", "RestrictNetworkInterfaces", "PrivateNetwork", "NetworkNamespacePath")
+_BOTH_WAYS = (
+    "IPAddressDeny",
+    "RestrictNetworkInterfaces",
+    "BindNetworkInterface",
+    "PrivateNetwork",
+    "NetworkNamespacePath",
+)
 _OUTBOUND = (*_BOTH_WAYS, "IPEgressFilterPath")
 _INBOUND = (*_BOTH_WAYS, "IPIngressFilterPath", "SocketBindDeny")
 _TRUE = ("1", "yes", "y", "true", "t", "on")

@@ -25,6 +25,7 @@ DENY, RESET = "IPAddressDeny=any", "IPAddressDeny="
         ({"lib/service.d/b.conf": DENY, f"etc/{UNIT}.d/a.conf": RESET}, True),
         ({f"lib/{UNIT}": "PrivateNetwork=Yes"}, True),
         ({f"lib/{UNIT}": "RestrictNetworkInterfaces=lo"}, True),
+        ({f"lib/{UNIT}": "BindNetworkInterface=vrf0"}, True),
         ({f"lib/{UNIT}": DENY, f"etc/{UNIT}": ""}, False),
         ({f"lib/{UNIT}": DENY, f"etc/{UNIT}.d/a.conf": RESET}, False),
         ({f"lib/{UNIT}.d/a.conf": DENY, f"etc/{UNIT}.d/a.conf": ""}, False),

@@ -173,6 +173,13 @@ def test_stop_timeout_reaches_the_runner_and_the_units(tmp_path):
     assert "\nTimeoutStopSec=130\n" in unit
 
 
+def test_systemd_ends_nothing_that_the_runner_would_keep(tmp_path, pytestconfig):
+    settings = systemd.UnitSettings(["appswitch"], [], "/bin", is_system=True, wants_switch=False)
+    assert "\nOOMPolicy=continue\n" in systemd.units(load(tmp_path, '"2m"'), ["job"], settings)["shop-job.service"]
+    example = (pytestconfig.rootpath / "examples/shop/shop.service").read_text()
+    assert {"OOMPolicy=continue", "TimeoutStopSec=infinity"} <= set(example.splitlines())
+
+
 @pytest.mark.parametrize("value", ["0", "-1", "true", '"soon"', '"2d"', "nan", "[1]"])
 def test_a_wrong_stop_timeout_is_refused(tmp_path, value):
     with pytest.raises(SwitchError, match="stop-timeout takes"):

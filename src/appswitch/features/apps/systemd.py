@@ -91,6 +91,7 @@ def _service_unit(plan: Plan, part: Part, keys: Sequence[str], settings: UnitSet
         *kind,
         f"KillSignal={signal.Signals(part.stop_signal).name}",
         *_stop_timeout_lines(part),
+        "OOMPolicy=continue",  # as under `app up`, a part survives when the kernel kills one of its workers
         f"SyslogIdentifier={part.label}",
         f"Restart={part.restart}",
         "RestartSec=1",

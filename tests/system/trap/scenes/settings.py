@@ -289,6 +289,14 @@ def values_refused() -> object:
 
 
 @scene
+def rights_notrunc() -> object:
+    """Only Unix sockets have SO_RIGHTS_NOTRUNC."""
+    option = SOL_SOCKET, 85
+    sockets = *pair(), *socket.socketpair()
+    return [(told(sock.setsockopt, *option, 1), told(sock.getsockopt, *option)) for sock in sockets]
+
+
+@scene
 def switched_on_and_off() -> object:
     client, server = pair()
     found = []
