@@ -26,7 +26,7 @@ def breaking(folder, function):
 
 def await_in_log(switch):
     log = switch.run_dir / "switch.log"
-    wait_until(lambda: ERROR in log.read_text(), log.read_text)
+    wait_until(lambda: log.exists() and ERROR in log.read_text(), lambda: "the error in the log")
     log.write_text("")  # a traceback would fail the test at its end
 
 
@@ -66,8 +66,10 @@ def test_the_check_runner_uses_the_log(switch, tmp_path):
 
 @own_mode
 def test_a_tracer_that_fails_before_it_attaches_uses_the_log(new_switch, tmp_path):
+    """A switch in the foreground logs to its standard error, which a tracer has closed."""
     switch = new_switch(env=breaking(tmp_path, "trap.tracer.process.Tracer"))
-    switch.up()
+    command = [switch.command_line([])[0], "up", "--foreground"]
+    switch.start(command, "up", switch.mode.switch_owner).wait_output("is up in")
     assert switch.run(["true"], options=["--generator=ptrace"]).wait() != 0
     await_in_log(switch)
 

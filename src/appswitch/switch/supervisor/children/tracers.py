@@ -126,7 +126,7 @@ def tracer_process(pid: int, uid: int, log_path: str) -> Iterator[None]:
         _prepare_process(pid, uid)
         yield
     except Exception:
-        os.dup2(os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW), 2)
+        os.dup2(os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o600), 2)
         raise
 
 
