@@ -23,6 +23,7 @@ GIVEN = INHERITED | {"expose": "8080:80", "health": "tcp", "health-timeout": "10
 NOT_INHERITED = {
     # Only the container's first program has ports and a health check.
     *("expose", "at", "open", "health", "health-interval", "health-timeout", "health-failures", "health-successes"),
+    "health-cut",
     # No label sets these.
     *("hostname", "sandbox", "allow-renames", "host-port", "forward"),
     # These do not come from the exec's request.
