@@ -11,7 +11,7 @@ from support.modes import MYSELF, ORDINARY, Person
 from support.program import DEADLINE
 from support.switch import PATH
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 SCRIPT = f"""
 mount -t tmpfs -o mode=755 tmpfs /run && mount -t tmpfs -o mode=755 tmpfs /var/lib || exit

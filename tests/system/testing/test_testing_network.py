@@ -253,6 +253,7 @@ def test_nothing_stays_after_the_owner_is_killed(new_switch: Callable[..., Switc
     assert sorted(path.name for path in place.work.iterdir()) == ["app.toml", "owner.py"]
 
 
+@pytest.mark.security
 def test_an_empty_allow_list_is_no_list_and_warns_at_the_call(network: Network) -> None:
     with pytest.warns(RuntimeWarning, match='write egress_allow="none"') as caught:
         network.start(["sleep", "600"], name="unlisted", ready="start", egress_allow=[])
