@@ -110,7 +110,7 @@ def test_a_sandbox_reaches_no_file_of_its_user_through_the_switch(host):
     (key := host.base / "key").write_text("dummy")
     ORDINARY.give(key)
     outside = f"/proc/{os.getpid()}/root{key}"
-    script = f"cd {host.run_dir}/stats; touch group; ln -s {outside} group-added; ln -s {outside} passwd"
+    script = f"cd {host.run_dir}/stats; touch group passwd-added; ln -s {outside} group-added; ln -s {outside} passwd"
     program = host.after(script, options=["--sandbox"])
     host.replace_all("second")
     host.wait_log("group-added is not the program's own file")
