@@ -172,6 +172,27 @@ def test_roots_own_links_lead_anywhere_but_not_through_a_users(switch, closed_li
         assert os.path.sameopenfile(again.fileno(), reader)
 
 
+def test_a_users_link_does_not_lead_to_what_root_has_open(switch, closed_link):
+    with open(closed_link) as file, pytest.raises(OSError, match="Too many levels"):
+        untrusted.read_file(users_link(switch.work / "descriptor", f"/proc/self/fd/{file.fileno()}"))
+
+
+@pytest.mark.parametrize(
+    ("count", "path"), [(1, "/dev/fd/3"), (65536, "/proc/self/fd/3")], ids=["unshare", "container"]
+)
+def test_root_of_a_user_namespace_follows_the_systems_links(switch, appswitch_command, count, path):
+    """These belong to the host's root, who appears as nobody there."""
+    python = appswitch_command(ORDINARY).with_name("python")
+    code = f"from appswitch.launch.allow_list_file import expand; print(expand(['@{path}']))"
+    holder = switch.start(["unshare", "--user", "sh", "-c", "echo ready; exec sleep 600"], "holder", ORDINARY)
+    switch.programs.append(holder)
+    holder.wait_output("ready")
+    for name in ("uid_map", "gid_map"):
+        Path(f"/proc/{holder.pid}/{name}").write_text(f"0 {ORDINARY.uid} {count}")
+    argv = ["nsenter", "-U", "-t", str(holder.pid), "sh", "-c", 'echo a.test | "$@" 3<&0', "sh", python, "-c", code]
+    assert subprocess.check_output(argv, text=True, cwd="/").split() == ["a.test"]
+
+
 def test_a_containers_files_of_etc_are_neither_anothers_nor_endless(closed_link, open_link, tmp_path):
     def config(source):
         return {"mounts": [{"destination": "/etc/resolv.conf", "source": str(source)}]}

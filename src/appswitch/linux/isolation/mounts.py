@@ -25,6 +25,7 @@ _OPEN_TREE_CLONE = 0x1
 _MOVE_MOUNT_F_EMPTY_PATH = 0x4
 _MOVE_MOUNT_T_EMPTY_PATH = 0x40
 _RESOLVE_NO_XDEV = 0x1
+_RESOLVE_NO_MAGICLINKS = 0x2
 _RESOLVE_NO_SYMLINKS = 0x4
 _FSCONFIG_SET_STRING = 1
 _FSCONFIG_CMD_CREATE = 6
@@ -46,6 +47,11 @@ def open_in(directory: int, name: str, flags: int) -> int:
     if not flags & os.O_PATH:
         flags |= os.O_NONBLOCK | os.O_NOCTTY
     return _openat2(directory, name, flags, _RESOLVE_NO_SYMLINKS | _RESOLVE_NO_XDEV)
+
+
+def open_without_magic_links(directory: int, path: str, flags: int) -> int:
+    """Open a file. Raises OSError if the path has a link such as /proc/self/cwd, which skips the folders' modes."""
+    return _openat2(directory, path, flags, _RESOLVE_NO_MAGICLINKS)
 
 
 def _openat2(directory: int, path: str, flags: int, resolve: int) -> int:

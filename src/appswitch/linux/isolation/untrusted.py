@@ -17,6 +17,7 @@ from contextlib import ExitStack
 from typing import TypeVar
 
 from appswitch.linux import libc
+from appswitch.linux.isolation import mounts
 from appswitch.linux.process import capabilities, credentials, procfs, user
 from appswitch.linux.process.credentials import Credentials
 
@@ -39,14 +40,14 @@ def controls_network(uid: int, sock: int) -> bool:
         return uid in capabilities.creators(fcntl.ioctl(network, capabilities.NS_GET_USERNS))
 
 
-def enter_mounts(mounts: int, account: Credentials | None) -> None:
+def enter_mounts(namespace: int, account: Credentials | None) -> None:
     """Move this forked process into a mount namespace and the user namespace that owns it. Raises OSError.
 
     It takes the user and groups of `account`, if one is given. From then on, somebody else decides what each path
     means, so the process can no longer import a module, and must not log.
     """
     sys.meta_path.clear()
-    with libc.closing_fd(fcntl.ioctl(mounts, capabilities.NS_GET_USERNS)) as owner:
+    with libc.closing_fd(fcntl.ioctl(namespace, capabilities.NS_GET_USERNS)) as owner:
         is_ours = os.path.samestat(os.fstat(owner), os.stat("/proc/self/ns/user"))
         if account is not None:
             if is_ours:  # only entering another user namespace removes our capabilities
@@ -56,7 +57,7 @@ def enter_mounts(mounts: int, account: Credentials | None) -> None:
         if not is_ours:
             libc.call("setns", owner, 0)
             credentials.forbid_tracing()  # the kernel may have reset that
-    libc.call("setns", mounts, 0)
+    libc.call("setns", namespace, 0)
 
 
 def open_root_process(pid: int | None) -> int:
@@ -81,11 +82,11 @@ def open_file(path: str | os.PathLike[str], flags: int) -> int:
     remaining = _components(os.fspath(path))
     with ExitStack() as stack:
 
-        def step(name: str, parent: int | None, follow: bool = False) -> int:
+        def step(name: str, parent: int, follow: bool = False) -> int:
             found = os.open(name, os.O_PATH | (0 if follow else os.O_NOFOLLOW), dir_fd=parent)
             return stack.enter_context(libc.closing_fd(found))
 
-        current = None
+        current = mounts.AT_FDCWD
         links = 0
         while remaining:
             name = remaining.pop(0)
@@ -93,7 +94,7 @@ def open_file(path: str | os.PathLike[str], flags: int) -> int:
             status = os.fstat(child)
             if not stat.S_ISLNK(status.st_mode):
                 current = child
-            elif status.st_uid != 0:
+            elif _is_users_link(status):
                 rest = os.path.join(os.readlink("", dir_fd=child), *remaining)
                 return _open_as(status.st_uid, rest, flags, current)
             elif status.st_dev == os.lstat("/proc/self").st_dev:  # a link such as that to a pipe has no path
@@ -122,17 +123,29 @@ def read_file(path: str | os.PathLike[str]) -> bytes:
         raise OSError(error.errno, error.strerror, os.fspath(path)) from None
 
 
+def _is_users_link(link: os.stat_result) -> bool:
+    """Return whether a link belongs to an ordinary user of this user namespace.
+
+    In a rootless container, the links of the kernel and of the host appear as nobody's.
+    """
+    if link.st_uid == 0 or os.path.samestat(link, os.lstat("/proc/self")):
+        return False
+    ranges = [map(int, line.split()) for line in procfs.read_text("/proc/self/uid_map").splitlines()]
+    return not ranges or any(first <= link.st_uid < first + count for first, _, count in ranges)
+
+
 def _components(path: str) -> list[str]:
     """Split a path into names. An absolute one starts with "/"."""
     first, *others = path.split("/")
     return ["/" if path.startswith("/") else first, *(name or "." for name in others)]
 
 
-def _open_as(uid: int, path: str, flags: int, folder: int | None) -> int:
+def _open_as(uid: int, path: str, flags: int, folder: int) -> int:
     """Open the target of a user's link with that user's rights. Raises OSError."""
 
     def open_in_thread() -> tuple[int, int]:
-        return os.open(path, flags, dir_fd=folder), threading.get_native_id()
+        # Whatever its user, a thread may use the descriptors and the working directory of its own process.
+        return mounts.open_without_magic_links(folder, path, flags), threading.get_native_id()
 
     try:
         file, thread = credentials.call_as(_account(uid), open_in_thread)
