@@ -193,3 +193,27 @@ def test_the_target_of_a_linked_hosts_file_is_followed(host):
     subprocess.run(["ln", "-sf", host.dummy, target], check=True, **ORDINARY.popen_arguments())
     host.wait_log(f"a link of user {ORDINARY.uid}, who may not open its target")
     assert "dummy" not in own.read_text()
+
+
+def test_a_linked_hosts_file_is_followed_when_a_folder_on_its_way_is_replaced(host):
+    def link(name, target):
+        (host.etc / "new").symlink_to(target)
+        (host.etc / "new").replace(host.etc / name)
+
+    def wait_for(name):
+        wait_until(lambda: name in seen(program, "hosts"), host.describe)
+
+    for name in ("one", "two", "three"):
+        (host.base / name).mkdir()
+        (host.base / name / "hosts").write_text(f"192.0.2.1 {name}.test\n")
+    link("static", host.base / "one")  # as on NixOS
+    link("hosts", "../etc/static/hosts")
+    host.up()
+    program = host.after("true")
+    link("static", host.base / "two")
+    wait_for("two.test")
+    (host.base / "two").rename(host.base / "old")
+    (host.base / "three").rename(host.base / "two")
+    wait_for("three.test")
+    (host.base / "two/hosts").write_text("192.0.2.1 four.test\n")
+    wait_for("four.test")

@@ -14,6 +14,7 @@ import signal
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 
 from appswitch.control.paths import RunDir
 from appswitch.launch import host_files
@@ -63,11 +64,12 @@ class HostFiles:
             self._renew_in_child(uid)
 
     def _update_watches(self) -> None:
-        """Watch the files, and the current targets of those that are links."""
-        targets = (target for path in host_files_renewal.copied_paths() for target in _link_targets(path))
-        paths = {*host_files.OVERRIDDEN, *targets}
+        """Watch the files, and each folder and link through which those that are links lead."""
+        steps = (step for path in host_files_renewal.copied_paths() for step in _lookup_steps(path))
         watches = set()
-        for folder in set(map(os.path.dirname, paths)):
+        self._names = set()
+        for folder, name in chain(map(os.path.split, host_files.OVERRIDDEN), steps):
+            self._names.add(os.fsencode(name))
             try:
                 watches.add(inotify.watch(self._fd, folder, _EVENTS))
             except OSError as error:
@@ -76,7 +78,6 @@ class HostFiles:
             with suppress(OSError):  # the folder has been removed
                 inotify.unwatch(self._fd, number)
         self._watches = watches
-        self._names = {os.fsencode(os.path.basename(path)) for path in paths}
 
     def _renew_in_child(self, uid: int) -> None:
         if uid in self._running:
@@ -100,12 +101,28 @@ class HostFiles:
             self._renew_in_child(uid)
 
 
-def _link_targets(path: str) -> Iterator[str]:
-    """Yield each path through which a link leads to its file."""
-    with suppress(OSError):  # it is no link
-        for _ in range(_MAX_LINKS):
-            path = os.path.join(os.path.dirname(path), os.readlink(path))
-            yield path
+def _lookup_steps(path: str) -> Iterator[tuple[str, str]]:
+    """Yield each folder and name on the way from a path's folder to its file, up to the first that is missing.
+
+    Each is yielded before it is looked up, so that a caller who watches it misses no change.
+    """
+    folder = os.path.realpath(os.path.dirname(path))
+    remaining = [os.path.basename(path)]
+    links = 0
+    while remaining and links <= _MAX_LINKS and os.path.isdir(folder):
+        name = remaining.pop(0)
+        if name not in ("", ".", ".."):
+            yield folder, name
+        found = os.path.normpath(os.path.join(folder, name))
+        try:
+            target = os.readlink(found)
+        except OSError:  # it is no link
+            folder = found
+            continue
+        links += 1
+        remaining[:0] = target.split("/")
+        if os.path.isabs(target):
+            folder = "/"
 
 
 def _renew(entries: Iterable[ProgramEntry], run_dir: RunDir) -> None:
