@@ -5,11 +5,14 @@ import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from appswitch.linux.process import procfs
 from support import constants
 from support.modes import MODES, MYSELF, ORDINARY, Person
+from support.needs import need
 from support.program import wait_until
 from support.released import Versions, use
 from system.service.host_directory import HostWithDirectory
@@ -217,3 +220,20 @@ def test_a_linked_hosts_file_is_followed_when_a_folder_on_its_way_is_replaced(ho
     wait_for("three.test")
     (host.base / "two/hosts").write_text("192.0.2.1 four.test\n")
     wait_for("four.test")
+
+
+def test_a_read_only_namespace_gets_the_programs_files_again(host):
+    host.up()
+    program = host.after("true", need("bwrap"), "--die-with-parent", "--ro-bind", "/", "/")
+    [child] = procfs.children(program.pid)
+    host.replace_all("second")
+    host.wait_renewed(SimpleNamespace(pid=child), "second")
+
+
+def test_a_copy_that_no_namespace_can_write_does_not_hide_the_hosts_new_file(host):
+    host.up()
+    drop_root = ["setpriv", f"--reuid={ORDINARY.uid}", f"--regid={ORDINARY.gid}", "--clear-groups"]
+    program = host.after("true", *drop_root, *NESTED, user=MYSELF)
+    host.replace("hosts", "192.0.2.1 second\n")
+    host.wait_log("/etc/hosts: the program's copy is outdated")
+    assert "second" in seen(program, "hosts")

@@ -83,11 +83,13 @@ class Renewal:
                 text = os.fsencode(homes.with_home(os.fsdecode(text), uid, home))
         if not _exists(folder, name):
             return
-        # Where root's program has a child with namespaces of its own, only root's namespace writes their shared files.
-        may_write = os.fstat(folder).st_uid == os.geteuid()
+        # A nested namespace may be another user's, or read-only. Then the work in the outer one has written the file.
+        may_write = os.fstat(folder).st_uid == os.geteuid() and not os.fstatvfs(folder).f_flag & os.ST_RDONLY
         with libc.closing_fd(_open(folder, name, os.O_WRONLY if may_write else os.O_PATH)) as file:
             if may_write:
                 _overwrite(file, text)
+            elif not _is_current(_read(folder, name), text):
+                raise PermissionError(errno.EPERM, "the program's copy is outdated, and cannot be written there")
             self._cover(target, file)
 
     def _cover(self, target: str, source: int) -> None:
@@ -139,6 +141,11 @@ def _read(folder: int, name: str) -> bytes:
         return b""
     with libc.closing_fd(_open(folder, name, os.O_RDONLY)) as file:
         return os.read(file, min(os.fstat(file).st_size, untrusted.MAX_FILE_SIZE))
+
+
+def _is_current(copy: bytes, text: bytes) -> bool:
+    """Return whether a copy has this text. Padding and the lines of `--hosts-cache` follow an empty line."""
+    return copy == text or copy.startswith(text + b"\n")
 
 
 def _overwrite(file: int, text: bytes) -> None:

@@ -41,11 +41,12 @@ class _Target(NamedTuple):
 def run_in_each(entries: Iterable[ProgramEntry], work: Work, failure: str) -> None:
     """Call `work` in each mount namespace of these programs, one by one, and log `failure` with any errors.
 
-    The sockets `diags.queries` must be open.
+    The oldest process's comes first, because others descend from it. The sockets `diags.queries` must be open.
     """
     programs = _by_network(entries)
     seen = {os.stat("/proc/self/ns/mnt").st_ino}
-    for pid in procfs.processes():
+    members = (pid for pid in procfs.processes() if namespace_of(pid) in programs)
+    for pid in sorted(members, key=_start_time):
         if (entry := programs.get(namespace_of(pid))) is None:
             continue
         with ExitStack() as stack:
@@ -82,6 +83,12 @@ def _by_network(entries: Iterable[ProgramEntry]) -> dict[int, ProgramEntry]:
     for invalid in (0, procfs.network_namespace(os.getpid())):  # unknown, or the host's own
         programs.pop(invalid, None)
     return programs
+
+
+def _start_time(pid: int) -> int:
+    with suppress(OSError):  # it has exited
+        return procfs.stat_numbers(pid, procfs.STAT_START_TIME)[0]
+    return 0
 
 
 def _open_target(stack: ExitStack, pid: int, entry: ProgramEntry, seen: set[int]) -> _Target | None:
