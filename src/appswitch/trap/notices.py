@@ -34,11 +34,11 @@ def send(table: Table, program: TrappedProgram, text: str) -> None:
 
 def _write_to_stderr(program: TrappedProgram, pid: int, line: str) -> None:
     """Write to the stderr of the program's first process, with its user's rights. Raises OSError."""
-    if procfs.network_namespace(pid) != namespace.of_socket(program.diag.fileno()):
-        return  # that process has exited
-    user = credentials.of_thread(pid)._replace(uid=program.identity.uid)
-    if (fd := pidfd.copy_of(pid, 2)) < 0:
-        return
+    with libc.closing_fd(os.pidfd_open(pid)) as process:  # the copy fails if another process has reused the pid
+        if procfs.network_namespace(pid) != namespace.of_socket(program.diag.fileno()):
+            return  # that process has exited
+        user = credentials.of_thread(pid)._replace(uid=program.identity.uid)
+        fd = pidfd.copy_descriptor(process, 2)
 
     def write() -> None:
         with closing(Sink(os.dup(fd))) as sink:

@@ -8,7 +8,7 @@ from appswitch.model.service import Service
 from appswitch.model.states import SLOW, UP
 
 #: The least and the most seconds between two cuts. A program that has hung accepts its queue after the first one.
-_FIRST_REPEAT, _MAX_REPEAT = 1.0, 60.0
+_FIRST_DELAY, _MAX_DELAY = 1.0, 60.0
 
 
 def has_alternative(row: Service, instances: Iterable[Service]) -> bool:
@@ -27,17 +27,17 @@ class CutSchedule:
     def __init__(self, earliest: float) -> None:
         self._earliest = earliest
         self._next = earliest
-        self._delay = _FIRST_REPEAT
+        self._delay = _FIRST_DELAY
         self._ports: set[int] = set()
 
     def take(self, ports: set[int], now: float) -> bool:
         """Return whether to cut now, given the ports that have an alternative."""
         if ports - self._ports:  # until now, new clients have come to such a port
             self._next = self._earliest
-            self._delay = _FIRST_REPEAT
+            self._delay = _FIRST_DELAY
         self._ports = ports
         if not ports or now < self._next:
             return False
         self._next = now + self._delay
-        self._delay = min(2 * self._delay, _MAX_REPEAT)
+        self._delay = min(2 * self._delay, _MAX_DELAY)
         return True
