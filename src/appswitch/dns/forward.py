@@ -19,7 +19,7 @@ from functools import partial
 from typing import Protocol
 
 from appswitch.dns import message as dns
-from appswitch.dns.inquiries import MAX_PER_OWNER, MAX_WAITING, Abandon, Deliver, Effect, Inquiries, Send
+from appswitch.dns.inquiries import Abandon, Deliver, Effect, Inquiries, Send
 from appswitch.dns.resolv_conf import ResolvConf, ResolvConfWatcher, parse_server
 from appswitch.dns.upstream import Cache, key_of
 from appswitch.linux.events.event_loop import EventLoop
@@ -51,7 +51,7 @@ class Forwarder:
     """Gives each query exactly one answer, with the query's id and possibly from the cache.
 
     `upstreams` (see `parse_server`) overrides the servers of the resolv.conf that `host` returns, whose changes are
-    otherwise followed. `limit` bounds the waiting clients, and `share` those of one owner, such as a program.
+    otherwise followed. The caller limits the number of queries (`admission.py`).
     `attempt` replaces `open_socket` for sending a query, and `cache` replaces the default cache.
     """
 
@@ -62,8 +62,6 @@ class Forwarder:
         upstreams: list[str] | None = None,
         *,
         host: Callable[[], ResolvConf] | None = None,
-        limit: int = MAX_WAITING,
-        share: int = MAX_PER_OWNER,
         attempt: Callable[[Send, OnResponse], UpstreamAttempt] | None = None,
         cache: Cache | None = None,
     ) -> None:
@@ -73,7 +71,7 @@ class Forwarder:
         self._host = host or ResolvConfWatcher().current
         self._last_host_conf: ResolvConf | None = None
         self._conf = self._host()
-        self._inquiries = Inquiries(loop, self._apply, lambda: secrets.randbits(16), cache, limit, share)
+        self._inquiries = Inquiries(loop, self._apply, lambda: secrets.randbits(16), cache)
         self._sockets: dict[int, UpstreamAttempt] = {}
 
     def __len__(self) -> int:
@@ -142,6 +140,13 @@ class Forwarder:
         except OSError:  # no server there, out of descriptors, or an address family that this host lacks
             return self._inquiries.failed(send.attempt, self._clock())
         return []
+
+
+def reject(stats: Stats, query: bytes, deliver: OnAnswer) -> None:
+    """Fail a query for which no server was asked, because too many are waiting."""
+    stats.add("dns_failed")
+    stats.add("dns_dropped")
+    deliver(dns.error(query, dns.SERVFAIL))
 
 
 def _mark_closed(effect: Effect) -> Effect:

@@ -26,15 +26,11 @@ from appswitch.dns.silent_servers import SilentServers
 from appswitch.dns.upstream import Cache
 from appswitch.linux.events.timers import Timers
 
-MAX_WAITING = 1024  # waiting clients in total
-MAX_PER_OWNER = 256  # waiting clients of one owner, so that one program's flood cannot starve the others
+#: An owner with more waiting clients asks each server only once, because every attempt holds a socket.
+BUSY_OWNER = 256
 TIMEOUT_FRACTION = 0.9  # of the client's `timeout`, after which it gets a failure
 
 _RETRY_RCODES = (dns.FORMERR, dns.SERVFAIL, dns.NOTIMP, dns.REFUSED)
-
-
-class Overloaded(bytes):
-    """The SERVFAIL for a query that no server was asked, because too many are waiting."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +41,7 @@ class Send:
     server: Server
     wire: bytes
     over_tcp: bool
+    owner: Hashable = None  # of the client that asked first
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,10 +113,9 @@ class _Attempt:
 
 
 class Inquiries:
-    """The questions in flight. Each client gets exactly one answer: SERVFAIL if no server answers or too many wait.
+    """The questions in flight. Each client gets exactly one answer: SERVFAIL if no server answers.
 
-    `on_timeout` receives the effects of a timer. `random_id` returns an unpredictable 16-bit number. `limit` bounds the
-    waiting clients, and `share` those of one owner, such as a program.
+    `on_timeout` receives the effects of a timer. `random_id` returns an unpredictable 16-bit number.
     """
 
     def __init__(
@@ -128,11 +124,9 @@ class Inquiries:
         on_timeout: Callable[[list[Effect]], None],
         random_id: Callable[[], int],
         cache: Cache | None = None,
-        limit: int = MAX_WAITING,
-        share: int = MAX_PER_OWNER,
     ) -> None:
         self.cache = Cache() if cache is None else cache
-        self._random_id, self._limit, self._share = random_id, limit, share
+        self._random_id = random_id
         self._open: dict[Hashable, _Inquiry] = {}
         self._attempts: dict[int, _Attempt] = {}
         self._owners: Counter[Hashable] = Counter()
@@ -156,8 +150,8 @@ class Inquiries:
         if (cached := self.cache.get(key, now)) is not None:
             answer, age = cached
             return [Deliver(client, answer.for_client(query, raw, over_tcp, age), "dns_cached")]
-        if self._waiting >= self._limit or self._owners[owner] >= self._share:
-            return [Deliver(client, Overloaded(dns.error(raw, dns.SERVFAIL)), "dns_failed")]
+        if self._owners[owner] >= BUSY_OWNER:
+            conf = replace(conf, attempts=1)
         self._owners[owner] += 1
         self._waiting += 1
         if (inquiry := self._open.get((key, over_tcp, conf.servers))) is None:
@@ -271,7 +265,7 @@ class Inquiries:
         self._attempts[number] = inquiry.pending[number] = attempt
         inquiry.next_attempt_at = now + inquiry.retry_interval
         self._schedule(inquiry)
-        return [Send(number, server, wire, over_tcp)]
+        return [Send(number, server, wire, over_tcp, inquiry.clients[0].owner if inquiry.clients else None)]
 
     def _on_answer(self, sent: _Attempt, answer: upstream.UpstreamAnswer, now: float) -> list[Effect]:
         """Keep an answer, and drop the attempts that can no longer change the outcome."""

@@ -19,10 +19,12 @@ from functools import partial
 from math import inf
 
 from appswitch.dns import message
-from appswitch.dns.forward import Forwarder
+from appswitch.dns.admission import MAX_QUEUED, Admission
+from appswitch.dns.forward import Forwarder, reject
 from appswitch.gateway.context import Context, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.header.datagram import ANSWER, DENIED, NOBODY, Datagram
+from appswitch.linux.events.timers import Callback
 from appswitch.model.address import unpack
 from appswitch.model.cluster.gateway import RESOLVER
 from appswitch.model.service import UDP
@@ -61,7 +63,8 @@ class EgressDatagrams:
     ) -> None:
         self._context, self._relays, self._kept, self._policy = context, relays, kept, policy
         self._journal = Journal("state/gateway-conversations")
-        self._forwarder = Forwarder(context.loop, context.counters, upstreams, limit=context.egress.limits.queries)
+        self._forwarder = Forwarder(context.loop, context.counters, upstreams)
+        self._admission = Admission(context.loop, context.egress.limits.queries, MAX_QUEUED)
         #: Ordered by last use, the least recently used first.
         self._conversations: OrderedDict[_Key, _Conversation] = OrderedDict()
         self._idle_timer = 0
@@ -195,7 +198,17 @@ class EgressDatagrams:
         except message.MalformedDns:
             return
         deliver = partial(self._relays.send, reply_path)
-        self._forwarder.submit(datagram.payload, datagram.sender, over_tcp=True, deliver=deliver)
+        owner = datagram.sender, datagram.instance  # hosts up to 0.6.0 do not name the program
+
+        def start(on_done: Callback) -> None:
+            def on_answer(answer: bytes) -> None:
+                on_done()
+                deliver(answer)
+
+            self._forwarder.submit(datagram.payload, owner, over_tcp=True, deliver=on_answer)
+
+        on_overload = partial(reject, self._context.counters, datagram.payload, deliver)
+        self._admission.submit(owner, start, on_overload, len(datagram.payload))
 
 
 def _key_and_reply_path(datagram: Datagram, address: tuple[str, int]) -> tuple[_Key, RemotePeer]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from typing import NamedTuple
 
-from appswitch.dns.inquiries import MAX_WAITING as MAX_QUERIES
+from appswitch.dns.admission import MAX_IN_FLIGHT as MAX_QUERIES
 from appswitch.gateway.splice import MAX_PIPES, Splices
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.cluster.gateway import GatewaySettings

@@ -6,7 +6,7 @@
     to, sender, counter             8 each: the incarnations (random ids of one run) of the receiving and the sending
                                     relay, and a sequence number for that pair
     instance                        8: the id of the service's receiving socket; 0 in replies, and in an ASK about all
-                                    of the host's programs
+                                    of the host's programs; in a DNS query for a gateway, the asking program or 0
     source, destination             16 each, as in the table, except for loopback (scoped_loopback.py)
     ports                           2 each
     tags                            a length of 2 bytes, then the client's tags, in datagrams from the client

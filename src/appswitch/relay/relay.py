@@ -19,6 +19,7 @@ from typing import NoReturn
 from appswitch.channel import codec, messages, ping
 from appswitch.channel.codec import Message
 from appswitch.dns import resolv_conf
+from appswitch.dns.admission import QUERIES_PER_TURN
 from appswitch.dns.answers import NameDirectory, decide
 from appswitch.dns.forward import Forwarder, Stats
 from appswitch.limits.log_limiter import LogLimiter
@@ -43,6 +44,7 @@ from appswitch.relay.udp.stack import UdpStack
 from appswitch.table.store import Table
 
 PACKET_BUDGET = 64  # per device and iteration of the loop, so that no program can starve the others
+_QUERY_COST = PACKET_BUDGET // QUERIES_PER_TURN
 _MAX_FINAL_READS = 1024  # of the device of a program that has ended; more than a device queues
 #: Seconds for which such a program stays attached at most, and between two checks whether it must.
 _MAX_LINGER = 1.0
@@ -214,7 +216,6 @@ class Relay:
             return
         self._detach(ended)
         self._udp.outcomes.reports.close(ended.id)
-        self._resolvers.forget(ended.id)
         self._queries.forget(ended, is_last=not self._programs.is_in_use(ended.namespace))
 
     def _attach(self, program: RelayProgram) -> None:
@@ -302,8 +303,7 @@ class Relay:
             if packet is not None and packet.is_fragment:
                 packet = program.fragments.add(packet)
             if packet is not None:
-                if self._on_packet(program, packet):
-                    budget -= NEW_CONVERSATION_COST
+                budget -= self._on_packet(program, packet)
                 budget -= max(0, len(packet.payloads) - 1)  # a packet may be a batch of several datagrams
         if fast_path is not None:
             fast_path.flush()
@@ -311,26 +311,26 @@ class Relay:
         if program.offload_deadline and (drained or program.offload_deadline < now):
             self._udp.offload.offload_waiting(program)
 
-    def _on_packet(self, program: RelayProgram, packet: packets.Packet) -> bool:
-        """Handle a packet on the slow path. Return whether it was costly, because it had to be routed."""
+    def _on_packet(self, program: RelayProgram, packet: packets.Packet) -> int:
+        """Handle a packet on the slow path. Return its extra cost in packets, if it had to be routed or resolved."""
         if packets.is_multicast_or_broadcast(packet.destination) or packet.destination in program.broadcast_addresses:
-            return self._containers.on_group_packet(program, packet)
+            return NEW_CONVERSATION_COST if self._containers.on_group_packet(program, packet) else 0
         if not program.may_send_from(packet.source):
             self._stats.add("spoofed")
-            return False
+            return 0
         if packet.port == DNS_PORT and packet.protocol == packets.UDP and not is_own_server(program, packet):
             self._dns.on_packet(program, packet)
             if packet.payloads:
-                return False
+                return _QUERY_COST * len(packet.payloads)
         elif program.identity is not None:
             if packet.protocol == packets.UDP:
-                return self._datagrams.forward(program, packet)
+                return NEW_CONVERSATION_COST if self._datagrams.forward(program, packet) else 0
             if self._containers.forward_packet(program, packet):
-                return True
+                return NEW_CONVERSATION_COST
             if packet.protocol in (packets.ICMP, packets.ICMPV6):
                 self._datagrams.on_icmp_error(program, packet)
         self._refuse(program, packet)
-        return False
+        return 0
 
     def _refuse(self, program: RelayProgram, packet: packets.Packet) -> None:
         """Reject a packet that the relay does not forward, with an ICMP error or a TCP reset."""

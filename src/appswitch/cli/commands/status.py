@@ -28,8 +28,8 @@ _MAX_COUNTERS, _MAX_PROGRAMS = 6, 3
 _TRAFFIC_COUNTERS = {
     *("unix", "tcp", "remote", "egress", "arrived", "exposed", "gateway_in", "gateway_out", "conversations"),
 }
-#: These counters are listed first, however small they are, because they count state that was lost at a limit.
-_LOSS_COUNTERS = {name for name in counters.DESCRIPTIONS if "_evicted" in name}
+#: These counters are listed first, however small they are, because they count what was lost at a limit.
+_LOSS_COUNTERS = {name for name in counters.DESCRIPTIONS if "_evicted" in name or "_dropped" in name}
 #: These counters appear only with --all.
 _DETAIL_COUNTERS = {
     *("traps", "accepted", "core_calls", "core_arrivals", "dns_answered", "dns_forwarded", "dns_cached"),

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import resource
 from dataclasses import dataclass
 from functools import partial
 
+from appswitch.dns import admission
 from appswitch.dns import message as dns
-from appswitch.dns.forward import OnAnswer
-from appswitch.linux.events.timers import Timers
+from appswitch.dns.forward import OnAnswer, Stats, reject
+from appswitch.linux.events.timers import Callback, Timers
 from appswitch.model.containers.container import Container
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.grants import DnsGrants, is_trusted, needs_grant
@@ -33,22 +35,48 @@ class Forwarding:
     _recording: DnsRecording
     _recent: RecentAnswers
     _stand_ins: StandIns
+    _stats: Stats
+
+    def __post_init__(self) -> None:
+        max_in_flight = min(admission.MAX_IN_FLIGHT, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 4)
+        self._admission = admission.Admission(self._timers, max_in_flight, admission.MAX_QUEUED)
 
     def ask(self, query: ProgramQuery, deliver: OnAnswer) -> None:
-        """Ask an upstream resolver. A name that matters is resolved by one whose answers grant addresses."""
+        """Ask an upstream resolver, as soon as it is the query's turn.
+
+        A query that waits or is rejected gets no stand-in address. A program can cause an overload itself, and must not
+        escape the checks of a real address that way.
+        """
+        on_overload = partial(reject, self._stats, query.message, deliver)
+        self._admission.submit(query.program_id, partial(self._send, query, deliver), on_overload, len(query.message))
+
+    def forget(self, program_id: int) -> None:
+        """Drop the queries of a program that has ended."""
+        self._resolvers.forget(program_id)
+        self._admission.forget(program_id)
+
+    def _send(self, query: ProgramQuery, deliver: OnAnswer, on_done: Callback) -> None:
+        """Send a query. A name that matters is resolved by a resolver whose answers grant addresses."""
         asker = query.asker
         name = query.name
         if asker is not None and asker.restriction is not None:
             deliver = partial(self._record_and_deliver, asker, name, deliver)
         grantee = query.program_id if asker is None else asker.grantee
         granting = partial(self._grants.grant_and_deliver, query.program_id, grantee, name, query.message, deliver)
+
+        def on_answer(answer: bytes) -> None:
+            on_done()
+            receive(answer)
+
         if asker is None or is_trusted(self._table, asker, query.server, name):
-            on_answer = self._stand_ins.fall_back(query, granting)
+            receive = self._stand_ins.fall_back(query, granting)
             self._resolvers.submit(query.message, query.program_id, asker, query.over_tcp, on_answer, query.server)
         elif needs_grant(self._table, asker, name):
-            self._resolvers.submit_to_host(query.message, asker, query.over_tcp, granting)
+            receive = granting
+            self._resolvers.submit_to_host(query.message, asker, query.over_tcp, on_answer)
         else:
-            self._resolvers.submit(query.message, query.program_id, asker, query.over_tcp, deliver, query.server)
+            receive = deliver
+            self._resolvers.submit(query.message, query.program_id, asker, query.over_tcp, on_answer, query.server)
 
     def _record_and_deliver(self, asker: RelayProgram, name: str, deliver: OnAnswer, answer: bytes) -> None:
         if dns.rcode(answer) == dns.NXDOMAIN:  # an audit ignores it, because a list gives the same answer

@@ -69,7 +69,7 @@ class DnsQueries:
         self.recent = RecentAnswers(lambda: (table.version(), resolver_file.refresh()))
         stand_ins = StandIns(timers, table, resolver_file.search_domains)
         self._upstream = Forwarding(
-            timers, table, resolvers, dns_filter, self._grants, self.recording, self.recent, stand_ins
+            timers, table, resolvers, dns_filter, self._grants, self.recording, self.recent, stand_ins, stats
         )
         parts = DnsParts(table, stats, self.views, dns_filter, self._upstream)
         self._steps: list[Step] = [
@@ -136,6 +136,7 @@ class DnsQueries:
 
     def forget(self, program: RelayProgram, *, is_last: bool) -> None:
         """Drop the state of a program that has ended. The grants go with the last one of its network namespace."""
+        self._upstream.forget(program.id)
         self._filter.forget(program.id)
         if is_last:
             self._grants.forget(program.grantee)

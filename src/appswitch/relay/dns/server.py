@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from appswitch.dns import message as dns
+from appswitch.dns.admission import QUERIES_PER_TURN
 from appswitch.dns.forward import PortClosed, Stats
 from appswitch.linux import features
 from appswitch.linux.events.event_loop import EventLoop
@@ -36,8 +37,6 @@ if TYPE_CHECKING:
 
 #: Cached replies after which a program's lookups move into the kernel. For fewer, that would cost more than it saves.
 OFFLOAD_AFTER = 64
-#: How many queries of one socket are read before others are served.
-_READS_PER_EVENT = 64
 
 log = logging.getLogger("appswitch.relay")
 
@@ -155,7 +154,7 @@ class DnsServer:
     # ---- Queries at a socket, and on a stream ----
 
     def _on_socket(self, program: RelayProgram, sock: socket.socket, _events: int) -> None:
-        for _ in range(_READS_PER_EVENT):
+        for _ in range(QUERIES_PER_TURN):
             try:
                 query, client = sock.recvfrom(dns.MAX_SIZE, socket.MSG_DONTWAIT)
             except OSError:  # nothing more to read, or an ICMP error because a client did not wait for its answer

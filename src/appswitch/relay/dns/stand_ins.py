@@ -8,7 +8,6 @@ from contextlib import suppress
 from appswitch.dns import answers
 from appswitch.dns import message as dns
 from appswitch.dns.forward import OnAnswer
-from appswitch.dns.inquiries import Overloaded
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timers
 from appswitch.model import stand_ins
@@ -58,10 +57,7 @@ class StandIns:
             if _is_resolved(answer):
                 self._unanswered.pop(key, None)
             if not is_delivered:
-                # A program can cause an overload itself, and must not escape the checks of a real address that way.
-                deliver(
-                    answer if _is_resolved(answer) or isinstance(answer, Overloaded) else self._answer(query, asker)
-                )
+                deliver(answer if _is_resolved(answer) else self._answer(query, asker))
 
         timer = self._timers.call_later(0 if key in self._unanswered else _TIMEOUT, on_timeout)
         return on_answer

@@ -10,23 +10,27 @@ from __future__ import annotations
 import json
 import logging
 import os
+import resource
 import select
 import socket
 import struct
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
+from appswitch.dns.admission import QUERIES_PER_TURN, Admission
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
-from appswitch.linux.events.timers import Timer
+from appswitch.linux.events.timers import Callback, Timer
 from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
 from appswitch.model.address import pack
 
 SOCKET_NAME = "dns.sock"
-MAX_CONNECTIONS = 256  # including workers' handovers in progress
-MAX_PER_PROGRAM = 64
+#: The limits on connections that are served, and on those that wait for that. A low limit of open files lowers them.
+MAX_CONNECTIONS = 1024
+MAX_WAITING = 4096
 IDLE_TIMEOUT = 30.0  # seconds without progress after which a connection is closed
-MAX_PIPELINED = 32  # unanswered queries per connection; also how many are read per iteration of the loop
+MAX_PIPELINED = 32  # unanswered queries per connection
 MAX_UNSENT = 65536  # bytes of unsent answers, above which no more queries are read from the client
 _READ_SIZE = 16384
 
@@ -41,6 +45,8 @@ class DnsStreams:
         """Listen at `path`, for this user only, replacing any earlier listener. Raises OSError on failure."""
         self.loop, self._path, self.resolve = loop, path, resolve
         self._open: set[_Connection] = set()
+        _, max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)
+        self._admission = Admission(loop, min(MAX_CONNECTIONS, max_fds // 16), min(MAX_WAITING, max_fds // 8))
         self._listener = _listen(path)
         self._inode = os.stat(path).st_ino
         self._acceptor = Acceptor(loop, self._listener.fileno(), self._on_accept)
@@ -48,6 +54,7 @@ class DnsStreams:
 
     def close(self) -> None:
         """Close all connections and the listener. Remove the socket file, unless a newer relay has replaced it."""
+        self._admission.close()
         for connection in list(self._open):
             connection.close()
         self._acceptor.stop()
@@ -60,16 +67,17 @@ class DnsStreams:
         self._open.discard(connection)
 
     def serve(self, sock: socket.socket, program: int, server: bytes | None) -> None:
-        if sum(isinstance(each, _Stream) and each.program == program for each in self._open) >= MAX_PER_PROGRAM:
-            log.info("connection of %s to DNS closed: it has %d already", program, MAX_PER_PROGRAM)
-            sock.close()
-            return
-        self._open.add(_Stream(self, sock, program, server))
+        """Serve a program's connection as soon as it is its turn. Until then, its queries stay in the kernel."""
+
+        def start(on_done: Callback) -> None:
+            self._open.add(_Stream(self, sock, program, server, on_done))
+
+        self._admission.submit(program, start, partial(_reject, sock, program))
 
     def _on_accept(self, fd: int, _address: object) -> None:
         sock = socket.socket(fileno=fd)
         _, uid, _ = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))  # struct ucred
-        if len(self._open) >= MAX_CONNECTIONS:
+        if len(self._open) >= 2 * MAX_CONNECTIONS:  # at least half of them are unfinished handovers
             sock.close()
         elif uid != os.geteuid():
             log.warning("connection to %s closed: it is another user's", self._path)
@@ -80,6 +88,11 @@ class DnsStreams:
         else:
             sock.setblocking(False)
             self._open.add(_Handover(self, sock))
+
+
+def _reject(sock: socket.socket, program: int) -> None:
+    log.info("connection of %s to DNS closed: it has too many already", program)
+    sock.close()
 
 
 def _namespace(sock: socket.socket) -> bytes:
@@ -97,7 +110,7 @@ def _listen(path: str) -> socket.socket:
         if os.path.exists(temporary):
             os.unlink(temporary)  # left by a relay that was killed at this point
         listener.bind(temporary)
-        listener.listen(128)
+        listener.listen(MAX_WAITING)
         os.rename(temporary, path)
     except OSError:
         listener.close()
@@ -180,13 +193,21 @@ def _parse_handover(data: bytes) -> tuple[int, bytes | None] | None:
 class _Stream(_Connection):
     """A program's DNS connection. Answers are sent as they become ready, in any order (RFC 7766, 7)."""
 
-    def __init__(self, streams: DnsStreams, sock: socket.socket, program: int, server: bytes | None) -> None:
+    def __init__(
+        self, streams: DnsStreams, sock: socket.socket, program: int, server: bytes | None, on_done: Callback
+    ) -> None:
         self.program, self._server = program, server
+        self._on_done = on_done
         self._in, self._out = bytearray(), bytearray()
         self._unanswered = 0  # queries that have no answer yet
         self._eof = False  # the client has finished sending
         self._busy = False
         super().__init__(streams, sock)
+
+    def close(self) -> None:
+        if not self.closed:
+            super().close()
+            self._on_done()
 
     def on_events(self, events: int) -> None:
         if events & (select.EPOLLHUP | select.EPOLLERR):
@@ -208,7 +229,7 @@ class _Stream(_Connection):
 
     def _process(self) -> None:
         self._busy = True  # an immediate answer is only buffered, to avoid recursion
-        for _ in range(MAX_PIPELINED):
+        for _ in range(QUERIES_PER_TURN):
             if self._is_full() or not self._has_query():
                 break
             end = 2 + int.from_bytes(self._in[:2], "big")

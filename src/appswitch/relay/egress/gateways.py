@@ -72,7 +72,8 @@ class DatagramGateways:
             raise OSError(errno.EBUSY, "too many questions")
         self._queries[number] = on_answer
         address, epoch = send.server[1]
-        self._relays.send(RemotePeer(address, epoch, DATA, 0, RESOLVER, number, RESOLVER, 0, ()), send.wire)
+        program = send.owner if isinstance(send.owner, int) else 0  # the gateway gives each its own queue
+        self._relays.send(RemotePeer(address, epoch, DATA, program, RESOLVER, number, RESOLVER, 0, ()), send.wire)
         return _PendingQuery(lambda: self._queries.__delitem__(number))
 
     def on_dns_answer(self, datagram: Datagram) -> None:

@@ -106,6 +106,8 @@ DESCRIPTIONS = {
     "udp_options_evicted": "don't-fragment options of open UDP sockets forgotten at a limit",
     "tcp_options_evicted": "unconnected sockets, open or closed, whose options were forgotten at a limit",
     "dns_offloaded": "DNS queries that the kernel answered with an earlier reply from the table",
+    "dns_dropped": "DNS queries failed: too many of their program's were waiting",
+    "udp_dropped": "datagrams dropped: a queue of the switch was full",
 }
 INDEX = {name: index for index, name in enumerate(DESCRIPTIONS)}
 _FILE_SIZE = 4096

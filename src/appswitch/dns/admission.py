@@ -1,0 +1,102 @@
+"""Limits the DNS queries or connections that are served at once, and lets the others wait for their turn.
+
+Each one in progress holds descriptors and ports, for seconds if its zone is dead. Every owner, such as a program, has
+its own queue and a share of both limits, so that it waits only for its own work.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Hashable
+from functools import partial
+from typing import NamedTuple
+
+from appswitch.limits.fair_share import FairShare
+from appswitch.linux.events.timers import Callback, Timer, Timers
+
+#: The limits on forwarded queries that await a server's answer, and on those that wait to be sent.
+MAX_IN_FLIGHT = 4096
+MAX_QUEUED = 16384
+#: Seconds after which a waiting job is rejected instead of started. The C library has given up by then.
+MAX_WAIT = 10.0
+#: How many queries from one source are handled before others are served. Each costs as much as many datagrams.
+QUERIES_PER_TURN = 4
+#: A job counts once more for each this many bytes, so that the limits also bound memory.
+_UNIT_SIZE = 512
+
+Start = Callable[[Callback], object]
+"""Starts a job. It gets the function to call, exactly once, when the job has ended."""
+
+
+class _Job(NamedTuple):
+    start: Start
+    reject: Callback
+    units: int
+    deadline: float
+
+
+class Admission:
+    """Starts or rejects each job, in the order in which its owner has submitted them."""
+
+    def __init__(self, timers: Timers, max_running: int, max_queued: int) -> None:
+        self._now = timers.now
+        self._running = FairShare(max_running)
+        self._queued = FairShare(max_queued)
+        self._max_units = max_running
+        self._queues: dict[Hashable, deque[_Job]] = {}
+        self._timer = Timer(timers, self._serve_queues)
+
+    def submit(self, owner: Hashable, start: Start, reject: Callback, size: int = 0) -> None:
+        """Start a job that holds `size` bytes, now or later. Call `reject` instead if it cannot wait any longer."""
+        units = min(1 + size // _UNIT_SIZE, self._max_units)
+        if owner not in self._queues and self._running.take(owner, units):
+            start(partial(self._on_done, owner, units))
+        elif self._queued.take(owner, units):
+            self._queues.setdefault(owner, deque()).append(_Job(start, reject, units, self._now() + MAX_WAIT))
+        else:
+            reject()
+
+    def forget(self, owner: Hashable) -> None:
+        """Drop the waiting jobs of an owner that has ended, and count its running ones as done."""
+        self._queues.pop(owner, None)
+        self._queued.forget(owner)
+        self._running.forget(owner)
+        self._schedule()
+
+    def close(self) -> None:
+        """Reject all waiting jobs."""
+        while self._queues:
+            for job in self._queues.popitem()[1]:
+                job.reject()
+
+    def _on_done(self, owner: Hashable, units: int) -> None:
+        self._running.release(owner, units)
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if self._queues and not self._timer.pending:
+            self._timer.start(0)
+
+    def _serve_queues(self) -> None:
+        for _ in range(QUERIES_PER_TURN):
+            served = [self._serve_next(owner) for owner in list(self._queues)]
+            if not any(served):
+                return
+        self._schedule()
+
+    def _serve_next(self, owner: Hashable) -> bool:
+        """Start or reject the owner's oldest job. Return False if it must keep waiting."""
+        job = self._queues[owner][0]
+        has_expired = job.deadline <= self._now()
+        if not has_expired and not self._running.take(owner, job.units):
+            return False
+        queue = self._queues.pop(owner)
+        queue.popleft()
+        if queue:
+            self._queues[owner] = queue  # it is now the last in turn
+        self._queued.release(owner, job.units)
+        if has_expired:
+            job.reject()
+        else:
+            job.start(partial(self._on_done, owner, job.units))
+        return True

@@ -1,0 +1,42 @@
+"""Divides a limited resource among owners, so that busy ones cannot take all of it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Hashable
+
+#: An owner that holds up to this many units may use the reserve, which is an eighth of the resource.
+_SMALL_SHARE = 16
+#: Any other owner may hold this many times as much as is still free beside the reserve.
+_RATIO = 3
+
+
+class FairShare:
+    """Counts each owner's units. A single owner can take two thirds of `limit`, and several converge on equal parts."""
+
+    def __init__(self, limit: int) -> None:
+        self._free = limit
+        self._reserve = limit // 8
+        self._small_share = max(1, min(_SMALL_SHARE, self._reserve))
+        self._held = Counter[Hashable]()
+
+    def take(self, owner: Hashable, units: int) -> bool:
+        """Give the units to the owner if its share allows that, and return whether it does."""
+        held = self._held[owner]
+        if units > self._free or held >= max(self._small_share, _RATIO * (self._free - self._reserve)):
+            return False
+        self._held[owner] += units
+        self._free -= units
+        return True
+
+    def release(self, owner: Hashable, units: int) -> None:
+        """Take back units of an owner, unless it has been forgotten."""
+        if self._held[owner] > units:
+            self._held[owner] -= units
+            self._free += units
+        else:
+            self.forget(owner)
+
+    def forget(self, owner: Hashable) -> None:
+        """Take back all units of an owner."""
+        self._free += self._held.pop(owner, 0)
