@@ -25,7 +25,9 @@ static int packet_socket(int ifindex, struct bytes probe)
 {
     struct sockaddr_ll address = {.sll_family = AF_PACKET, .sll_protocol = htons(ETH_P_ALL), .sll_ifindex = ifindex};
     int sock = socket(AF_PACKET, SOCK_RAW | SOCK_NONBLOCK | SOCK_CLOEXEC, 0), on = 1;
-    if (setsockopt(sock, SOL_PACKET, PACKET_IGNORE_OUTGOING, &on, sizeof on) ||
+    int buffer = 4 << 20; /* as in linux/sockets/buffers.py, for what is sent before the relay has the socket */
+    if (setsockopt(sock, SOL_SOCKET, SO_RCVBUF, &buffer, sizeof buffer) ||
+        setsockopt(sock, SOL_PACKET, PACKET_IGNORE_OUTGOING, &on, sizeof on) ||
         bind(sock, (struct sockaddr *)&address, sizeof address) ||
         setsockopt(sock, SOL_PACKET, PACKET_VNET_HDR, &on, sizeof on))
         return -1;

@@ -8,7 +8,6 @@ ports. Once half of the limit is in use, the relays are asked which conversation
 
 from __future__ import annotations
 
-import select
 import socket
 import struct
 import time
@@ -32,6 +31,7 @@ from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.other_hosts.socket_queries import SocketQueries
 from appswitch.relay.recovery.journal import Journal, first_datagram, header_fields
 from appswitch.relay.recovery.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
+from appswitch.relay.socket_queue import count_send_error, watch_socket
 
 #: Seconds after which an idle conversation ends (RFC 4787, 4.3), and the limit on conversations: each uses a port.
 IDLE_TIMEOUT, MAX_CONVERSATIONS = 300.0, 16_384
@@ -105,6 +105,7 @@ class EgressDatagrams:
         try:
             conversation.sock.send(datagram.payload)
         except OSError as error:
+            count_send_error(self._context.counters, error)
             self._on_error(conversation, error)
 
     def _is_allowed(self, first: Datagram) -> bool:
@@ -124,7 +125,7 @@ class EgressDatagrams:
         sock.setblocking(False)
         conversation = self._conversations[key] = _Conversation(key, sock, reply_path, kept_as)
         self._journal.put(packed_key, (header_fields(first), address, sock.getsockname()[1]))
-        self._context.loop.watch(conversation.sock.fileno(), select.EPOLLIN, lambda _: self._on_readable(conversation))
+        watch_socket(self._context.loop, self._context.counters, sock, lambda _: self._on_readable(conversation))
         self._context.counters.add("gateway_out")
         self._idle_timer = self._idle_timer or self._context.loop.call_later(IDLE_TIMEOUT, self._close_idle)
         return conversation

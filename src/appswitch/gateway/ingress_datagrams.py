@@ -7,11 +7,9 @@ of one run of a relay, and `row.real` its address. A client's first datagram cho
 
 from __future__ import annotations
 
-import select
 import socket
 import time
 from collections import OrderedDict
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from random import Random
@@ -33,6 +31,7 @@ from appswitch.model.states import OPEN
 from appswitch.model.telemetry.flow import to_instance
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.packets.packets import FourTuple
+from appswitch.relay.socket_queue import count_send_error, watch_socket
 from appswitch.relay.udp.source_ports import NO_PORT, Pool, ReleasedPorts
 from appswitch.table.codec import host_id
 
@@ -69,7 +68,7 @@ class IngressDatagrams:
 
     def serve(self, sock: socket.socket, target: Target) -> None:
         self._saved.on_port_opened(sock, target)
-        self._context.loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_readable, sock, target))
+        watch_socket(self._context.loop, self._context.counters, sock, partial(self._on_readable, sock, target))
 
     # ---- Datagrams and their replies ----
 
@@ -102,8 +101,10 @@ class IngressDatagrams:
             conversation.first_payload = None
             self._by_client.move_to_end((conversation.sock, conversation.address))
             self._context.counters.add("gateway_bytes", len(datagram.payload))
-            with suppress(OSError):  # the buffer is full or the port is closed: drop the datagram
+            try:
                 conversation.sock.sendto(datagram.payload, conversation.address)
+            except OSError as error:  # the buffer is full or the port is closed: drop the datagram
+                count_send_error(self._context.counters, error)
         elif datagram.kind == NOBODY:  # port unreachable
             self._fail_over(conversation)
 

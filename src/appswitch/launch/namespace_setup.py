@@ -176,6 +176,8 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
                 else:
                     route.ask(*_address_messages(loopback, address))
         with _step(f"send through the device {DEVICE}", _NO_REMEDY):
+            if plan.engine is None or kind in (device.TUN, device.TUN_VNET):
+                device.lengthen_queue(route, index, keep_qdisc=plan.engine is not None)
             if plan.as_engine:
                 route.ask(netlink.alternative_name_message(index, DEVICE))
             if ipv6:
@@ -205,6 +207,7 @@ def netlink_requests(plan: NamespacePlan, index: int) -> bytes:
     The compiled launcher sends this datagram, and falls back to Python if the kernel refuses any part.
     """
     batch = netlink.Batch()
+    device.lengthen_queue(batch, index)
     device.bring_up(batch, index, multicast=plan.has_local_multicast)
     _bring_up_loopback(batch, LOOPBACK_INDEX)
     for address in plan.addresses:

@@ -29,6 +29,7 @@ from appswitch.linux.network.vnet import FINISHED
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import show, unpack
 from appswitch.relay.container_hooks import ContainerHooks
+from appswitch.relay.device_queue import DeviceQueue
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.queries import DnsQueries
 from appswitch.relay.dns.resolver_file import ResolverFile
@@ -45,8 +46,8 @@ from appswitch.table.store import Table
 
 PACKET_BUDGET = 64  # per device and iteration of the loop, so that no program can starve the others
 _QUERY_COST = PACKET_BUDGET // QUERIES_PER_TURN
-_MAX_FINAL_READS = 1024  # of the device of a program that has ended; more than a device queues
-#: Seconds for which such a program stays attached at most, and between two checks whether it must.
+_MAX_FINAL_TURNS = device.QUEUE_LENGTH // QUERIES_PER_TURN  # for the queued packets of a program that has ended
+#: Seconds for which such a program then stays attached at most, and between two checks whether it must.
 _MAX_LINGER = 1.0
 _LINGER_INTERVAL = 0.01
 
@@ -81,6 +82,7 @@ class Relay:
         self._stats = stats
         self._loop = loop = EventLoop()
         self._programs = SharedDevices()
+        self._queues: dict[RelayProgram, DeviceQueue] = {}
         self._log_limiter = LogLimiter()
         self._resolver_file = resolver_file = ResolverFile(run_dir, domain, virtual_range, host_file)
         host_forwarder = Forwarder(loop, stats, upstreams, host=resolver_file.refresh)
@@ -142,6 +144,9 @@ class Relay:
 
     def close(self) -> None:
         """Close everything except the control socket."""
+        for program, queue in list(self._queues.items()):
+            for _ in range(len(queue.frames)):  # the next relay finds only what is still in the device
+                self._read_packets(program, 1)
         self._restart.hand_over()
         for program in self._programs.owners_last():
             self._detach(program)
@@ -182,8 +187,7 @@ class Relay:
                 self._dns.forget_answers()
                 codec.send(self._control, messages.Applied(request))
             case messages.DetachDevice(program_id) if ended := self._programs.get(program_id):
-                self._drain(ended)
-                self._retire(ended, time.monotonic() + _MAX_LINGER)
+                self._drain(ended, _MAX_FINAL_TURNS)
             case messages.Keep(key, fds):
                 self._kept.inherit(key, fds)
             case messages.HealthPing():
@@ -232,20 +236,22 @@ class Relay:
 
     def _serve(self, program: RelayProgram, predecessor: RelayProgram | None = None) -> None:
         """Serve a network namespace as this program. It was served as `predecessor` until that exited."""
+        serve = partial(self._read_packets, program, PACKET_BUDGET)
+        queue = self._queues[program] = DeviceQueue(self._loop, self._stats, program, serve)
+        if predecessor is not None or not self._restart.has_resumed:
+            queue.ignore_earlier_drops()
         self._loop.watch(program.fd, select.EPOLLIN, partial(self._on_device, program))
         self._dns.attach(program)
         self._udp.attach(program, predecessor)
 
-    def _drain(self, program: RelayProgram) -> None:
-        """Forward the datagrams that a program has sent just before it ended."""
-        if program.fd < 0 or self._programs.owner_for(program.id) is not program:
-            return
-        poll = select.poll()
-        poll.register(program.fd, select.POLLIN)
-        for _ in range(_MAX_FINAL_READS):
-            if program.fd < 0 or not poll.poll(0):
-                return
-            self._on_device(program, 0)
+    def _drain(self, ended: RelayProgram, turns_left: int) -> None:
+        """Forward the datagrams that a program has sent just before it ended, in turns with others. Then retire it."""
+        if ended in self._queues:
+            self._read_packets(ended, PACKET_BUDGET)
+        if turns_left and ended in self._queues and not self._queues[ended].is_empty():
+            self._loop.call_later(0, partial(self._drain, ended, turns_left - 1))
+        else:
+            self._retire(ended, time.monotonic() + _MAX_LINGER)
 
     def _detach(self, program: RelayProgram) -> None:
         was_served = self._programs.owner_for(program.id) is program
@@ -265,6 +271,8 @@ class Relay:
         self._drop_device(program)
 
     def _drop_device(self, program: RelayProgram) -> None:
+        if queue := self._queues.pop(program, None):
+            queue.close()
         if program.fd >= 0:
             self._loop.forget(program.fd)
             os.close(program.fd)
@@ -275,14 +283,20 @@ class Relay:
     def _on_device(self, program: RelayProgram, _events: int) -> None:
         # If packets come one at a time, a second read that finds nothing costs more than another iteration.
         is_busy = program.last_iteration == self._iteration - 1
-        budget = PACKET_BUDGET if is_busy or program.offload_deadline else 1
         program.last_iteration = self._iteration
+        self._read_packets(program, PACKET_BUDGET if is_busy or program.offload_deadline else 1)
+
+    def _read_packets(self, program: RelayProgram, budget: int) -> None:
+        """Handle a program's waiting packets, until their cost has reached the budget."""
+        queue = self._queues[program]
+        is_full_turn = budget == PACKET_BUDGET
+        frame = b""
         fast_path = self._udp.fast_paths.get(program.id)
         now = time.monotonic()
         drained = False
         while budget > 0 and program.fd >= 0:
             try:
-                frame = device.read_frame(program.fd)
+                frame = queue.read()
             except (BlockingIOError, InterruptedError):
                 drained = True
                 break
@@ -307,6 +321,8 @@ class Relay:
                 budget -= max(0, len(packet.payloads) - 1)  # a packet may be a batch of several datagrams
         if fast_path is not None:
             fast_path.flush()
+        if is_full_turn and frame and program.fd >= 0:
+            queue.on_burst(len(frame), is_drained=drained)
         # Conversations move into the kernel once the queue is empty, so that later datagrams overtake none.
         if program.offload_deadline and (drained or program.offload_deadline < now):
             self._udp.offload.offload_waiting(program)

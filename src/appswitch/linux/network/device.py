@@ -23,11 +23,13 @@ from appswitch.linux import features, libc
 from appswitch.linux.isolation.namespace import CLONE_NEWNET
 from appswitch.linux.network import netlink, vnet
 from appswitch.linux.network.ethernet import Interface
-from appswitch.linux.sockets import sockopt
+from appswitch.linux.sockets import buffers
 from appswitch.linux.sockets.sockopt import SIOCGIFFLAGS
 
 MTU = 65535
 """The largest possible MTU, so that no datagram is fragmented on its way to the relay. A container has its engine's."""
+#: Packets that may wait for the relay at a TUN device. A veth pair has the buffer of its packet socket instead.
+QUEUE_LENGTH = 8192
 #: Below this MTU, the kernel disables IPv6 on a device.
 _MIN_MTU = 1280
 
@@ -41,8 +43,6 @@ _TUNSETOFFLOAD, _TUN_F_CSUM, _TUN_F_USO = 0x400454D0, 0x01, 0x20 | 0x40
 _SIOCETHTOOL, _ETHTOOL_GLINK, _ETHTOOL_STXCSUM = 0x8946, 0x0A, 0x17
 _IFF_UP = 0x1
 _IFF_MULTICAST = 0x1000
-#: Bytes that may wait for the relay at a container's veth pair. This is about what a TUN device queues.
-_CONTAINER_QUEUE_SIZE = 1 << 20
 _ETH_P_ALL, _SOL_PACKET, _PACKET_VNET_HDR, _PACKET_IGNORE_OUTGOING = 0x0003, 263, 15, 23
 
 # Each pair is an isolated link, so all but those of containers use the same Ethernet addresses.
@@ -180,8 +180,7 @@ def _open_veth(
         with netlink.RouteSocket() as route:
             bring_up(route, socket.if_nametoindex(name), multicast=multicast, mtu=mtu)
         _ethtool(name, _ETHTOOL_GLINK)  # since Linux 6.8, this updates its state now instead of within a second
-        if mac != _PROGRAM_ADDRESS:
-            packet_socket.setsockopt(socket.SOL_SOCKET, sockopt.SO_RCVBUFFORCE, _CONTAINER_QUEUE_SIZE)
+        buffers.enlarge(packet_socket)
         # The peer came up first, so it transmits only after the kernel has noticed that the link is up (linkwatch).
         # Without this wait, its first packets may be dropped.
         peer_route.wait_until_running(peer_index)
@@ -261,6 +260,18 @@ def bring_up(route: netlink.Requests, index: int, *, multicast: bool = False, mt
     with suppress(OSError):  # without IPv6 there is no link-local address to prevent
         route.ask(netlink.no_link_local_message(index))
     route.ask(netlink.link_message(index, up=True, arp=False, multicast=multicast, mtu=min(max(mtu, _MIN_MTU), MTU)))
+
+
+def lengthen_queue(route: netlink.Requests, index: int, *, keep_qdisc: bool = False) -> None:
+    """Let a burst wait at a TUN device.
+
+    The default qdisc never holds a packet there, but would allocate three more queues of that length. A container keeps
+    it nevertheless, because any other would count as the container's own configuration.
+    """
+    if not keep_qdisc:
+        with suppress(OSError):  # the kernel has no traffic control
+            route.ask(netlink.no_qdisc_message(index))
+    route.ask(netlink.queue_length_message(index, QUEUE_LENGTH))
 
 
 def _ethtool(name: str, number: int) -> None:

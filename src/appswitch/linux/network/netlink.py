@@ -36,11 +36,13 @@ RTM_NEWLINK = 16
 RTM_GETLINK = 18
 RTM_GETADDR = 22
 RTM_NEWROUTE = 24
+RTM_NEWQDISC = 36
 RTN_UNICAST = 1
 RTN_LOCAL = 2
 RTN_THROW = 9
 RTNH_F_ONLINK = 4
 RTPROT_BOOT = 3
+TCA_KIND = 1
 
 _RTM_DELLINK = 17
 _RTM_NEWADDR = 20
@@ -51,6 +53,8 @@ _IFLA_PROP_LIST = 52
 _IFLA_ALT_IFNAME = 53
 _NESTED = 0x8000
 
+_IFLA_STATS = 7
+_IFLA_TXQLEN = 13
 _IFLA_AF_SPEC = 26
 _IFLA_NET_NS_FD = 28
 # The size limits of a coalesced packet: first for IPv6 (and IPv4 before Linux 6.3), then for IPv4.
@@ -76,6 +80,8 @@ _RUNNING = 0x40 | 0x10000  # IFF_RUNNING | IFF_LOWER_UP
 _IFINFOMSG = struct.Struct("=BxHiII")  # family, device type, index, flags, mask of the flags to change
 #: Family, prefix lengths of destination and source, TOS, table, protocol, scope, type, flags.
 RTMSG = struct.Struct("=BBBBBBBBI")
+_TC_H_ROOT = 0xFFFFFFFF
+_TX_DROPPED = struct.Struct("=28xI")  # in struct rtnl_link_stats
 
 _SOL_NETLINK = 270
 _NETLINK_CAP_ACK = 10
@@ -102,6 +108,16 @@ def link_message(
     state = (_IFF_UP if up else 0) | (0 if arp else _IFF_NOARP) | (_IFF_MULTICAST if multicast else 0)
     change = state | (0 if multicast is None else _IFF_MULTICAST)  # a flag in `change` but not in `state` is cleared
     return _new_link_message(ACK, index, state, change, attribute(IFLA_MTU, struct.pack("=I", mtu)) if mtu else b"")
+
+
+def queue_length_message(index: int, packets: int) -> Message:
+    """Build a request that sets the length of a device's transmit queue."""
+    return _new_link_message(ACK, index, 0, 0, attribute(_IFLA_TXQLEN, struct.pack("=I", packets)))
+
+
+def no_qdisc_message(index: int) -> Message:
+    """Build a request that lets packets reach a device without a queueing discipline."""
+    return RTM_NEWQDISC, CREATE, struct.pack("=4xi4xI4x", index, _TC_H_ROOT) + attribute(TCA_KIND, b"noqueue\0")
 
 
 def by_name(message: Message, name: str) -> Message:
@@ -270,6 +286,20 @@ def _receive_answers(sock: socket.socket, *, is_dump: bool) -> list[bytes] | Non
             bodies.append(body)
         if not is_dump:
             return bodies
+
+
+def transmit_drops(sock: socket.socket, name: str) -> int:
+    """Return how many outgoing packets a device in a route socket's namespace has dropped, modulo 2^32.
+
+    It never blocks, because the kernel answers during the request. Raises OSError.
+    """
+    request = by_name((RTM_GETLINK, frames.REQUEST, bytes(_IFINFOMSG.size)), name)
+    sock.sendto(datagram([request]), socket.MSG_DONTWAIT, (0, 0))
+    for kind, _, body in frames.messages(sock.recv(65536, socket.MSG_DONTWAIT)):
+        stats = frames.attributes(body, _IFINFOMSG.size).get(_IFLA_STATS, b"") if kind == RTM_NEWLINK else b""
+        if len(stats) >= _TX_DROPPED.size:
+            return int(_TX_DROPPED.unpack_from(stats)[0])
+    raise OSError(errno.ENODEV, os.strerror(errno.ENODEV))
 
 
 class Batch:

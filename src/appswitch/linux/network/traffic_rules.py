@@ -19,12 +19,14 @@ from appswitch.linux.network.netlink import (
     RTA_DST,
     RTA_GATEWAY,
     RTA_OIF,
+    RTM_NEWQDISC,
     RTM_NEWROUTE,
     RTMSG,
     RTN_THROW,
     RTN_UNICAST,
     RTNH_F_ONLINK,
     RTPROT_BOOT,
+    TCA_KIND,
     Message,
 )
 from appswitch.linux.network.netlink_frames import attribute
@@ -32,7 +34,6 @@ from appswitch.linux.network.netlink_frames import attribute
 #: The maximum number of routes, queueing disciplines, classes and filters that are copied.
 MAX_RULES = 1024
 #: The request to delete an object has the next number, and that to list them the one after it.
-_RTM_NEWQDISC = 36
 _RTM_NEWTCLASS = 40
 _RTM_NEWTFILTER = 44
 _GROUPS = 0x8 | 0x40 | 0x400  # RTMGRP_TC | RTMGRP_IPV4_ROUTE | RTMGRP_IPV6_ROUTE
@@ -41,7 +42,6 @@ _RTA_PRIORITY = 6
 _RTA_METRICS = 8
 _RTPROT_KERNEL = 2
 _TCMSG = struct.Struct("=4xiIII")  # the device's index, handle, parent, and a filter's priority and protocol
-_TCA_KIND = 1
 _TCA_OPTIONS = 2
 _TCA_HTB_INIT = 2
 _HTB_VERSION = 3
@@ -104,7 +104,7 @@ def remove(messages: Sequence[Message]) -> None:
     """Delete what these requests have created in the current namespace. Classes and filters go with their qdisc."""
     with netlink.RouteSocket() as route:
         for kind, _, body in messages:
-            if kind in (RTM_NEWROUTE, _RTM_NEWQDISC):
+            if kind in (RTM_NEWROUTE, RTM_NEWQDISC):
                 with suppress(OSError):  # it has gone with its parent or device
                     route.ask((kind + 1, frames.ACK, body))
 
@@ -145,16 +145,16 @@ def is_switchs(header: tuple[int, ...], fields: Mapping[int, bytes]) -> bool:
 
 def _disciplines(devices: Mapping[int, int]) -> Iterator[Message]:
     """Yield the qdiscs of these devices with their classes and filters. The kernel's default ones have no handle."""
-    for index, handle, parent, _, fields in _dump(_RTM_NEWQDISC, 0, 0):
-        if not handle or index not in devices or fields[_TCA_KIND] == b"clsact\0":  # that only holds BPF hooks
+    for index, handle, parent, _, fields in _dump(RTM_NEWQDISC, 0, 0):
+        if not handle or index not in devices or fields[TCA_KIND] == b"clsact\0":  # that only holds BPF hooks
             continue
-        yield _request(_RTM_NEWQDISC, _TCMSG.pack(devices[index], handle, parent, 0), fields)
-        classes = list(_dump(_RTM_NEWTCLASS, index, handle)) if fields[_TCA_KIND] in _CLASSFUL else []
+        yield _request(RTM_NEWQDISC, _TCMSG.pack(devices[index], handle, parent, 0), fields)
+        classes = list(_dump(_RTM_NEWTCLASS, index, handle)) if fields[TCA_KIND] in _CLASSFUL else []
         for _, class_id, class_parent, _, options in classes:
             yield _request(_RTM_NEWTCLASS, _TCMSG.pack(devices[index], class_id, class_parent, 0), options)
         for owner in (handle, *(each[1] for each in classes)):
             for _, filter_id, _, info, options in _dump(_RTM_NEWTFILTER, index, owner):
-                is_u32 = options[_TCA_KIND] == b"u32\0"  # its handles and first hash table are the kernel's choice
+                is_u32 = options[TCA_KIND] == b"u32\0"  # its handles and first hash table are the kernel's choice
                 if filter_id and (not is_u32 or _TCA_U32_SEL in frames.attributes(options[_TCA_OPTIONS], 0)):
                     header = _TCMSG.pack(devices[index], 0 if is_u32 else filter_id, owner, info)
                     yield _request(_RTM_NEWTFILTER, header, options)
@@ -168,11 +168,11 @@ def _dump(kind: int, index: int, parent: int) -> Iterator[tuple[int, int, int, i
 
 def _request(kind: int, header: bytes, fields: Mapping[int, bytes]) -> Message:
     """Return the request that creates a listed object. Some options are listed in a form that the kernel refuses."""
-    name, options = fields[_TCA_KIND], fields.get(_TCA_OPTIONS, b"")
+    name, options = fields[TCA_KIND], fields.get(_TCA_OPTIONS, b"")
     if name == b"u32\0":
         nested = frames.attributes(options, 0)
         options = b"".join(attribute(key, value) for key, value in nested.items() if key not in _U32_STATE)
-    elif name == b"htb\0" and kind == _RTM_NEWQDISC:
+    elif name == b"htb\0" and kind == RTM_NEWQDISC:
         nested = frames.attributes(options, 0)
         # The version, two settings, and a counter.
         nested[_TCA_HTB_INIT] = _INDEX.pack(_HTB_VERSION) + nested[_TCA_HTB_INIT][4:12] + bytes(8)
@@ -180,5 +180,5 @@ def _request(kind: int, header: bytes, fields: Mapping[int, bytes]) -> Message:
     return (
         kind,
         frames.CREATE,
-        header + attribute(_TCA_KIND, name) + (attribute(_TCA_OPTIONS, options) if options else b""),
+        header + attribute(TCA_KIND, name) + (attribute(_TCA_OPTIONS, options) if options else b""),
     )

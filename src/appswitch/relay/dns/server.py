@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 import os
-import select
 import socket
 from collections import Counter
 from contextlib import suppress
@@ -29,6 +28,7 @@ from appswitch.relay.packets import packets
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.open_queries import OpenQueries
 from appswitch.relay.shared_devices import SharedDevices
+from appswitch.relay.socket_queue import watch_socket
 from appswitch.table.store import Table
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ class DnsServer:
 
     def attach(self, program: RelayProgram) -> None:
         for sock in program.dns_sockets:
-            self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_socket, program, sock))
+            watch_socket(self._loop, self._stats, sock, partial(self._on_socket, program, sock))
         self.on_allow_list(program)
 
     def open_hosts_cache(self, program: RelayProgram, writer: int) -> None:

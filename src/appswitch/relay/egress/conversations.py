@@ -42,7 +42,14 @@ class EgressConversations:
     ) -> None:
         self._flows, self._stats, self._is_open = flows, stats, is_open
         self._egress_sockets = EgressSockets(
-            loop, kept, self._on_receive, self._on_unreachable, self._has_socket, self._drop_flows, self._count_lost
+            loop,
+            stats,
+            kept,
+            self._on_receive,
+            self._on_unreachable,
+            self._has_socket,
+            self._drop_flows,
+            self._count_lost,
         )
 
     def begin(self, program: RelayProgram, packet: Packet, now: float, to: bytes = b"") -> Hop | None:

@@ -24,12 +24,14 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any
 
+from appswitch.dns.forward import Stats
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import credentials
 from appswitch.linux.sockets import sockopt, udp_offload
 from appswitch.relay.packets import batches
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
+from appswitch.relay.socket_queue import QUEUE_FULL, watch_socket
 from appswitch.relay.udp.conntrack import capacity
 
 #: Idle seconds after which the relay checks that the program's socket still exists, and the limit per program.
@@ -96,6 +98,7 @@ class EgressSockets:
     """
 
     _loop: EventLoop
+    _stats: Stats
     _kept: KeptSockets
     _on_receive: Callable[[EgressSocket, Address, bytes, int], None]
     _on_unreachable: Callable[[EgressSocket, Address, int], None]
@@ -132,7 +135,7 @@ class EgressSockets:
             egress.tos = -1  # unknown
         self._by_program[program.id][source, port] = egress
         self._open[egress] = self._loop.call_later(IDLE_TIMEOUT, partial(self._check_idle, egress))
-        self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_events, egress))
+        watch_socket(self._loop, self._stats, sock, partial(self._on_events, egress))
         return egress
 
     def _open_socket(self, program: RelayProgram, v4: bool, own_port: int, port: int) -> _socket.socket:
@@ -189,7 +192,8 @@ class EgressSockets:
             if len(batch) > 1 and code in udp_offload.REFUSALS:
                 egress.refused_size = size
                 return self.send(egress, to, payloads[start:], tos, now)
-            # Other errors, such as a full queue, drop the datagrams silently, as on any network.
+            if code in QUEUE_FULL:  # the program is not told, as on any network
+                self._stats.add("udp_dropped", len(batch))
             if code in _REPORTED_ERRNOS:
                 return code
         return 0
@@ -206,7 +210,7 @@ class EgressSockets:
             try:
                 udp_offload.send(egress.sock, batch, to)
             except BlockingIOError:
-                return 0
+                return errno.EAGAIN
             except OSError:  # the error may concern an earlier datagram to another address
                 self._read_errors(egress)
                 udp_offload.send(egress.sock, batch, to)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import os
-import select
 import socket
 import time
 from collections.abc import Callable
@@ -25,7 +24,7 @@ from appswitch.header.refused import HeaderRefused, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.sockets.ports import bind_in
-from appswitch.linux.sockets.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DONT, SO_RCVBUFFORCE
+from appswitch.linux.sockets.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DONT
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
@@ -34,11 +33,11 @@ from appswitch.model.service import PeerEndpoint
 from appswitch.peer.listening import PersistentWindows
 from appswitch.peer.source_check import check_source
 from appswitch.relay.recovery.kept_sockets import PREFIX, KeptSockets
+from appswitch.relay.socket_queue import count_send_error, watch_socket
 from appswitch.table.store import Table
 
 #: How many datagrams are read before the event loop serves this host's programs again.
 _READS_PER_EVENT = 64
-_RECEIVE_BUFFER = 4 << 20
 _KEY = f"{PREFIX}peers"
 
 log = logging.getLogger("appswitch.relay")
@@ -65,7 +64,7 @@ class RemotePeer:
     row: bytes = b""
     host: str = ""
     version: int = 0
-    #: The client's identity. It is never sent to hosts up to 0.3.0, which know only groups (`Access.groups_only`).
+    #: The client's identity. It is never sent to hosts of 0.1.0, which know only groups (`Access.groups_only`).
     party: Party | None = None
     #: The client's tags have changed since the other host admitted the conversation.
     retagged: bool = False
@@ -182,10 +181,6 @@ class PeerRelays:
             sock.close()
             log.error("no port on %s for incoming datagrams from other hosts: %s", local_address, error.strerror)
             return
-        try:
-            sock.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, _RECEIVE_BUFFER)
-        except OSError:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)  # capped by net.core.rmem_max
         # Let the kernel fragment datagrams that exceed the path MTU.
         if family == socket.AF_INET:
             sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, PMTUDISC_DONT)
@@ -195,7 +190,7 @@ class PeerRelays:
 
     def _watch(self, sock: socket.socket) -> None:
         self._socket = sock
-        self._loop.watch(sock.fileno(), select.EPOLLIN, self._on_readable)
+        watch_socket(self._loop, self._stats, sock, self._on_readable)
 
     def close(self) -> None:
         if self._socket is not None:
@@ -223,9 +218,11 @@ class PeerRelays:
             peer.party,
         )
         parts = (whole,) if fits_one_packet(whole) else split(whole, self._sender.next(peer.epoch))
-        with suppress(OSError):  # dropped: the queue is full, or the network is down
+        try:
             for part in parts:
                 self._socket.sendto(datagram.encode(part, self._ring), socket.MSG_DONTWAIT, peer.address)
+        except OSError as error:  # dropped: the queue is full, or the network is down
+            count_send_error(self._stats, error)
         self._stats.add("udp_sent")
 
     def _check_source(self, received: Datagram, source: str) -> None:

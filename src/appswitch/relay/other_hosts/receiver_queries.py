@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
+from appswitch.dns.forward import Stats
 from appswitch.header import datagram
 from appswitch.model.address import ANY
 from appswitch.model.cluster.refusal_lease import ServicePort
@@ -23,7 +24,7 @@ from appswitch.relay.udp.source_ports import EPHEMERAL_PORTS
 from appswitch.table.store import Table
 
 #: The limits on one program's waiting packets, and on their bytes. Further ones are dropped.
-_MAX_QUEUED = 1024
+_MAX_QUEUED = 8192
 _MAX_QUEUED_BYTES = 4 << 20
 
 
@@ -71,6 +72,7 @@ class ReceiverQueries:
     _hosts: RelayQueries
     _leases: HeldLeases
     _table: Table
+    _stats: Stats
     _on_result: Callable[[ReceiverQuery, HostAnswer], None]
     _backlogs: dict[RelayProgram, _Backlog] = field(default_factory=dict)
 
@@ -85,7 +87,8 @@ class ReceiverQueries:
         backlog = self._backlogs.get(program)
         if backlog is None or key not in backlog.queries:
             return False
-        backlog.add(backlog.queries[key], packet)
+        if not backlog.add(backlog.queries[key], packet):
+            self._stats.add("udp_dropped")
         return True
 
     def cover_queued(self, program: RelayProgram, key: bytes) -> None:
@@ -138,6 +141,8 @@ class ReceiverQueries:
         query = ReceiverQuery(program, sent.key(), is_partial)
         if self._backlogs.setdefault(program, _Backlog()).add(query, packet):
             self._hosts.ask(peers, partial(self._finish, query))
+        else:
+            self._stats.add("udp_dropped")
         return True
 
     def _finish(self, query: ReceiverQuery, result: HostAnswer) -> None:

@@ -22,7 +22,7 @@ class Restart:
         self._udp = udp
         self._dns = dns
         self._kept = kept
-        self._has_resumed = False
+        self.has_resumed = False
 
     def await_programs(self, control: socket.socket, handle_message: Callable[[], bool]) -> None:
         """If a previous process has left conversations or sockets, let datagrams wait until they can be delivered.
@@ -34,13 +34,13 @@ class Restart:
         poll.poll()
         is_open = handle_message()  # sockets are sent first
         is_resuming = bool(self._udp.saved) or self._kept.has_inherited
-        while is_resuming and is_open and not self._has_resumed:
+        while is_resuming and is_open and not self.has_resumed:
             poll.poll()
             is_open = handle_message()
 
     def resume(self) -> None:
         """Continue the previous process's conversations and queries. Call this once, when its programs are attached."""
-        self._has_resumed = True
+        self.has_resumed = True
         self._udp.saved.resume(self._udp.flows, self._udp.reopening.reopen, self._kept.close_unclaimed)
         self._repeat_queries()
 

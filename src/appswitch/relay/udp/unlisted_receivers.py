@@ -50,7 +50,9 @@ class UnlistedReceivers:
     _forward: Callable[[RelayProgram, Packet], object]
 
     def __post_init__(self) -> None:
-        self.queries = ReceiverQueries(self._host_queries, self._leases, self._table, self._on_query_result)
+        self.queries = ReceiverQueries(
+            self._host_queries, self._leases, self._table, self._stats, self._on_query_result
+        )
         self.queue_if_pending = self.queries.queue_if_pending
 
     def ask(

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import resource
-import select
 import socket
 import struct
 import time
@@ -19,6 +18,7 @@ from functools import partial
 from math import inf
 from typing import Any, NamedTuple
 
+from appswitch.dns.forward import Stats
 from appswitch.features.containers.relay.loopback_clients import LoopbackClients
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.sockets.sockopt import DNS_PORT, IP_PKTINFO
@@ -33,6 +33,7 @@ from appswitch.relay.packets.packets import FourTuple, table_form
 from appswitch.relay.program import RelayProgram, Socket
 from appswitch.relay.recovery.kept_sockets import PREFIX, KeptSockets
 from appswitch.relay.recovery.resumption import BY_ENGINE, SavedFlows
+from appswitch.relay.socket_queue import watch_socket
 from appswitch.relay.udp.conntrack import FlowParties, FlowTable, Hop, UdpFlow
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
@@ -96,6 +97,7 @@ class EnginePeer(NamedTuple):
 @dataclass(eq=False)
 class EnginePorts:
     _loop: EventLoop
+    _stats: Stats
     _table: Table
     _outcomes: Outcomes
     _flows: FlowTable
@@ -172,7 +174,7 @@ class EnginePorts:
         self._release_port(program.namespace_id, port := binding[1])
         sock = self._open(program, binding)
         self._sockets.setdefault(program, {})[binding] = sock
-        self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_readable, program, sock, port))
+        watch_socket(self._loop, self._stats, sock, partial(self._on_readable, program, sock, port))
 
     def socket_at(self, program: RelayProgram, port: int, size: int = 4) -> socket.socket | None:
         """Return the engine namespace's socket for a port of the program, for addresses of `size` bytes."""

@@ -35,6 +35,7 @@ class ContainerRelay(ContainerHooks):
         self._pings = Pings(context.loop, self._neighbours)
         self._engine_ports = EnginePorts(
             context.loop,
+            context.stats,
             context.table,
             context.outcomes,
             context.flows,

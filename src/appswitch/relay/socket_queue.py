@@ -1,0 +1,35 @@
+"""Lets a burst of datagrams wait at a UDP socket of the relay or the gateway, and counts those that do not fit."""
+
+from __future__ import annotations
+
+import _socket
+import errno
+import select
+
+from appswitch.dns.forward import Stats
+from appswitch.linux.events.event_loop import EventCallback, EventLoop
+from appswitch.linux.sockets import buffers
+
+#: The errors with which a send fails because the socket's or the network device's queue is full.
+QUEUE_FULL = (errno.EAGAIN, errno.ENOBUFS)
+
+
+def watch_socket(loop: EventLoop, stats: Stats, sock: _socket.socket, on_readable: EventCallback) -> None:
+    """Enlarge the socket's buffers, and call `on_readable` whenever it is readable, until `loop.forget`."""
+    buffers.enlarge(sock)
+    counted = buffers.drops(sock)  # an earlier process may have had the socket
+
+    def on_events(events: int) -> None:
+        nonlocal counted
+        on_readable(events)
+        if sock.fileno() >= 0 and (drops := buffers.drops(sock)) != counted:
+            stats.add("udp_dropped", (drops - counted) % (1 << 32))
+            counted = drops
+
+    loop.watch(sock.fileno(), select.EPOLLIN, on_events)
+
+
+def count_send_error(stats: Stats, error: OSError) -> None:
+    """Count a datagram that could not be sent, if the reason is a full queue."""
+    if error.errno in QUEUE_FULL:
+        stats.add("udp_dropped")
