@@ -9,24 +9,21 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from appswitch.header.connection import tags_text
-from appswitch.header.datagram import FIRST, HEADER_SIZE, MAX_SIZE, REST, Datagram, party_field
-from appswitch.header.party import MAX_PARTY_SIZE
+from appswitch.header.datagram import ANSWER, DATA, FIRST, MAX_SIZE, REST, Datagram
 from appswitch.linux.events.timers import Timers
-from appswitch.model.identity import MAX_TAGS_SIZE
 
 #: The maximum number of parts that wait for their other half, for all senders together, and their timeout in seconds.
 MAX_WAITING, TIMEOUT = 64, 1.0
-#: The payload that fits even with the longest tags and client attributes (which have a 2-byte length).
-_ALWAYS_FITS = MAX_SIZE - HEADER_SIZE - MAX_TAGS_SIZE - 2 - MAX_PARTY_SIZE
 
 
-def fits_one_packet(whole: Datagram) -> bool:
-    length = len(whole.payload)
-    return (
-        length <= _ALWAYS_FITS
-        or length + len(tags_text(whole.tags)) + len(party_field(whole.party)) <= MAX_SIZE - HEADER_SIZE
-    )
+def should_split(whole: Datagram, size: int, max_whole: int, max_part: int) -> bool:
+    """Return whether to send a datagram in parts, given its encoded `size`.
+
+    Above `max_whole` bytes it risks IP fragments. Splitting helps only if each part then has at most `max_part`.
+    """
+    if whole.kind not in (DATA, ANSWER):
+        return False
+    return size > MAX_SIZE or (size > max_whole and size - len(whole.payload) // 2 <= max_part)
 
 
 def split(whole: Datagram, counter: int) -> tuple[Datagram, Datagram]:

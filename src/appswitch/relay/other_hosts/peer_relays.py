@@ -14,17 +14,19 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from appswitch.dns.forward import Stats
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram, DatagramCounters
 from appswitch.header.keys import KeyRing
-from appswitch.header.parts import PartReassembler, fits_one_packet, split
+from appswitch.header.parts import PartReassembler, should_split, split
 from appswitch.header.refused import HeaderRefused, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.sockets.ports import bind_in
-from appswitch.linux.sockets.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DONT
+from appswitch.linux.sockets.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DO, PMTUDISC_DONT
+from appswitch.model.address import ANY
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
@@ -32,6 +34,7 @@ from appswitch.model.secure import tunnel
 from appswitch.model.service import PeerEndpoint
 from appswitch.peer.listening import PersistentWindows
 from appswitch.peer.source_check import check_source
+from appswitch.relay.other_hosts.path_limits import SAFE_SIZE, PathLimits
 from appswitch.relay.recovery.kept_sockets import PREFIX, KeptSockets
 from appswitch.relay.socket_queue import count_send_error, watch_socket
 from appswitch.table.store import Table
@@ -102,6 +105,7 @@ class PeerRelays:
         self._socket: socket.socket | None = None
         self._sender = DatagramCounters(os.urandom)
         self._windows = Windows()  # against replays, one for each sender
+        self._paths = PathLimits()
         self._parts = PartReassembler(loop, lambda: stats.add("udp_incomplete"))
 
     @property
@@ -181,15 +185,11 @@ class PeerRelays:
             sock.close()
             log.error("no port on %s for incoming datagrams from other hosts: %s", local_address, error.strerror)
             return
-        # Let the kernel fragment datagrams that exceed the path MTU.
-        if family == socket.AF_INET:
-            sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, PMTUDISC_DONT)
-        else:
-            sock.setsockopt(socket.IPPROTO_IPV6, IPV6_MTU_DISCOVER, PMTUDISC_DONT)
         self._watch(sock)
 
     def _watch(self, sock: socket.socket) -> None:
         self._socket = sock
+        _set_mtu_discovery(sock, PMTUDISC_DONT)  # let the kernel fragment what exceeds the path MTU
         watch_socket(self._loop, self._stats, sock, self._on_readable)
 
     def close(self) -> None:
@@ -199,7 +199,7 @@ class PeerRelays:
             self._socket = None
 
     def send(self, peer: RemotePeer, payload: bytes, traffic_class: int = 0, kind: int | None = None) -> None:
-        """Send a datagram to a remote peer, in two parts if it is too large together with its header."""
+        """Send a datagram to a remote peer, in two parts if its header makes it too long for the path."""
         if self._socket is None or self._ring is None:
             return  # dropped, as on a network that is down
         whole = Datagram(
@@ -217,13 +217,33 @@ class PeerRelays:
             payload,
             peer.party,
         )
-        parts = (whole,) if fits_one_packet(whole) else split(whole, self._sender.next(peer.epoch))
+        packets = [datagram.encode(whole, self._ring)]
+        if (size := len(packets[0])) > SAFE_SIZE:
+            # The second part needs the very next counter, so take that before a probe does.
+            next_counter = self._sender.next(peer.epoch)
+            path = self._paths.get(peer.address[0], self._loop.now(), partial(self._probe_path, peer))
+            if should_split(whole, size, path.confirmed, path.allowed):
+                packets = [datagram.encode(part, self._ring) for part in split(whole, next_counter)]
         try:
-            for part in parts:
-                self._socket.sendto(datagram.encode(part, self._ring), socket.MSG_DONTWAIT, peer.address)
+            for packet in packets:
+                self._socket.sendto(packet, socket.MSG_DONTWAIT, peer.address)
         except OSError as error:  # dropped: the queue is full, or the network is down
             count_send_error(self._stats, error)
         self._stats.add("udp_sent")
+
+    def _probe_path(self, peer: RemotePeer, size: int) -> None:
+        """Send `size` bytes that must not be fragmented. The peer ignores them, as the answer to an unknown query."""
+        assert self._socket is not None
+        assert self._ring is not None
+        counter = self._sender.next(peer.epoch)
+        padding = bytes(max(0, size - datagram.HEADER_SIZE))
+        probe = Datagram(
+            datagram.TELL, 0, peer.epoch, self._sender.incarnation, counter, 0, ANY, ANY, 0, 0, (), padding
+        )
+        _set_mtu_discovery(self._socket, PMTUDISC_DO)
+        with suppress(OSError):
+            self._socket.sendto(datagram.encode(probe, self._ring), socket.MSG_DONTWAIT, peer.address)
+        _set_mtu_discovery(self._socket, PMTUDISC_DONT)
 
     def _check_source(self, received: Datagram, source: str) -> None:
         """Raise Unauthenticated if the host at `source` uses another host's epoch or one of its programs' identity."""
@@ -256,3 +276,10 @@ class PeerRelays:
             if whole is not None:
                 self._stats.add("udp_arrived")
                 self._on_datagram(whole, (address[0], address[1]))
+
+
+def _set_mtu_discovery(sock: socket.socket, mode: int) -> None:
+    if sock.family == socket.AF_INET:
+        sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, mode)
+    else:
+        sock.setsockopt(socket.IPPROTO_IPV6, IPV6_MTU_DISCOVER, mode)
