@@ -35,9 +35,14 @@ from appswitch.relay.socket_queue import QUEUE_FULL, watch_socket
 from appswitch.relay.udp.conntrack import capacity
 
 #: Idle seconds after which the relay checks that the program's socket still exists, and the limit per program.
-IDLE_TIMEOUT, MAX_PER_PROGRAM = 180.0, 1024
+IDLE_TIMEOUT = 180.0
+MAX_PER_PROGRAM = 8192
 #: A program's limit starts here, and doubles only while nearly all of its sockets are still open.
 _FIRST_LIMIT = 256
+#: Each program's limit may reach this, or a sixteenth of the relay's descriptors if that is less.
+_ASSURED_LIMIT = 1024
+#: Beyond that, all raised limits together stay within this, and within a third of the descriptors. Each takes a port.
+MAX_SHARED = 12288
 _READS_PER_EVENT = 64
 _SOCKET_TYPE = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
 #: Errors that mean that the destination refused the datagram or is unreachable, or that the datagram is too long.
@@ -164,19 +169,25 @@ class EgressSockets:
     def _make_room(self, owner: int, limit: int) -> None:
         """Reduce a program's sockets to `limit`: first by those that it has closed, then by the least recently used.
 
-        An open socket may be waiting for a reply, so the limit doubles instead if it can, up to a sixteenth of the
-        relay's descriptors.
+        An open socket may be waiting for a reply, so the limit doubles instead if it can.
         """
         oldest_first = sorted(self._by_program[owner].values(), key=attrgetter("last_used"))
-        count, doubled = len(oldest_first) - limit, 2 * limit
+        count = len(oldest_first) - limit
         closed = list(islice((egress for egress in oldest_first if not self._is_open(egress)), count))
-        if len(closed) < count and doubled <= min(MAX_PER_PROGRAM, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 16):
-            self._raised_limits[owner] = doubled
+        if len(closed) < count and (raised := min(2 * limit, self._highest_limit(owner))) > limit:
+            self._raised_limits[owner] = raised
             return
         for egress in list(dict.fromkeys([*closed, *oldest_first]))[:count]:
             if egress not in closed:
                 self._on_lost(egress)
             self._on_expire(egress)
+
+    def _highest_limit(self, owner: int) -> int:
+        """Return how many sockets a program may have, so that descriptors and ports remain for all others."""
+        _, max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)
+        taken = sum(limit for program, limit in self._raised_limits.items() if program != owner)
+        assured = min(_ASSURED_LIMIT, max_fds // 16)
+        return min(MAX_PER_PROGRAM, max(assured, min(MAX_SHARED, max_fds // 3) - taken))
 
     def send(self, egress: EgressSocket, to: Address, payloads: Sequence[bytes], tos: int, now: float) -> int:
         """Send datagrams of one size, of which the last may be shorter, and stop at the first error.

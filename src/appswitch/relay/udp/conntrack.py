@@ -22,7 +22,10 @@ from appswitch.relay.packets.packets import FourTuple
 from appswitch.relay.udp.source_ports import Pool, ReleasedPorts
 
 #: The limits on conversations that one owner has started, and on all of them. Each takes 0.9 to 1.4 KB.
-MAX_FLOWS_PER_OWNER, MAX_FLOWS = 1024, 131072
+MAX_FLOWS_PER_OWNER = 16384
+MAX_FLOWS = 131072
+#: An owner stays at this many for as long as closed sockets can make room, so that short exchanges need little memory.
+_FIRST_LIMIT = 1024
 #: The limit on conversations in one pool. With its `capacity`, some of the 28,232 ephemeral ports remain free to rest.
 MAX_FLOWS_PER_POOL = 24576
 #: The group of all flows. Other groups are named by their `Owner` or `Pool`.
@@ -124,6 +127,8 @@ class FlowTable:
         self._any_port_hops: defaultdict[Owner, dict[Key, list[Hop]]] = defaultdict(dict)
         self._started_by: defaultdict[Owner, dict[UdpFlow, None]] = defaultdict(dict)
         self._count = 0
+        #: The owners whose open sockets have outgrown the first limit.
+        self._large_owners: set[Owner] = set()
         #: While conversations are reopened after a restart: the source port that each one's receiver saw before.
         self.previous_ports: dict[tuple[Owner, Key], int] = {}
 
@@ -189,15 +194,22 @@ class FlowTable:
     def create(self, owner: Owner, now: float, lifetime: float = inf, limit: int | None = None) -> UdpFlow:
         """Create a flow that lasts `lifetime` seconds, evicting others at a limit. Another host has its own `limit`."""
         size = len(self._started_by[owner])
-        if limit is not None:
-            self._before_growth(owner, size, limit, now)
-        elif size >= capacity(self._max_per_owner):  # a program's sockets are few enough to be checked at once
-            self._make_room(owner, self._max_per_owner, now)
+        if limit is None:
+            self._reclaim_early(owner, size, now)
+        self._before_growth(owner, size, limit or self._max_per_owner, now)
         self._before_growth(ALL_FLOWS, self._count, self._max_total, now)
         flow = UdpFlow(owner, now, now + lifetime)
         self._started_by[owner][flow] = None
         self._count += 1
         return flow
+
+    def _reclaim_early(self, owner: Owner, size: int, now: float) -> None:
+        """Drop the flows of closed sockets while an owner has few enough to be checked at once."""
+        if size < _FIRST_LIMIT:
+            self._large_owners.discard(owner)
+        elif size >= capacity(_FIRST_LIMIT) and owner not in self._large_owners:
+            if len(self._drop_closed(owner, _FIRST_LIMIT, now)) > _FIRST_LIMIT:
+                self._large_owners.add(owner)
 
     def _before_growth(self, group: Hashable, size: int, limit: int, now: float) -> None:
         if size >= limit // 2:
@@ -207,12 +219,16 @@ class FlowTable:
 
     def _make_room(self, group: Hashable, limit: int, now: float) -> None:
         """Reduce a group to its limit without waiting for other hosts. The flows of closed sockets go first."""
+        remaining = self._drop_closed(group, limit, now)
+        self.evict(group, remaining, len(remaining) - limit, now)
+
+    def _drop_closed(self, group: Hashable, limit: int, now: float) -> list[UdpFlow]:
+        """Drop the flows of closed sockets until the group is within the limit. Return the remaining flows."""
         flows = sorted(self.members(group), key=attrgetter("last_seen"))
         # Checking a socket takes two system calls, so no more are checked than necessary.
         for flow in islice(filter(self.is_closed, flows), len(flows) - limit):
             self.drop(flow, evicted_at=now)
-        remaining = [flow for flow in flows if flow.keys]
-        self.evict(group, remaining, len(remaining) - limit, now)
+        return [flow for flow in flows if flow.keys]
 
     def is_closed(self, flow: UdpFlow) -> bool:
         """Return whether a flow is only a cached denial, or one of its ends is a closed socket of this host."""
@@ -276,6 +292,7 @@ class FlowTable:
             self._count -= 1
         if not flows:
             del self._started_by[flow.owner]
+            self._large_owners.discard(flow.owner)
         self._on_drop(flow)
         for owner, key in flow.keys:
             if (hop := self._hops[owner].pop(key, None)) is not None:
