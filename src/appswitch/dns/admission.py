@@ -21,11 +21,15 @@ MAX_QUEUED = 16384
 MAX_WAIT = 10.0
 #: How many queries from one source are handled before others are served. Each costs as much as many datagrams.
 QUERIES_PER_TURN = 4
-#: A job counts once more for each this many bytes, so that the limits also bound memory.
 _UNIT_SIZE = 512
 
 Start = Callable[[Callback], object]
 """Starts a job. It gets the function to call, exactly once, when the job has ended."""
+
+
+def units_of(query: bytes) -> int:
+    """Return how often a query counts against the limits. A long one counts several times, which bounds memory."""
+    return 1 + len(query) // _UNIT_SIZE
 
 
 class _Job(NamedTuple):
@@ -46,13 +50,19 @@ class Admission:
         self._queues: dict[Hashable, deque[_Job]] = {}
         self._timer = Timer(timers, self._serve_queues)
 
-    def submit(self, owner: Hashable, start: Start, reject: Callback, size: int = 0) -> None:
-        """Start a job that holds `size` bytes, now or later. Call `reject` instead if it cannot wait any longer."""
-        units = min(1 + size // _UNIT_SIZE, self._max_units)
+    def submit(self, owner: Hashable, start: Start, reject: Callback, units: int = 1) -> None:
+        """Start a job, now or later. Call `reject` instead if it cannot wait any longer."""
         if owner not in self._queues and self._running.take(owner, units):
             start(partial(self._on_done, owner, units))
-        elif self._queued.take(owner, units):
+        else:
+            self.enqueue(owner, start, reject, units)
+
+    def enqueue(self, owner: Hashable, start: Start, reject: Callback, units: int = 1) -> None:
+        """Like `submit`, but always let the job wait for its owner's turn."""
+        units = min(units, self._max_units)
+        if self._queued.take(owner, units):
             self._queues.setdefault(owner, deque()).append(_Job(start, reject, units, self._now() + MAX_WAIT))
+            self._schedule()
         else:
             reject()
 

@@ -18,7 +18,7 @@ from functools import partial
 from math import inf
 
 from appswitch.dns import message
-from appswitch.dns.admission import MAX_QUEUED, Admission
+from appswitch.dns.admission import MAX_QUEUED, Admission, units_of
 from appswitch.dns.forward import Forwarder, reject
 from appswitch.gateway.context import Context, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
@@ -209,7 +209,8 @@ class EgressDatagrams:
             self._forwarder.submit(datagram.payload, owner, over_tcp=True, deliver=on_answer)
 
         on_overload = partial(reject, self._context.counters, datagram.payload, deliver)
-        self._admission.submit(owner, start, on_overload, len(datagram.payload))
+        # All programs share one socket. Sending at once would let a flood delay the queries behind it there.
+        self._admission.enqueue(owner, start, on_overload, units_of(datagram.payload))
 
 
 def _key_and_reply_path(datagram: Datagram, address: tuple[str, int]) -> tuple[_Key, RemotePeer]:

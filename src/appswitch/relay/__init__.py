@@ -6,7 +6,7 @@ of those two packages tells the rest of the way. Everything runs in one thread, 
 
 A UDP conversation leads to a program of this host, to another host's relay (`other_hosts/`), or outside (`egress/`).
 `offload/` has the kernel carry on what was decided, `packets/` has the formats, and `recovery/` lets the next relay
-process continue.
+process continue. Bursts wait in the queues of `device_queue.py` and `socket_queue.py`.
 
 `program.py` is the relay's record of a program. An exec or a pod's next container is a further program in the same
 network namespace, and the relay serves that namespace as its oldest program (`shared_devices.py`). What else

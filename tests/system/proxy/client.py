@@ -73,13 +73,5 @@ def rcode_within(seconds, name):
         return sock.recv(512)[3] & 15
 
 
-def flood(count):
-    """Send queries for this many names. Each is followed by one that the switch answers itself, so none is lost."""
-    with socket.socket(type=socket.SOCK_DGRAM) as sock:
-        for number in range(count):
-            sock.sendto(query(f"{number}.far"), ("127.0.0.1", 53))
-            rcode_within(30, "localhost")
-
-
 def proxy_variables():
     return sorted(name for name in os.environ if name.lower().endswith("_proxy"))

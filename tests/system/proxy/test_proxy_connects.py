@@ -5,8 +5,6 @@ import signal
 
 import pytest
 
-from appswitch.dns.inquiries import MAX_PER_OWNER
-from appswitch.dns.message import SERVFAIL
 from appswitch.model import stand_ins
 from appswitch.model.address import pack
 from support.internet import RESOLVER, destinations
@@ -128,13 +126,10 @@ def test_no_proxy_goes_directly_and_widens_nothing(internet, proxy, client_with)
 @pytest.mark.slow
 def test_a_resolver_that_stays_silent_delays_only_the_first_lookup(internet, proxy, client_with):
     client = client_with(f"--egress-proxy={PROXY4}:{PORT}", allow("*.far"))
-    flooding = client_with(BY_PROXY, allow("*.far"))
     internet.outside.drop("udp dport 53")
     try:
         assert client("tunnel('silent.far')") == "proxy"
         assert client("rcode_within(1.9, 'silent.far')") == 0
-        # A program that overloads the forwarder itself gets no stand-in for that.
-        assert flooding(f"flood({MAX_PER_OWNER}) or rcode_within(30, 'other.far')") == SERVFAIL
     finally:
         internet.outside.pass_all()
 

@@ -52,7 +52,7 @@ class Cluster:
         self.places = dict(PLACES)
         self.queries = RelayQueries(self.clock.timers, self, self, self)  # type: ignore[arg-type]
         leases = HeldLeases(self.clock.timers.now, lambda relay, request: None)
-        self.asking = ReceiverQueries(self.queries, leases, self, self.on_result)  # type: ignore[arg-type]
+        self.asking = ReceiverQueries(self.queries, leases, self, self, self.on_result)  # type: ignore[arg-type]
 
     def send(self, away: Any, payload: bytes) -> bool:
         assert away.kind == datagram.ASK
@@ -214,11 +214,22 @@ def test_waiting_packets_are_bounded(cluster: Cluster, program: RelayProgram, mo
         assert cluster.asking.queue_if_pending(program, key, packet)
     assert cluster.ask(program, 1001)
     assert cluster.ask(program, 1002)  # it is dropped, and not refused
+    assert cluster.stats["udp_dropped"] == 2
     assert len(cluster.sent) == 2
     cluster.tell("b", 1, datagram.DATA)
     assert cluster.outcome == [("b", PLACES["b"], 0, 2)]
     cluster.ask(program, 1002)
     assert len(cluster.sent) == 3
+
+
+def test_queries_beyond_the_window_wait_for_earlier_answers(cluster: Cluster, program: RelayProgram) -> None:
+    cluster.hosts = ["b"]
+    for port in range(1000, 1200):
+        assert cluster.ask(program, port)
+    assert len(cluster.sent) < 100
+    for number in range(1, 201):
+        cluster.tell("b", number, datagram.DATA)
+    assert len(cluster.sent) == len(cluster.outcome) == 200
 
 
 def test_no_lookup_is_sent_without_a_reachable_host(cluster: Cluster, program: RelayProgram) -> None:

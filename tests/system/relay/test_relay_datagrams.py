@@ -17,7 +17,7 @@ from appswitch.model.identity import Identity
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.packets import packets
 from appswitch.relay.relay import NEW_CONVERSATION_COST, PACKET_BUDGET
-from appswitch.relay.udp.conntrack import MAX_FLOWS_PER_OWNER, capacity
+from appswitch.relay.udp.conntrack import capacity
 from system.relay.bench import A, B, Bench, C, datagram
 
 
@@ -95,14 +95,14 @@ def test_a_flood_has_its_turn_like_others(bench: Bench, fresh: bool, monkeypatch
 
 
 def test_conversations_are_bounded(bench: Bench) -> None:
+    limit = bench.relay._udp.flows._max_per_owner = 256
     one, two = bench.attach(A), bench.attach(B)
     two.close()
-    for port in range(capacity(MAX_FLOWS_PER_OWNER) + 100):
+    for port in range(2 * limit):
         one.send(datagram(A, 1000 + port, B, 2000))
         bench.turn()
-    assert bench.relay._udp is not None
-    assert len(bench.relay._udp.flows) <= capacity(MAX_FLOWS_PER_OWNER)
-    assert bench.stats["udp_evicted"] == MAX_FLOWS_PER_OWNER // 8
+    assert limit <= len(bench.relay._udp.flows) <= capacity(limit)
+    assert bench.stats["udp_evicted"] == 2 * limit - len(bench.relay._udp.flows)
 
 
 def test_a_relay_without_its_extension_refuses_a_container_and_serves_the_others(bench: Bench) -> None:

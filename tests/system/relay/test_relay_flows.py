@@ -127,3 +127,11 @@ def test_the_table_is_bounded_and_leaks_no_entries(steps: list[tuple[str, int]])
         table.remove_owner(owner)
         assert not table.hops("server-of-" + owner)
     assert len(table) == 0
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+def test_only_open_sockets_let_a_program_have_thousands_of_flows(is_open: bool) -> None:
+    flows = FlowTable(lambda _: None, is_open=lambda *_: is_open)
+    for number in range(5000):
+        flows.add_hop(flows.create(1, 0.0), 1, number.to_bytes(12), None)
+    assert len(flows) == 5000 if is_open else len(flows) < 1200

@@ -8,11 +8,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from appswitch.linux.events.event_loop import EventLoop
-from appswitch.relay.egress.sockets import IDLE_TIMEOUT, MAX_PER_PROGRAM, EgressSocket, EgressSockets
+from appswitch.relay.egress.sockets import IDLE_TIMEOUT, EgressSocket, EgressSockets
 from appswitch.relay.recovery.kept_sockets import KeptSockets
 from appswitch.relay.udp.conntrack import capacity
 from support.manual_clock import ManualClock
@@ -32,6 +33,7 @@ class Bench:
         self.lost: list[EgressSocket] = []
         self.outlets = EgressSockets(
             self.loop,
+            Mock(),
             kept,
             self._receive,
             self._unreachable,
@@ -118,13 +120,15 @@ def test_idle_outlets_stay_while_the_program_keeps_its_socket(bench: Bench) -> N
         assert bench.ports() == left
 
 
-def test_closed_outlets_are_evicted_first(bench: Bench) -> None:
-    for port in range(capacity(MAX_PER_PROGRAM)):
+def test_closed_outlets_are_evicted_first(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    limit = 1024
+    monkeypatch.setattr("appswitch.relay.egress.sockets.MAX_PER_PROGRAM", limit)
+    for port in range(capacity(limit)):
         bench.open(port).last_used = float(port)
     bench.closed.update((377, 700))
     bench.open(5000)
-    assert bench.ports() == {*range(MAX_PER_PROGRAM // 8 - 2, capacity(MAX_PER_PROGRAM)), 5000} - {377, 700}
-    assert [outlet.port for outlet in bench.lost] == list(range(MAX_PER_PROGRAM // 8 - 2))
+    assert bench.ports() == {*range(limit // 8 - 2, capacity(limit)), 5000} - {377, 700}
+    assert [outlet.port for outlet in bench.lost] == list(range(limit // 8 - 2))
 
 
 def test_a_program_that_keeps_its_sockets_open_gets_more_outlets(bench: Bench) -> None:
@@ -141,7 +145,7 @@ def test_closed_sockets_do_not_raise_the_limit(bench: Bench) -> None:
 
 
 def test_the_limit_does_not_rise_if_descriptors_are_scarce(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resource, "getrlimit", lambda _: (4096, 4096))
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (768, 768))
     for port in range(500):
         bench.open(port)
     assert len(bench.ports()) <= capacity(256)

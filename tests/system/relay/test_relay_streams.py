@@ -26,7 +26,7 @@ Deliver = Callable[[bytes | None], None]
 @pytest.fixture(autouse=True)
 def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(streams, "MAX_CONNECTIONS", 6)
-    monkeypatch.setattr(streams, "MAX_PER_PROGRAM", 4)
+    monkeypatch.setattr(streams, "MAX_WAITING", 2)
 
 
 class Bench:
@@ -121,7 +121,7 @@ def test_answers_come_as_they_are_ready(bench: Bench) -> None:
 
 def test_more_queries_than_are_taken_at_a_time(bench: Bench) -> None:
     client = bench.client()
-    queries = [b"%d" % number for number in range(streams.MAX_PIPELINED * 5)]
+    queries = [b"%d" % number for number in range(streams.MAX_PIPELINED * 2)]
     client.send(framed(*queries))
     bench.turn()
     assert client.recv(65536) == framed(*(b"re:" + query for query in queries))
@@ -219,18 +219,17 @@ def test_a_worker_that_never_sends_is_closed_too(bench: Bench) -> None:
         assert worker.recv(1) == b""
 
 
-def test_the_number_of_connections_is_bounded(bench: Bench) -> None:
-    mine = [bench.client() for _ in range(5)]
-    assert mine[-1].recv(1) == b""  # one program's share is 4
-    others = [bench.client(2) for _ in range(3)]
-    assert others[-1].recv(1) == b""  # 6 in all
-    assert len(bench.streams._open) == 6
-    mine[0].close()
+def test_connections_beyond_a_programs_share_wait(bench: Bench) -> None:
+    *served, waiting, _also_waiting, surplus = (bench.client() for _ in range(8))
+    assert surplus.recv(1) == b""
+    waiting.send(framed(b"one"))
+    with bench.client(2) as other:
+        other.send(framed(b"two"))
+        bench.turn()
+        assert bench.asked == [(b"two", 2)]
+    served[0].close()
     bench.turn()
-    again = bench.client()
-    again.send(framed(b"one"))
-    bench.turn()
-    assert again.recv(100) == framed(b"re:one")
+    assert waiting.recv(100) == framed(b"re:one")
 
 
 @pytest.mark.parametrize(

@@ -147,6 +147,14 @@ def test_one_turn_serves_all_programs_however_much_one_sends(bench: Bench, monke
     assert max(reads.values()) == PACKET_BUDGET
 
 
+def test_a_flood_of_queries_gets_short_turns(bench: Bench) -> None:
+    with bench.attach(1) as flooding:
+        for number in range(PACKET_BUDGET):
+            flooding.send(asking(f"n{number}.test", number))
+        bench.turn()
+        assert 0 < bench.stats["dns_forwarded"] <= PACKET_BUDGET // 10
+
+
 def test_a_second_attach_replaces_the_first(bench: Bench) -> None:
     first, second = bench.attach(1), bench.attach(1)
     assert first.recv(100) == b""

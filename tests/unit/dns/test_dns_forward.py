@@ -88,9 +88,7 @@ class Bench:
         self.upstreams.append(Upstream(self.loop, answer, host))
         return self.upstreams[-1]
 
-    def start(
-        self, *more: str, limit: int = 512, share: int = 128, options: str = "", resolv_conf: str | None = None
-    ) -> None:
+    def start(self, *more: str, options: str = "", resolv_conf: str | None = None) -> None:
         servers = [upstream.address for upstream in self.upstreams] + list(more)
         fixed = parse(options)
         self.forwarder = Forwarder(
@@ -98,8 +96,6 @@ class Bench:
             self.stats,
             servers if resolv_conf is None else None,
             host=(lambda: fixed) if resolv_conf is None else ResolvConfWatcher(resolv_conf).current,
-            limit=limit,
-            share=share,
         )
 
     def ask(self, query: bytes, *, over_tcp: bool = False, owner: str = "web") -> None:
@@ -323,22 +319,6 @@ def test_a_server_without_tcp_is_followed_by_the_next(bench: Bench) -> None:
     bench.start()
     bench.ask(query(), over_tcp=True)
     assert bench.until_answers()[0].header.rcode == dnslib.RCODE.SERVFAIL
-
-
-def test_the_number_in_flight_is_bounded(bench: Bench) -> None:
-    bench.upstream(silent)
-    bench.start(limit=8, share=5)
-    for number in range(7):
-        bench.ask(query(f"n{number}.test", ident=number))
-    assert [answer.header.id for answer in bench.until_answers(2)] == [5, 6]  # over one program's share
-    for number in range(7, 12):
-        bench.ask(query(f"n{number}.test", ident=number), owner="db")
-    assert [answer.header.id for answer in bench.until_answers(4)] == [5, 6, 10, 11]  # over the whole
-    answers = bench.until_answers(12)
-    assert all(answer.header.rcode == dnslib.RCODE.SERVFAIL for answer in answers)
-    assert bench.stats["dns_failed"] == 12
-    bench.ask(query(ident=12))  # room again
-    assert len(bench.forwarder) == 1
 
 
 def test_resolv_conf_is_followed_as_it_changes(bench: Bench, tmp_path: Path) -> None:

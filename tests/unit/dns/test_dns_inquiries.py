@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from appswitch.dns import message as m
-from appswitch.dns.inquiries import TIMEOUT_FRACTION, Abandon, Deliver, Effect, Inquiries, Send
+from appswitch.dns.inquiries import BUSY_OWNER, TIMEOUT_FRACTION, Abandon, Deliver, Effect, Inquiries, Send
 from appswitch.dns.resolv_conf import parse
 from appswitch.dns.silent_servers import MAX_MISSES, MISSES_UNTIL_DEAD, SHORT_WAIT, SILENT_PENALTY
 from appswitch.dns.upstream import Cache
@@ -39,9 +39,9 @@ def answer(wire: bytes, ttl: int = 0, rcode: int = 0, tc: int = 0) -> bytes:
 class TimedInquiries(Inquiries):
     """Runs on a manual clock, and returns the effects of its timers."""
 
-    def __init__(self, *args, **bounds):
+    def __init__(self, *args):
         numbers, self.clock, self.fired = iter(range(1, 1 << 16)), ManualClock(Timers), []
-        super().__init__(self.clock.timers, self.fired.extend, lambda: next(numbers), *args, **bounds)
+        super().__init__(self.clock.timers, self.fired.extend, lambda: next(numbers), *args)
 
     def next_due(self):
         return self._timers._timers[0][0] if self._timers._timers else None
@@ -76,6 +76,15 @@ def test_the_configured_attempts_are_spread_over_one_timeout() -> None:
             assert now == pytest.approx(TIMEOUT)
     assert sent == [("192.0.2.1", False), ("192.0.2.2", False)] * 2
     assert times == pytest.approx([0, TIMEOUT / 5, 2 * TIMEOUT / 5, 3 * TIMEOUT / 5])
+
+
+def test_a_busy_program_asks_each_server_only_once() -> None:
+    core = TimedInquiries()
+    for number in range(BUSY_OWNER + 50):
+        core.ask(query(f"n{number}.test"), "busy", number, False, ONE, 0.0)
+    core.ask(query(), "quiet", "c", False, ONE, 0.0)
+    repeated = [effect.owner for effect in core.due(TIMEOUT * 0.9) if isinstance(effect, Send)]
+    assert repeated == ["busy"] * BUSY_OWNER + ["quiet"]
 
 
 def test_rotate_begins_with_another_server_each_time() -> None:
@@ -259,7 +268,7 @@ class AnyCourse(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.now = 0.0
-        self.core = TimedInquiries(Cache(entries=3), limit=12, share=7)
+        self.core = TimedInquiries(Cache(entries=3))
         self.attempts: dict[int, Send] = {}
         self.waiting: dict[int, tuple[bytes, str, float]] = {}
         self.clients = 0
@@ -317,7 +326,7 @@ class AnyCourse(RuleBasedStateMachine):
 
     @invariant()
     def nothing_is_left_over(self) -> None:
-        assert len(self.core) == len(self.waiting) <= 12
+        assert len(self.core) == len(self.waiting)
         assert bool(self.attempts) == (self.core.next_due() is not None)
         assert self.attempts if self.waiting else len(self.attempts) <= 2  # one for each server that was passed over
         assert set(self.core._attempts) == set(self.attempts)

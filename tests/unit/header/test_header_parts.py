@@ -6,9 +6,9 @@ from hypothesis import strategies as st
 
 from appswitch.header import datagram
 from appswitch.header.connection import tags_text
-from appswitch.header.datagram import FIRST, HEADER_SIZE, MAX_SIZE, REST, Datagram, encode, verify
+from appswitch.header.datagram import FIRST, HEADER_SIZE, MAX_SIZE, NOBODY, REST, Datagram, encode, verify
 from appswitch.header.keys import KeyRing
-from appswitch.header.parts import MAX_WAITING, TIMEOUT, PartReassembler, fits_one_packet, split
+from appswitch.header.parts import MAX_WAITING, TIMEOUT, PartReassembler, should_split, split
 from appswitch.header.refused import MalformedHeader
 from appswitch.header.window import Windows
 from appswitch.linux.events.timers import Timers
@@ -87,15 +87,26 @@ def test_pending_parts_are_limited_in_number_and_age() -> None:
     assert joining.join(split(made(latest - 2, b"abcd"), latest - 1)[1]) is None
 
 
+def is_split(whole: Datagram, limit: int = MAX_SIZE) -> bool:
+    return should_split(whole, len(encode(whole, RING)), limit, limit)
+
+
+def test_a_datagram_is_split_only_if_that_avoids_fragments() -> None:
+    room = 1472 - HEADER_SIZE
+    sizes = [size for size in range(3000) if is_split(made(1, bytes(size), tags=()), 1472)]
+    assert sizes == list(range(room + 1, 2 * room + 1))
+    assert not is_split(made(1, bytes(1472))._replace(kind=NOBODY), 1472)  # no host accepts an error in parts
+
+
 @pytest.mark.parametrize("tags", [(), LONGEST_TAGS])
 def test_only_oversized_datagrams_are_split_and_each_part_fits(tags: tuple[tuple[str, str], ...]) -> None:
     most = MAX_SIZE - HEADER_SIZE - len(tags_text(tags))
     largest = made(1, bytes(most), tags=tags)
-    assert fits_one_packet(largest)
+    assert not is_split(largest)
     assert len(encode(largest, RING)) == MAX_SIZE
     longest = made(1, bytes(65527), tags=tags)
-    assert not fits_one_packet(made(1, bytes(most + 1), tags=tags))
-    assert not fits_one_packet(longest)
+    assert is_split(made(1, bytes(most + 1), tags=tags))
+    assert is_split(longest)
     windows, joining = Windows(), Joining()
     first, rest = (encode(part, RING) for part in split(longest, 2))
     assert max(len(first), len(rest)) < MAX_SIZE

@@ -21,6 +21,9 @@ from typing import NamedTuple
 
 from appswitch.linux.firewall import tunnel_rules
 from appswitch.linux.network import addresses
+from appswitch.linux.network.device import QUEUE_LENGTH
+from appswitch.linux.process import pidfd, procfs
+from appswitch.linux.sockets import buffers
 from appswitch.linux.sockets.sockopt import SIOCGIFFLAGS
 
 #: Bytes that WireGuard adds to a packet over IPv6, which is more than over IPv4.
@@ -184,12 +187,26 @@ class WireGuardDevice:
         self._configure(f"[Interface]\nPrivateKey={_encode_key(secret)}\n")
         if is_new or not self._listens_on(port):  # wireguard-go would reopen its socket, and lose packets
             self._listen(port)
+        self._enlarge_buffers()
         for stale in addresses.assigned():
             if stale.interface == self.name and stale.address != address and ":" not in stale.address:
                 _run("ip", "address", "delete", f"{stale.address}/{stale.prefix}", "dev", self.name)
         _run("ip", "address", "replace", f"{address}/{self._network.prefixlen}", "dev", self.name)
         self.route(address)
         return is_new
+
+    def _enlarge_buffers(self) -> None:
+        """Let a burst wait at the sockets of this device's wireguard-go. Versions before 2023 keep the default size."""
+        namespace = procfs.network_namespace(os.getpid())
+        for pid in procfs.processes():
+            with suppress(OSError):  # it has ended
+                if (
+                    procfs.process_name(pid).startswith("wireguard")
+                    and os.stat(f"/proc/{pid}").st_uid == os.geteuid()
+                    and procfs.network_namespace(pid) == namespace
+                    and procfs.arguments(pid)[-1:] == [self.name]
+                ):
+                    _enlarge_udp_sockets(pid)
 
     def _listens_on(self, port: int) -> bool:
         with suppress(OSError):
@@ -218,6 +235,7 @@ class WireGuardDevice:
             if not _find_tool(USERSPACE):
                 raise TunnelError(f"this kernel has no WireGuard: install {USERSPACE}")
             _run("ip", "tuntap", "add", "dev", self.name, "mode", "tun")
+        _run("ip", "link", "set", self.name, "txqueuelen", str(QUEUE_LENGTH))  # so that a burst can wait
         _run(USERSPACE, self.name)
         return True
 
@@ -278,6 +296,13 @@ class WireGuardDevice:
 
     def _configure(self, text: str) -> None:
         _run("wg", "addconf", self.name, "/proc/self/fd/0", text=text)
+
+
+def _enlarge_udp_sockets(pid: int) -> None:
+    for number in procfs.sockets(pid):
+        with suppress(OSError), socket.socket(fileno=pidfd.copy_of(pid, number)) as sock:
+            if sock.type == socket.SOCK_DGRAM:
+                buffers.enlarge(sock)
 
 
 def _interface_ioctl(interface: str, request: int, result_format: str) -> int:

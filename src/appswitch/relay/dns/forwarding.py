@@ -48,7 +48,10 @@ class Forwarding:
         escape the checks of a real address that way.
         """
         on_overload = partial(reject, self._stats, query.message, deliver)
-        self._admission.submit(query.program_id, partial(self._send, query, deliver), on_overload, len(query.message))
+        units = admission.units_of(query.message)
+        if query.asker is not None and query.asker.by_gateway:
+            units *= 2  # the surplus should wait here, because its timeout already runs while it waits at a gateway
+        self._admission.submit(query.program_id, partial(self._send, query, deliver), on_overload, units)
 
     def forget(self, program_id: int) -> None:
         """Drop the queries of a program that has ended."""

@@ -16,6 +16,7 @@ from appswitch.dns.forward import OnResponse, UpstreamAttempt
 from appswitch.dns.inquiries import Send
 from appswitch.header.datagram import DATA, Datagram
 from appswitch.model.cluster.gateway import RESOLVER
+from appswitch.model.policy.party import Party
 from appswitch.model.routing import balance
 from appswitch.model.service import UDP, PeerEndpoint, Service
 from appswitch.model.states import OPEN
@@ -73,7 +74,9 @@ class DatagramGateways:
         self._queries[number] = on_answer
         address, epoch = send.server[1]
         program = send.owner if isinstance(send.owner, int) else 0  # the gateway gives each its own queue
-        self._relays.send(RemotePeer(address, epoch, DATA, program, RESOLVER, number, RESOLVER, 0, ()), send.wire)
+        peer = RemotePeer(address, epoch, DATA, program, RESOLVER, number, RESOLVER, 0, ())
+        peer.party = Party(address=RESOLVER, host=self._relays.host)  # a secure cluster accepts no DATA without one
+        self._relays.send(peer, send.wire)
         return _PendingQuery(lambda: self._queries.__delitem__(number))
 
     def on_dns_answer(self, datagram: Datagram) -> None:

@@ -109,6 +109,11 @@ class PeerRelays:
         self._parts = PartReassembler(loop, lambda: stats.add("udp_incomplete"))
 
     @property
+    def host(self) -> str:
+        """This host's name in the cluster."""
+        return self._node.host
+
+    @property
     def epoch(self) -> bytes:
         """This process's epoch, or b"" without an address. Each UDP row of the table carries it and `address`."""
         return self._sender.incarnation if self.address[0] else b""

@@ -6,6 +6,7 @@ ports are never in the table. The query goes to the hosts that have programs wit
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -26,6 +27,8 @@ from appswitch.table.store import Table
 #: The limits on one program's waiting packets, and on their bytes. Further ones are dropped.
 _MAX_QUEUED = 8192
 _MAX_QUEUED_BYTES = 4 << 20
+#: How many of a program's queries are on their way at once. Thousands would time out in the other host's queue.
+_WINDOW = 64
 
 
 @dataclass(slots=True)
@@ -46,6 +49,7 @@ class _Backlog:
     """One program's pending queries by key, and the number and size of their packets."""
 
     queries: dict[bytes, ReceiverQuery] = field(default_factory=dict)
+    unsent: deque[tuple[ReceiverQuery, list[RemotePeer]]] = field(default_factory=deque)
     count: int = 0
     size: int = 0
 
@@ -139,15 +143,23 @@ class ReceiverQueries:
             for peer in peers:
                 peer.instance = only_hosts[peer.host]
         query = ReceiverQuery(program, sent.key(), is_partial)
-        if self._backlogs.setdefault(program, _Backlog()).add(query, packet):
-            self._hosts.ask(peers, partial(self._finish, query))
+        backlog = self._backlogs.setdefault(program, _Backlog())
+        if backlog.add(query, packet):
+            backlog.unsent.append((query, peers))
+            self._send_next(backlog)
         else:
             self._stats.add("udp_dropped")
         return True
 
+    def _send_next(self, backlog: _Backlog) -> None:
+        if backlog.unsent and len(backlog.queries) - len(backlog.unsent) < _WINDOW:
+            query, peers = backlog.unsent.popleft()
+            self._hosts.ask(peers, partial(self._finish, query))
+
     def _finish(self, query: ReceiverQuery, result: HostAnswer) -> None:
         backlog = self._backlogs[query.program]
         backlog.remove(query)
+        self._send_next(backlog)
         if not backlog.queries:
             del self._backlogs[query.program]
         self._on_result(query, result)

@@ -208,7 +208,8 @@ class FlowTable:
         if size < _FIRST_LIMIT:
             self._large_owners.discard(owner)
         elif size >= capacity(_FIRST_LIMIT) and owner not in self._large_owners:
-            if len(self._drop_closed(owner, _FIRST_LIMIT, now)) > _FIRST_LIMIT:
+            remaining = self._drop_closed(owner, _FIRST_LIMIT, now)
+            if len(remaining) > _FIRST_LIMIT:
                 self._large_owners.add(owner)
 
     def _before_growth(self, group: Hashable, size: int, limit: int, now: float) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 
 import lmdb
 
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.table.outside.grants import (
     EVICTED,
     GRANTS,
@@ -27,6 +28,7 @@ from appswitch.table.storage import translate_error
 MAX_PER_PROGRAM, MAX_PER_ADDRESS = 8192, 1024
 #: An eviction removes one in this many grants, so that their sorting is rare.
 _EVICTED_SHARE = 32
+_MAX_COUNTED = 64
 
 
 class GrantWriter:
@@ -42,6 +44,8 @@ class GrantWriter:
     def _load(self) -> None:
         #: The number of grants by the prefix of their program.
         self._counts: Counter[bytes] = Counter()
+        #: How many more grants certainly fit, by the prefix of a recently counted address.
+        self._room = BoundedDict[bytes, int](_MAX_COUNTED)
         is_taken = bytearray(SLOTS)
         with self._grants.env.begin() as txn:
             for key, slot in entries(txn, GRANTS):
@@ -66,7 +70,7 @@ class GrantWriter:
 
     def _insert(self, txn: Any, key: bytes) -> None:
         program, address = key[:PROGRAM_SIZE], key[:PREFIX_SIZE]
-        if self._counts[program] >= MAX_PER_ADDRESS and sum(1 for _ in entries(txn, address)) >= MAX_PER_ADDRESS:
+        if self._counts[program] >= MAX_PER_ADDRESS and not self._has_room(txn, address):
             self._evict(txn, address)
         elif self._counts[program] >= MAX_PER_PROGRAM:
             self._evict(txn, program)
@@ -76,7 +80,15 @@ class GrantWriter:
         self._grants.use(slot)
         txn.put(key, slot.to_bytes(4))
         self._counts[program] += 1
+        if address in self._room:
+            self._room[address] -= 1
         self._changed.add(stamp_position(key))
+
+    def _has_room(self, txn: Any, address: bytes) -> bool:
+        """Return whether an address can have another name. Counting its names for each new one would be slow."""
+        if self._room.get(address, 0) <= 0:
+            self._room[address] = MAX_PER_ADDRESS - sum(1 for _ in entries(txn, address))
+        return self._room[address] > 0
 
     def _evict(self, txn: Any, prefix: bytes) -> None:
         grants = self._grants.by_last_use(txn, prefix)
