@@ -39,7 +39,7 @@ class _Job(NamedTuple):
     deadline: float
 
 
-class Admission:
+class FairQueue:
     """Starts or rejects each job, in the order in which its owner has submitted them."""
 
     def __init__(self, timers: Timers, max_running: int, max_queued: int) -> None:

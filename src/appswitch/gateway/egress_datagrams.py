@@ -18,7 +18,7 @@ from functools import partial
 from math import inf
 
 from appswitch.dns import message
-from appswitch.dns.admission import MAX_QUEUED, Admission, units_of
+from appswitch.dns.admission import MAX_QUEUED, FairQueue, units_of
 from appswitch.dns.forward import Forwarder, reject
 from appswitch.gateway.context import Context, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
@@ -64,7 +64,7 @@ class EgressDatagrams:
         self._context, self._relays, self._kept, self._policy = context, relays, kept, policy
         self._journal = Journal("state/gateway-conversations")
         self._forwarder = Forwarder(context.loop, context.counters, upstreams)
-        self._admission = Admission(context.loop, context.egress.limits.queries, MAX_QUEUED)
+        self._admission = FairQueue(context.loop, context.egress.limits.queries, MAX_QUEUED)
         #: Ordered by last use, the least recently used first.
         self._conversations: OrderedDict[_Key, _Conversation] = OrderedDict()
         self._idle_timer = 0

@@ -9,6 +9,7 @@ import pytest
 from appswitch.linux.network.device import QUEUE_LENGTH
 from appswitch.linux.sockets.buffers import BUFFER_SIZE
 from appswitch.relay.device_queue import MAX_BYTES
+from appswitch.relay.udp.bound_ports import MAX_ROWS
 from support import modes
 from support.program import wait_until
 from system.gateway.edge import OUTSIDE4, Edge
@@ -91,7 +92,7 @@ def peers(edge, program, outsider):
         name = f"server{client.pid}"
         server = program(edge.g1 if path == "local" else edge.a, name)
         server(bind)
-        wait_until(lambda: edge.g1.services(name), edge.g1.describe)
+        wait_until(lambda: len(edge.g1.services(name)) >= min(port_count, MAX_ROWS), edge.g1.describe)
         client(f"to = gethostbyname({name!r})")
         return client, server
 
@@ -130,9 +131,12 @@ def test_a_server_answers_thousands_of_clients(peers, scaled, path):
 @pytest.mark.extended
 @pytest.mark.parametrize("path", ["local", "hosts", "outside", "egress"])
 def test_a_poller_hears_thousands_of_targets(peers, scaled, path):
-    client, server = peers(path, scaled(5000))
-    client(f"send_all(sockets := [roomy()], to, range({PORT}, {PORT + scaled(5000)}))")
-    assert_all_are_answered(client, server, scaled(5000))
+    # A port without a row is refused if its host stalls for half a second, as it may on a busy machine.
+    ports = min(MAX_ROWS, scaled(5000)) if path == "hosts" else scaled(5000)
+    senders = scaled(5000) // ports
+    client, server = peers(path, ports)
+    client(f"send_all(sockets := [roomy() for _ in range({senders})], to, range({PORT}, {PORT + ports}))")
+    assert_all_are_answered(client, server, senders * ports)
 
 
 @pytest.mark.parametrize(
@@ -164,7 +168,7 @@ def test_what_a_queue_cannot_hold_is_counted(edge, peers, direction, count, size
 def test_parallel_lookups_at_a_slow_resolver_succeed(edge, program, outsider, scaled, host):
     outsider("serve_dns(1)")
     count = scaled(2000)
-    assert program(getattr(edge, host))(f"resolved(send_queries('{host}.test', {count}), {count})") == count
+    assert program(getattr(edge, host))(f"look_up('{host}.test', {count})") == count
 
 
 @pytest.mark.extended
@@ -175,4 +179,4 @@ def test_floods_for_a_dead_zone_fail_no_other_programs_lookups(edge, program, ou
     for number, flooder in enumerate(flooders):
         flooder(f"flood = send_queries('{host}{number}.dead', 2000)")
     for number in range(20):
-        assert quiet(f"resolved(send_queries('{host}{number}.quiet', 50), 50)") == 50
+        assert quiet(f"look_up('{host}{number}.quiet', 50)") == 50

@@ -2,7 +2,7 @@
 
 from collections import Counter, defaultdict
 
-from appswitch.dns.admission import MAX_WAIT, Admission, units_of
+from appswitch.dns.admission import MAX_WAIT, FairQueue, units_of
 from appswitch.linux.events.timers import Timers
 from support.manual_clock import ManualClock
 
@@ -14,7 +14,7 @@ class Jobs:
 
     def __init__(self):
         self.clock = ManualClock(Timers)
-        self.admission = Admission(self.clock.timers, LIMIT, 8 * LIMIT)
+        self.admission = FairQueue(self.clock.timers, LIMIT, 8 * LIMIT)
         self.running = defaultdict(list)
         self.rejected = Counter()
 

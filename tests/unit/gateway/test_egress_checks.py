@@ -163,8 +163,9 @@ def test_a_datagram_is_refused_if_no_socket_can_be_opened(datagrams, relays, to_
     assert relays.send.call_args.kwargs == {"kind": NOBODY}
 
 
-def test_only_dns_queries_reach_the_gateways_resolvers(datagrams):
+def test_only_dns_queries_reach_the_gateways_resolvers(context, datagrams):
     query = b"id\1\0\0\1" + bytes(6) + b"\4test\0\0\1\0\1"
     for payload in (query[:-1], query):
         datagrams.on_datagram(GOOD._replace(destination=RESOLVER, payload=payload), RELAY)
+    context.loop.turn(0)
     assert [call.args[0] for call in udp.Forwarder().submit.call_args_list] == [query]

@@ -77,6 +77,7 @@ class Scene:
             grantee=number,
             identity=None,
             proxies=NO_PROXIES,
+            by_gateway=False,
             container=Container("id", "", "", None, resolvers, number, engine_first=True, **fields),
             engine_first=True,
             has_engine_names=True,

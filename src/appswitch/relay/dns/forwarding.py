@@ -39,7 +39,7 @@ class Forwarding:
 
     def __post_init__(self) -> None:
         max_in_flight = min(admission.MAX_IN_FLIGHT, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 4)
-        self._admission = admission.Admission(self._timers, max_in_flight, admission.MAX_QUEUED)
+        self._admission = admission.FairQueue(self._timers, max_in_flight, admission.MAX_QUEUED)
 
     def ask(self, query: ProgramQuery, deliver: OnAnswer) -> None:
         """Ask an upstream resolver, as soon as it is the query's turn.

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from appswitch.dns.admission import QUERIES_PER_TURN, Admission
+from appswitch.dns.admission import QUERIES_PER_TURN, FairQueue
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Callback, Timer
@@ -46,7 +46,7 @@ class DnsStreams:
         self.loop, self._path, self.resolve = loop, path, resolve
         self._open: set[_Connection] = set()
         _, max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)
-        self._admission = Admission(loop, min(MAX_CONNECTIONS, max_fds // 16), min(MAX_WAITING, max_fds // 8))
+        self._admission = FairQueue(loop, min(MAX_CONNECTIONS, max_fds // 16), min(MAX_WAITING, max_fds // 8))
         self._listener = _listen(path)
         self._inode = os.stat(path).st_ino
         self._acceptor = Acceptor(loop, self._listener.fileno(), self._on_accept)
