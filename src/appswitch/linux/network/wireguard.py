@@ -300,7 +300,9 @@ class WireGuardDevice:
 
 def _enlarge_udp_sockets(pid: int) -> None:
     for number in procfs.sockets(pid):
-        with suppress(OSError), socket.socket(fileno=pidfd.copy_of(pid, number)) as sock:
+        if (fd := pidfd.copy_of(pid, number)) < 0:
+            continue
+        with suppress(OSError), socket.socket(fileno=fd) as sock:
             if sock.type == socket.SOCK_DGRAM:
                 buffers.enlarge(sock)
 

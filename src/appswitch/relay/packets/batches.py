@@ -1,4 +1,4 @@
-"""Splits and builds UDP batches: packets that hold several datagrams (segmentation offload, see linux.vnet).
+"""Splits and builds UDP batches: packets that hold several datagrams (segmentation offload, see linux.network.vnet).
 
 A batch that a program sends with UDP_SEGMENT crosses the relay as one packet. A socket with UDP_GRO gets it whole, and
 others get single datagrams. The relay also joins datagrams of one length that already wait for the same socket.

@@ -1,7 +1,7 @@
 """Parses and builds the IP packets that a program's namespace sends and receives.
 
 No function raises on malformed input. Incoming checksums are not verified: nothing can corrupt a packet within one
-machine, and most checksums are deferred by offload anyway (linux.vnet).
+machine, and most checksums are deferred by offload anyway (linux.network.vnet).
 """
 
 from __future__ import annotations

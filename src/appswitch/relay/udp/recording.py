@@ -1,4 +1,4 @@
-"""Records the outcome of each new UDP conversation, for `appswitch flows` (see table.outcomes)."""
+"""Records the outcome of each new UDP conversation, for `appswitch flows` (see table.telemetry.outcomes)."""
 
 from __future__ import annotations
 
