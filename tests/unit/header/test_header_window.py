@@ -64,3 +64,28 @@ def test_senders_are_told_apart_and_none_is_forgotten(monkeypatch):
     assert not windows.add(b"d", 1)
     assert not windows.add(b"a", 7)
     assert windows.add(b"a", 8)
+
+
+class WindowsWithGaps(Windows):
+    keeps_gaps = True
+
+
+@given(st.lists(st.builds(lambda block, offset: block * SIZE + offset, st.integers(0, 5), st.integers(0, 130))))
+def test_with_gaps_each_counter_is_taken_once_however_late(counters):
+    seen = {0}
+    windows = WindowsWithGaps()
+    for counter in counters * 2:
+        assert windows.add(b"a", counter) == (counter not in seen)
+        seen.add(counter)
+
+
+def test_forgotten_gaps_and_those_of_others_admit_nothing():
+    memory = memoryview(bytearray(window.MEMORY_SIZE))
+    windows = WindowsWithGaps(memory)
+    assert all(windows.add(b"complete", counter) for counter in range(1, 2 * SIZE))
+    assert windows.add(b"skipping", 2 * SIZE)
+    assert not windows.add(b"complete", 100)
+    assert windows.add(b"skipping", 100)
+    assert not WindowsWithGaps(memory).add(b"skipping", 100)
+    assert windows.add(b"skipping", 2**64 - 1)
+    assert not windows.add(b"skipping", 101)
