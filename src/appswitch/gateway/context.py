@@ -22,6 +22,7 @@ from appswitch.linux.sockets import sock_diag
 from appswitch.model.cluster.gateway import GatewaySettings
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.service import Service
+from appswitch.peer.backlog_waiters import BacklogWaiters
 from appswitch.peer.balancer import OpenConnections
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.tcp import socket_of
@@ -30,8 +31,6 @@ from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
 from appswitch.table.telemetry.outcomes import Outcomes
 
 log = logging.getLogger("appswitch.gateway")
-
-BACKLOG = 4096
 
 
 class GatewayLoop(EventLoop):
@@ -61,6 +60,7 @@ class Context:
         self.connections = OpenConnections(sock_diag.open_socket(), set, lambda: glob("state/ends-*"))
         max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         resource.setrlimit(resource.RLIMIT_NOFILE, (max_fds, max_fds))
+        self.backlog_waiters = BacklogWaiters(self.loop)
 
         def direction(name: str, direction_limits: limits.DirectionLimits) -> Direction:
             remedy = "raise --gateway-connections"

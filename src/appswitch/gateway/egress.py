@@ -17,7 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from appswitch.gateway.context import BACKLOG, Context, log_rejection, outbound_socket
+from appswitch.gateway.context import Context, log_rejection, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.waiting_client import WaitingClient
@@ -31,7 +31,7 @@ from appswitch.model.service import TCP, PeerEndpoint
 from appswitch.peer import listening
 from appswitch.peer.dialer import LAST_TIMEOUT
 from appswitch.peer.header_reader import Inbound
-from appswitch.peer.listening import PersistentWindows
+from appswitch.peer.listening import ConnectionWindows, PersistentWindows
 from appswitch.peer.source_check import check_source
 from appswitch.peer.tcp import is_connecting, is_established, reset
 
@@ -81,9 +81,9 @@ class Egress:
     def _open(self, key: str) -> None:
         """Take over the previous gateway process's listener and anti-replay windows, or create new ones."""
         if inherited := self._stored.inherited.pop(key, None):
-            self._listener, self._windows = socket.socket(fileno=inherited[0]), PersistentWindows(inherited[1])
+            self._listener, self._windows = socket.socket(fileno=inherited[0]), ConnectionWindows(inherited[1])
         elif opened := listening.listen(self._context.hosts.node, socket.AF_INET):
-            self._listener, self._windows = opened[0], PersistentWindows.create(os.urandom(EPOCH_SIZE))
+            self._listener, self._windows = opened[0], ConnectionWindows.create(os.urandom(EPOCH_SIZE))
             self._stored.store(key, [self._listener.fileno(), self._windows.fd])
         else:
             return
@@ -92,7 +92,6 @@ class Egress:
 
     def _start_accepting(self, key: str, listener: socket.socket) -> None:
         self._key, self._listener = key, listener
-        listener.listen(BACKLOG)
         self._acceptor = self._context.acceptor(listener, self._admit)
         self._acceptor.start()
 

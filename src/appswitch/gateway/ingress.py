@@ -3,6 +3,9 @@
 An instance on this host receives the client's socket itself. For one on another host, the gateway connects to that
 host's TCP port `row.real`, sends a header that identifies the client, and forwards (splices) between the two sockets.
 
+If no instance takes a client, but one has a full queue, the client waits and is routed again. On another host, a full
+queue looks like a timeout. While many clients of a port wait, further ones stay in the kernel's queue.
+
 An outside client has no name and no tags, even if its address equals a virtual IP. A load balancer's PROXY header that
 names no TCP client (LOCAL, UNSPEC, UDP or a Unix socket) is skipped, and the balancer counts as the client. A header
 may name a client of either family, so an instance of either keeps the balancer's port open.
@@ -11,6 +14,7 @@ may name a client of either family, so an instance of either keeps the balancer'
 from __future__ import annotations
 
 import _socket
+import errno
 import os
 import select
 import socket
@@ -30,6 +34,7 @@ from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import to_instance
 from appswitch.peer import handoff, tcp
 from appswitch.peer.dialer import LAST_TIMEOUT, Dialer, State
+from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
 from appswitch.peer.header_reader import Inbound
 from appswitch.table.connections.ends import INGRESS
 
@@ -57,7 +62,7 @@ class Ingress:
     def _dial(self, target: Target, sock: _socket.socket, client: tuple[bytes, int]) -> None:
         rows = target.order(client[0])
         if rows and self._context.ingress.make_room():
-            _IngressDialer(self._context, sock, client, rows).dial()
+            _IngressDialer(self._context, target, sock, client, rows).dial()
         else:
             tcp.reset(sock)
 
@@ -67,13 +72,19 @@ def _record_outcome(context: Context, client: bytes, started_at: int, row: Servi
     context.outcomes.add(to_instance(unpack(client), row, "ingress").ended(code), started_at)
 
 
+class _QueueFull(BlockingIOError):
+    """The accept queue of an instance on this host is full."""
+
+
 class _IngressDialer(Dialer):
     """Connects one client, with failover. `Dialer` calls `_is_eligible`, `_open`, `_is_ready` and `_abort`.
 
     It provides `row`, the instance being tried, and `_rows`, the remaining ones; `more` says whether there are any.
     """
 
-    def __init__(self, context: Context, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]) -> None:
+    def __init__(
+        self, context: Context, target: Target, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]
+    ) -> None:
         super().__init__(context.hosts, rows, LAST_TIMEOUT)
         self._context, self._sock, self._client = context, sock, client
         self.recorder = partial(_record_outcome, context, client[0], clock.now())
@@ -82,6 +93,11 @@ class _IngressDialer(Dialer):
         self._header = b""
         self._waiting: WaitingClient | None = None
         self._was_spliced = False
+        self._target = target
+        self._give_up_at = self._clock() + DESTINATION_TIMEOUT
+        #: An instance that is worth waiting for, among those tried since the client was last routed.
+        self._busy: Service | None = None
+        self._has_waited = False
 
     def dial(self) -> None:
         """Try the next instance."""
@@ -91,10 +107,16 @@ class _IngressDialer(Dialer):
         context = self._context
         if state is State.CONNECTING:
             assert self._server is not None
-            context.ingress.dialing += 1
+            self._count_pending(1)
             self._waiting = WaitingClient(context.loop, self._sock, self._on_client_gone, may_half_close=True)
             timeout = self.deadline - self._clock()
             self._unwatch_server = context.wait(self._server, select.EPOLLOUT, self._resume, timeout, self._resume)
+        elif state is State.FAILED and self._busy is not None and self._clock() < self._give_up_at:
+            self._count_pending(1)
+            if self._busy.remote:
+                context.loop.call_later(0, self._route_again)
+            else:
+                context.backlog_waiters.wait(self._busy.cookie, self._route_again)
         elif state is State.FAILED:
             context.counters.add("gateway_refused")
             tcp.reset(self._sock)
@@ -106,9 +128,24 @@ class _IngressDialer(Dialer):
                 allowed = partial(context.still_allows, self._client[0], self.row)
                 context.ingress.splices.join(self._sock, server, self.dial if self.more else None, allowed)
 
+    def _count_pending(self, change: int) -> None:
+        self._context.ingress.dialing += change
+        self._target.pending.add(change)
+
+    def _route_again(self) -> None:
+        """Start over with the current instances and policy, unless the client has left."""
+        self._count_pending(-1)
+        self._busy = None
+        self._has_waited = True
+        self._rows = [] if tcp.has_failed(self._sock) else self._target.order(self._client[0])
+        if self._rows:
+            self.dial()
+        else:
+            tcp.reset(self._sock)
+
     def _stop_waiting(self) -> None:
         assert self._waiting is not None
-        self._context.ingress.dialing -= 1
+        self._count_pending(-1)
         self._unwatch_server()
         self._waiting.stop()
         self._waiting = None
@@ -129,7 +166,8 @@ class _IngressDialer(Dialer):
     def _open(self) -> bool:
         row, address = self.row, self._client[0]
         # A socket that has been spliced has changed socket options, so it must not be handed to a program.
-        if not (row.remote or self._was_spliced) and self._hand_over(row):
+        if not (row.remote or self._was_spliced):
+            self._hand_over(row)
             return True
         if not self._hosts.reaches(row):
             raise ConnectionRefusedError
@@ -148,24 +186,28 @@ class _IngressDialer(Dialer):
             return False
         return True
 
+    def _failed(self, error: OSError) -> None:
+        if isinstance(error, _QueueFull | TimeoutError):
+            self._busy = self.row
+        is_only_waiting = isinstance(error, _QueueFull) and (self._has_waited or not self.more)
+        if not is_only_waiting:
+            super()._failed(error)
+
     def _abort(self, error: OSError) -> None:
         self._context.counters.add("passed_over")
         if self._server is not None:
             self._server.close()
             self._server = None
 
-    def _hand_over(self, row: Service) -> bool:
+    def _hand_over(self, row: Service) -> None:
         """Pass the client's socket and addresses to the instance, over a connection to its Unix listener.
 
-        Return False if this is the last instance and its queue is full. The caller then connects to the instance's TCP
-        port, where the connection can wait. Raises OSError on failure.
+        Raises _QueueFull, or another OSError if the listener has closed.
         """
         try:
             channel = handoff.open_carrier(row.listener)
         except BlockingIOError:
-            if self._rows:
-                raise
-            return False
+            raise _QueueFull(errno.EAGAIN, os.strerror(errno.EAGAIN)) from None
         with closing(channel):
             if row.uid != os.geteuid():
                 os.fchown(self._sock.fileno(), row.uid, -1)
@@ -173,4 +215,3 @@ class _IngressDialer(Dialer):
             note = handoff.Note(INGRESS, *self._client, server_address(row, self._client[0]), row.port)
             handoff.send(channel, self._sock.fileno(), note)
             self._sock.close()
-        return True

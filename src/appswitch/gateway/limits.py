@@ -6,6 +6,7 @@ The descriptors are those of the switch's hard limit, and there are 48 pipes of 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import NamedTuple
 
 from appswitch.dns.admission import MAX_IN_FLIGHT as MAX_QUERIES
@@ -20,6 +21,8 @@ log = logging.getLogger("appswitch.gateway")
 #: File descriptors reserved for everything but connections: pipes, published ports and the service table.
 RESERVED_FDS = 2 * MAX_PIPES + 256
 _MIN_PIPES = 4
+#: While this many clients of one port wait for an instance, further ones stay in the kernel's queue.
+MAX_PENDING = 256
 
 
 class DirectionLimits(NamedTuple):
@@ -47,6 +50,24 @@ def divide(settings: GatewaySettings, max_fds: int) -> tuple[DirectionLimits, Di
         DirectionLimits(max(1, min(settings.connections, max_ingress)), MAX_PIPES - egress_pipes, headers),
         DirectionLimits(max(1, min(settings.connections, max_egress)), egress_pipes, headers, queries),
     )
+
+
+class PendingClients:
+    """Counts the clients of one port that wait for an instance, and calls `on_change` when `is_full` changes."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self.on_change: Callable[[], None] = lambda: None
+
+    @property
+    def is_full(self) -> bool:
+        return self._count >= MAX_PENDING
+
+    def add(self, change: int) -> None:
+        was_full = self.is_full
+        self._count += change
+        if self.is_full != was_full:
+            self.on_change()
 
 
 class Direction:

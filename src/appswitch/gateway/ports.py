@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from socket import SO_ACCEPTCONN, SO_REUSEADDR, SOL_SOCKET
 
-from appswitch.gateway.context import BACKLOG, Context
+from appswitch.gateway.context import Context
 from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.target import Target
 from appswitch.linux.events.timers import Timer
@@ -22,6 +22,7 @@ from appswitch.linux.network.addresses import InterfaceAddress
 from appswitch.model.options.exposure import ANY4, ANY6
 from appswitch.model.options.publication import GatewayPort, Publication, client_families
 from appswitch.model.service import TCP
+from appswitch.peer.listening import BACKLOG
 
 log = logging.getLogger("appswitch.gateway")
 
@@ -141,13 +142,16 @@ class IngressPort:
         self._families = client_families(context.settings.balancers, v4=sock.family == socket.AF_INET)
         self._reopen = Timer(context.loop, self.update)
         self._acceptor = context.acceptor(sock, partial(admit, target), lambda: self._reopen.start(_REOPEN_DELAY))
+        self._is_serving = False
+        target.pending.on_change = self._update_acceptor
 
     def update(self) -> bool:
         """Listen or refuse, depending on the current instances. Return whether the port is listening."""
         sock, should_listen = self._sock, any(self._target.is_served(v4=v4) for v4 in self._families)
         is_listening = bool(sock.getsockopt(SOL_SOCKET, SO_ACCEPTCONN))
         if should_listen and (is_listening or self._listen()):
-            self._acceptor.start()
+            self._is_serving = True
+            self._update_acceptor()
             return True
         self.stop()
         if is_listening:
@@ -159,7 +163,14 @@ class IngressPort:
     def stop(self) -> None:
         """Stop accepting, and leave the socket as it is."""
         self._reopen.cancel()
-        self._acceptor.stop()
+        self._is_serving = False
+        self._update_acceptor()
+
+    def _update_acceptor(self) -> None:
+        if self._is_serving and not self._target.pending.is_full:
+            self._acceptor.start()
+        else:
+            self._acceptor.stop()
 
     def _listen(self) -> bool:
         try:

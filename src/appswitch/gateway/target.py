@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from appswitch.gateway.context import Context
+from appswitch.gateway.limits import PendingClients
 from appswitch.model import states
 from appswitch.model.address import is_v4, unpack
 from appswitch.model.options import publication
@@ -28,6 +29,7 @@ class Target:
         self._table_version = self._generation = -1
         self._served_families: set[bool] = set()
         self._balancer = Balancer(context.hosts, context.connections, prefer_local=False)
+        self.pending = PendingClients()
 
     def set_publications(self, publications: Sequence[Publication]) -> None:
         """Set the programs' requests that hold this port, and invalidate the caches."""

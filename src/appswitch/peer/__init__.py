@@ -4,6 +4,6 @@ Outbound, `balancer` orders a service's instances, `dialer` tries them, and `hos
 failures. `egress_gateways` and `gateway_dialer` do the same for gateways to the outside.
 
 Inbound, `listening` opens the port of this host at which others reach an instance, `header_reader` reads the client's
-identity, `source_check` helps to verify it, and `handoff` queues the socket for the program. `tcp` has the socket calls
-of both directions.
+identity, `source_check` helps to verify it, and `handoff` queues the socket for the program. While that queue is full,
+clients wait in `backlog_waiters`. `tcp` has the socket calls of both directions.
 """

@@ -73,8 +73,9 @@ class Inbound(Generic[T]):
 class HeaderReader:
     """Waits for the headers of many connections. At either limit, the one that has waited longest is reset."""
 
-    def __init__(self, limit: int = MAX_WAITING, group_limit: int = MAX_WAITING) -> None:
+    def __init__(self, limit: int = MAX_WAITING, group_limit: int = MAX_WAITING, timeout: float | None = None) -> None:
         self._limit, self._group_limit = limit, group_limit
+        self._timeout = timeout or HEADER_TIMEOUT
         #: Oldest first, each with the function that stops its wait.
         self.waiting: dict[Inbound[Any], Callback] = {}
         self._groups: dict[int, dict[Inbound[Any], None]] = {}
@@ -100,7 +101,7 @@ class HeaderReader:
             inbound.sock,
             select.EPOLLIN | select.EPOLLRDHUP,
             lambda: self.read(inbound),
-            HEADER_TIMEOUT,
+            self._timeout,
             lambda: self._reject(inbound, Timeout("its header timed out")),
         )
         self._groups.setdefault(inbound.group, {})[inbound] = None

@@ -18,7 +18,14 @@ from appswitch.model.secure import tunnel
 
 log = logging.getLogger("appswitch.worker")
 
-_BACKLOG = 1024
+#: The backlog of the ports at which programs' clients wait. The kernel lowers it to net.core.somaxconn.
+BACKLOG = 65_535
+#: Seconds for which the kernel keeps a connection that has sent nothing. Otherwise a burst of clients whose headers
+#: follow their handshakes would exceed the limits of `header_reader`.
+_DEFER_ACCEPT = 3
+#: A handshake that finds the queue full at its last step is kept for 127 s, as long as a client repeats its SYN. By
+#: default the kernel forgets it after 63 s, and then resets the client.
+_SYN_ACK_RETRIES = 6
 _MAX_ATTEMPTS = 16
 #: Seconds that the old port stays open after a move into the secure cluster's tunnel, for hosts that lag behind.
 TUNNEL_OVERLAP = 30.0
@@ -34,7 +41,7 @@ def listen(
     While no port is left, `free_port` is called to close one, and returns whether it has.
     """
     if not node.host:
-        return _bind_and_listen(socket.AF_INET, "127.0.0.1", None), "127.0.0.1"
+        return _bind_and_listen(socket.AF_INET, "127.0.0.1", None, expects_headers=False), "127.0.0.1"
     if not node.address:
         return None
     local_address = node.local
@@ -57,12 +64,17 @@ def enters_tunnel(node: LocalNode, old_address: str) -> bool:
     return is_inside(node.address) and bool(old_address) and not is_inside(old_address)
 
 
-def _bind_and_listen(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:
+def _bind_and_listen(
+    family: int, address: str, port_range: tuple[int, int] | None, *, expects_headers: bool = True
+) -> socket.socket:
     """Bind and listen. With SO_REUSEADDR, two workers may bind the same port; the second to listen then retries."""
     for _ in range(_MAX_ATTEMPTS):
         sock = _bind(family, address, port_range)
         try:
-            sock.listen(_BACKLOG)
+            if expects_headers:
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, _DEFER_ACCEPT)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_SYNCNT, _SYN_ACK_RETRIES)
+            sock.listen(BACKLOG)
         except OSError:
             sock.close()
         else:
@@ -111,3 +123,9 @@ class PersistentWindows(Windows):
         if self.fd >= 0:
             os.close(self.fd)
             self.fd = -1
+
+
+class ConnectionWindows(PersistentWindows):
+    """The windows of a TCP port, which accept a header however many later ones have overtaken it."""
+
+    keeps_gaps = True

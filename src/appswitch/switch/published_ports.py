@@ -30,11 +30,11 @@ from appswitch.model.identity import Refusal
 from appswitch.model.options import publication
 from appswitch.model.options.exposure import LISTEN_WARNING_DELAY, Exposure, PublishedSocket, unserved_port_warning
 from appswitch.model.service import TCP, Service
+from appswitch.peer.listening import BACKLOG
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 
-_BACKLOG = 1024
 #: Seconds after which a listener that is not forwarded counts as a problem.
 _FORWARDING_DELAY = 1.0
 
@@ -294,7 +294,7 @@ def _bind(place: PublishedSocket, uid: int, *, optional: bool) -> int | None:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind((place.address, place.host_port))
             if place.by_host:
-                sock.listen(_BACKLOG)
+                sock.listen(BACKLOG)
             else:  # keep other sockets off the port while nothing listens
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
             wrapped.wrap(sock.fileno())

@@ -39,6 +39,7 @@ from appswitch.model.routing import cluster_ip, results
 from appswitch.model.service import Service
 from appswitch.model.serving import slow_paths
 from appswitch.peer import handoff
+from appswitch.peer.backlog_waiters import BacklogWaiters
 from appswitch.peer.hosts import Hosts, Peer
 from appswitch.peer.tcp import socket_of
 from appswitch.table.connections import ends
@@ -58,7 +59,6 @@ from appswitch.trap import program as trapped_program
 from appswitch.trap.addresses import link_local
 from appswitch.trap.addresses.source_ports import SourcePorts
 from appswitch.trap.answering import answers, new_descriptors, waiting_calls
-from appswitch.trap.answering.backlog_waiters import BacklogWaiters
 from appswitch.trap.answering.table_waiters import TableWaiters
 from appswitch.trap.answering.wake_ups import WakeUps
 from appswitch.trap.calls import accept, connect, dispatch, instances, listen, wait_for

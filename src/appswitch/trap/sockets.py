@@ -123,6 +123,7 @@ class Listener:
     #: The code address of each thread's last accept() call.
     accepted_by: dict[int, int] = field(default_factory=lambda: BoundedDict(_MAX_CACHED_THREADS, evict_all=True))
     needs_tcp: bool = False  # whether one of them would die of a Unix socket's early SIGPIPE, or aborts connections
+    full_at: float | None = None  # when a connection at the real port last had to wait for space in a queue
     accepts: int = 0  # the number of connections accepted so far
     host_ports: frozenset[object] | None = None  # where its program publishes it (`ProgramOptions.host_ports`)
     #: Verified identity headers, by the bytes that repeat. On a match, C code checks only the MAC and the counter.

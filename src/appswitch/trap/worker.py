@@ -29,6 +29,7 @@ from appswitch.model.identity import Tags
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN
 from appswitch.peer import handoff
+from appswitch.peer.backlog_waiters import BacklogWaiters
 from appswitch.peer.balancer import OpenConnections
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.header_reader import Callback
@@ -44,7 +45,6 @@ from appswitch.trap.addresses.bound_ports import BoundClients
 from appswitch.trap.addresses.machine_ports import MachinePorts
 from appswitch.trap.addresses.port_claims import PortClaims
 from appswitch.trap.addresses.source_ports import SourcePorts
-from appswitch.trap.answering.backlog_waiters import BacklogWaiters
 from appswitch.trap.answering.table_waiters import TableWaiters
 from appswitch.trap.answering.waiting_calls import PendingBinds, PendingCalls
 from appswitch.trap.answering.wake_ups import WakeUps

@@ -2,6 +2,7 @@
 
 import socket
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 
@@ -44,6 +45,23 @@ def reach_loopback(docker: Machine, container: str, port: int) -> None:
 def test_a_published_port_shows_the_clients_real_address(docker: Machine, hosts: Hosts, protocol: str) -> None:
     said = hosts[1].namespace.do(str(PROBE), "ask", protocol, hosts[0].address, "7007")
     assert said.split()[0] == hosts[1].address
+
+
+@pytest.mark.extended
+def test_clients_of_a_published_port_wait_for_a_stopped_server(docker: Machine, hosts: Hosts) -> None:
+    docker.sh(f"{RUN} -d --name stopped -p 7080:80 {HTTPD}")
+    docker.wait_service("stopped")
+    docker.sh("docker pause stopped")
+    with ExitStack() as stack:
+        address = hosts[0].address, 7080
+        socks = hosts[1].namespace.call(
+            lambda: [stack.enter_context(socket.create_connection(address, DEADLINE)) for _ in range(300)]
+        )
+        for sock in socks:
+            sock.sendall(b"GET / HTTP/1.0\r\n\r\n")
+        docker.sh("docker unpause stopped")
+        assert {sock.recv(12)[-3:] for sock in socks} == {b"200"}
+    docker.sh("docker rm -f stopped")
 
 
 def test_containers_see_each_others_virtual_ips(docker: Machine) -> None:

@@ -136,7 +136,7 @@ def play_headers(bench, rng):
             ready.register(listener.real_port_fd, select.POLLIN)
             assert ready.poll(1000 * DEADLINE)
             bench.core.arrive(arrivals, worker, listener)
-            while arrivals.headers.waiting:
+            while arrivals.headerless():
                 worker.events.wait()
         return bench.count("arrived") > before
 

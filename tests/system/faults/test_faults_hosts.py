@@ -125,7 +125,11 @@ def test_a_health_command_meets_no_fault_under_the_kernel_generator(lab, program
 
 def test_connects_to_a_url_that_are_released_together_all_arrive(hosts, program_on, tmp_path):
     [host] = hosts(1)
-    lowered = {"features.apps.worker.program_urls.MAX_HELD": 2, "features.apps.worker.program_urls.TIMEOUT": 600}
+    lowered = {
+        "features.apps.worker.program_urls.MAX_HELD": 2,
+        "features.apps.worker.waiting_clients.MAX_READING": 2,
+        "features.apps.worker.program_urls.TIMEOUT": 600,
+    }
     host.up("--workers", "1", env=environment_with(tmp_path, lowered))
     program_on(host, "site", "--open=8000")("serve(8000)")
     client = program_on(host, "client")

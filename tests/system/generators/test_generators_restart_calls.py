@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.linux.process import procfs
-from appswitch.trap.answering.backlog_waiters import RETRY_INTERVAL
+from appswitch.peer.backlog_waiters import RETRY_INTERVAL
 from appswitch.trap.tracer.tracees import Scope
 from support.modes import ORDINARY
 from support.needs import need

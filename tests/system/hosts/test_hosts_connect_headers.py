@@ -11,9 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.header import window
 from appswitch.model.service import Service
 from appswitch.trap.inbound import arrivals
 from support import modes
+from support.constants import environment_with
 from support.hosts import Host, Hosts
 from support.modes import Person
 from support.program import wait_until
@@ -23,7 +25,7 @@ from system.service.acting import Actor
 pytestmark = [pytest.mark.slow, pytest.mark.security]
 
 Start = Callable[..., Actor]
-Giving = Callable[[float], tuple[Host, Caller, Service]]
+Giving = Callable[..., tuple[Host, Caller, Service]]
 Counted = Callable[[], dict[str, int]]
 
 
@@ -207,10 +209,9 @@ def giving(
     """Makes a host with a server, where a header is given so many seconds: the machine's speed decides nothing."""
     lab = Hosts(2, appswitch_command)
 
-    def make(seconds: float) -> tuple[Host, Caller, Service]:
-        change = f"from appswitch.peer import header_reader\nheader_reader.HEADER_TIMEOUT = {seconds}\n"
-        (tmp_path / "sitecustomize.py").write_text(change)
-        environment = lab[0].environment() | {"PYTHONPATH": str(tmp_path)}
+    def make(seconds: float, defer_accept: int = 1) -> tuple[Host, Caller, Service]:
+        changed = {"peer.header_reader.HEADER_TIMEOUT": seconds, "peer.listening._DEFER_ACCEPT": defer_accept}
+        environment = lab[0].environment() | environment_with(tmp_path, changed)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(lab[0], "environment", lambda: environment)
             up(lab[0])
@@ -236,14 +237,25 @@ def test_stalled_headers_block_nothing_and_the_oldest_is_evicted(giving: Giving)
     here, caller, row = giving(3600)
     headers = [caller.header(row) for _ in range(arrivals.MAX_HEADERLESS + 1)]
     with contextlib.ExitStack() as stack:
-        stalled = [stack.enter_context(caller.send(row, header[:20])) for header in headers[:4]]
-        assert fate(stack.enter_context(caller.send(row, caller.header(row)))) == b"served"
-        stalled += [stack.enter_context(caller.send(row, header[:20])) for header in headers[4:]]
+        stalled = [stack.enter_context(caller.send(row, header[:20])) for header in headers]
         assert fate(stalled[0]) == "reset"
+        assert fate(stack.enter_context(caller.send(row, caller.header(row)))) == b"served"
         for place in (1, -1):
             stalled[place].sendall(headers[place][20:])
             assert fate(stalled[place]) == b"served"
         assert counters(here)["header_timeout"] == 1
+
+
+def test_a_host_that_has_sent_a_valid_header_may_send_many_late(giving: Giving) -> None:
+    _, caller, row = giving(0.2)
+    first, *headers = [caller.header(row) for _ in range(2 * arrivals.MAX_HEADERLESS)]
+    with contextlib.ExitStack() as stack:
+        assert fate(stack.enter_context(caller.send(row, first))) == b"served"
+        socks = [stack.enter_context(caller.send(row, header[:20])) for header in headers]
+        assert fate(socks[-1], 0.5) == "open"
+        for sock, header in zip(socks, headers, strict=True):
+            sock.sendall(header[20:])
+            assert fate(sock) == b"served"
 
 
 def test_the_policy_goes_by_the_header_s_tags(here: Host, caller: Caller, actor_on: Start, counted: Counted) -> None:
@@ -258,28 +270,42 @@ def test_the_policy_goes_by_the_header_s_tags(here: Host, caller: Caller, actor_
     assert [(row["client"], row["tags"]) for row in rows] == [("100.64.9.9", []), ("100.64.9.9", ["group=2"])]
 
 
-def test_a_full_queue_is_given_time_then_connections_are_reset(
+def test_a_header_that_waited_behind_incomplete_and_later_headers_is_accepted_once(
     here: Host, caller: Caller, actor_on: Start, counted: Counted
 ) -> None:
     program = actor_on(here, "crowded")
-    program("l = listen(80, backlog=1)")
+    program("l = listen(80, backlog=0)")
     row = row_of(here, "crowded")
-    before, socks = counters(here)["arrived"], []
-    # The first two are in the queue before others come: of several at once any may be the first.
-    for n in range(2):
-        socks.append(caller.send(row, caller.header(row, client=("100.64.9.9", 1000 + n))))
-        wait_until(lambda: counters(here)["arrived"] == before + len(socks), lambda: f"{len(socks)} in the queue")
-    socks += [caller.send(row, caller.header(row, client=("100.64.9.9", 1000 + n))) for n in range(2, 5)]
-    ends = [fate(sock) for sock in socks[2:]]
-    assert ends == ["reset"] * 3
-    assert counted() == {"arrived": 2, "backlog_full": 3}
-    # Those in the queue are served, and so is who comes when there is room again.
-    assert program("[take(l)[1][1] for _ in range(2)]") == [1000, 1001]
-    more = [caller.send(row, caller.header(row, client=("100.64.9.9", 2000 + n))) for n in range(4)]
-    assert sorted(program("[take(l)[1][1] for _ in range(4)]")) == [2000, 2001, 2002, 2003]
-    assert counted() == {"arrived": 4}
-    for sock in (*socks, *more):
-        sock.close()
+    early, *later = [caller.header(row) for _ in range(2 * window.SIZE)]
+    with contextlib.ExitStack() as stack:
+        socks = [stack.enter_context(caller.send(row, header)) for header in later[-3:]]
+        for _ in range(2 * arrivals.MAX_HEADERLESS):
+            stack.enter_context(caller.send(row, early[:5]))
+        socks += [stack.enter_context(caller.send(row, early)) for _ in range(2)]
+        program("greet(l, 'in')")
+        assert [fate(sock) for sock in socks] == [b"in"] * 4 + ["reset"]
+        assert counted()["header_replayed"] == 1
+    wait_until(lambda: not here.namespace.do("ss", "-Htn", f"sport = {row.real[1]}"), lambda: "their end")
+
+
+def test_a_burst_whose_headers_follow_its_handshakes_is_served(giving: Giving) -> None:
+    _, caller, row = giving(3600, defer_accept=3600)
+    with contextlib.ExitStack() as stack:
+        socks = [stack.enter_context(caller.connect(row)) for _ in range(2 * arrivals.MAX_HEADERLESS)]
+        for sock in reversed(socks):
+            sock.sendall(caller.header(row))
+            assert fate(sock) == b"served"
+
+
+@pytest.mark.extended
+def test_a_handshake_whose_last_step_is_dropped_outlasts_the_kernels_default(giving: Giving) -> None:
+    here, caller, row = giving(3600)
+    here.namespace.sysctl("net/ipv4/tcp_synack_retries", 0)  # one second
+    here.namespace.drop(f"tcp dport {row.real[1]} tcp flags & syn == 0")
+    with caller.send(row, caller.header(row)) as sock:
+        assert fate(sock, 2) == "open"
+        here.namespace.pass_all()
+        assert fate(sock) == b"served"
 
 
 def test_a_closed_listener_has_no_real_port_any_more(here: Host, caller: Caller, actor_on: Start) -> None:
@@ -289,7 +315,9 @@ def test_a_closed_listener_has_no_real_port_any_more(here: Host, caller: Caller,
     waiting = caller.connect(row)
     program("l.close(); socket().getsockname()")
     wait_until(lambda: refused(caller, row), lambda: "the real port's end")
-    assert fate(waiting) == "reset"
+    with contextlib.suppress(ConnectionResetError):
+        waiting.sendall(caller.header(row))
+        assert fate(waiting) == "reset"
 
 
 def refused(caller: Caller, row: Service) -> bool:

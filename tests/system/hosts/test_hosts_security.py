@@ -50,9 +50,9 @@ class Target:
         good = Header(pack("10.9.9.1"), 40000, pack("10.9.9.9"), 80, tags, row.instance, row.epoch, sender, counter)
         return encode(good._replace(**changes), self.ring)  # type: ignore[arg-type]
 
-    def connect(self, data: bytes = b"") -> socket.socket:
+    def connect(self, data: bytes = b"", source: str = "") -> socket.socket:
         """A native connection of the first host's to the real port, with some data sent."""
-        sock = self.one.namespace.call(lambda: socket.create_connection(self.row().real, timeout=DEADLINE))
+        sock = self.one.namespace.call(lambda: socket.create_connection(self.row().real, DEADLINE, (source, 0)))
         sock.sendall(data)
         return sock
 
@@ -165,7 +165,9 @@ def test_a_header_for_an_earlier_incarnation_of_the_listener(target: Target) -> 
 
 def test_a_stalled_header_delays_no_other_client(target: Target) -> None:
     part = target.header(tags=GOOD)[:30]
-    stalled = [target.connect(part if number % 2 else b"") for number in range(300)]
+    stranger = "10.77.0.99"
+    target.one.namespace.ip(f"address add {stranger}/24 dev eth0")
+    stalled = [target.connect(part if number % 2 else b"", stranger) for number in range(300)]
     try:
         began = time.monotonic()
         for _ in range(20):
@@ -178,6 +180,7 @@ def test_a_stalled_header_delays_no_other_client(target: Target) -> None:
     finally:
         for sock in stalled:
             sock.close()
+        target.one.namespace.ip(f"address del {stranger}/24 dev eth0")
 
 
 def test_a_header_that_comes_byte_by_byte(target: Target) -> None:

@@ -17,7 +17,7 @@ from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
-from appswitch.features.apps.worker.waiting_clients import MAX_WAITING, TIMEOUT
+from appswitch.features.apps.worker.waiting_clients import TIMEOUT
 from appswitch.model.apps.opening_http import MAX_HEAD
 from support import modes
 from support.client_hello import client_hello
@@ -200,24 +200,9 @@ def test_errors_are_readable_and_a_full_queue_waits(shared: Switch, actor: Start
         assert code(get(port, "nobody")) == 404
         assert server("sorted(take(l)[0].recv(4096)[-1] for _ in range(20))") == list(range(20))
 
-    # Beyond the limit, the oldest that wait are turned away early.
-    for data in (b"", request("busy.localhost")):
-        with ExitStack() as stack:
-            began, waiting = time.monotonic(), select.poll()
-            clients = []
-            for _ in range(MAX_WAITING + 20):
-                clients.append(client := stack.enter_context(come(port)))
-                client.sendall(data)
-                waiting.register(client, select.POLLIN)
-            ready = waiting.poll(TIMEOUT * 1000)[0][0]
-            response = read_all(next(client for client in clients if client.fileno() == ready))
-            assert (code(response) == 503) if data else (response == "")
-            assert code(get(port, "nobody")) == 404
-            assert time.monotonic() - began < TIMEOUT
-
 
 @pytest.mark.extended
-def test_clients_that_wait_cost_nothing_and_time_out(shared: Switch, actor: Start, port: int) -> None:
+def test_clients_that_wait_cost_nothing_and_only_silent_ones_time_out(shared: Switch, actor: Start, port: int) -> None:
     server = actor("idle", options=["--open", f"{port}:80"])
     server("l = listen(80, backlog=0)")
     with ExitStack() as stack:
@@ -234,8 +219,9 @@ def test_clients_that_wait_cost_nothing_and_time_out(shared: Switch, actor: Star
         assert TIMEOUT <= time.monotonic() - began < 2 * TIMEOUT
         with pytest.raises(ConnectionResetError):
             slow.recv(1)
-        assert code(read_all(queued[-1])) == 503
+        assert not select.select(queued, [], [], 1)[0]
         assert worker_ticks(shared) - ticks < 100
+        server(f"for _ in range({len(queued)}): take(l)")
 
 
 @pytest.mark.slow

@@ -114,7 +114,7 @@ def test_a_client_is_reset_if_the_gateway_cannot_reach_its_instance(context):
     ):
         accepted, (_, port) = listener.accept()
         row = replace(egress.row(PeerEndpoint(listener.getsockname(), bytes(8)), VIP, 80), host="b")
-        _IngressDialer(context, accepted, (LOOPBACK4, port), [row]).dial()
+        _IngressDialer(context, Target(context), accepted, (LOOPBACK4, port), [row]).dial()
         assert counters.read("counters")["gateway_refused"] == 1
         with pytest.raises(ConnectionResetError):
             client.recv(1)

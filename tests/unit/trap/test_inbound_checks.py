@@ -56,16 +56,6 @@ def test_a_valid_header_is_refused_once_replays_can_no_longer_be_detected(connec
     worker.counters.add.assert_called_once_with("strangers")
 
 
-def test_only_so_many_connections_wait_for_a_full_queue(connection, monkeypatch):
-    monkeypatch.setattr(arrivals, "MAX_QUEUED", 1)
-    monkeypatch.setattr(arrivals, "_try_deliver", lambda *_: False)
-    worker, listener, inbound = Mock(), Mock(), arrivals.Arrivals()
-    for sock in (Mock(), connection[1]):
-        inbound.deliver(worker, listener, sock, None)
-    assert worker.backlog_waiters.hold.call_count == 1
-    assert_reset(*connection)
-
-
 def test_a_successor_gets_only_the_clients_that_could_reach_it_themselves():
     def is_reachable(kind, **changes):
         worker, closed = Mock(), Mock(row=row(), program=row().program)

@@ -55,7 +55,7 @@ DESCRIPTIONS = {
     "header_misdirected": "incoming connections closed: header for another service",
     "header_stale": "incoming connections closed: stale header",
     "header_replayed": "incoming connections closed: replayed header",
-    "backlog_full": "incoming connections reset: the server's accept queue stayed full",
+    "backlog_full": "connections refused: too many were waiting for full accept queues",
     "early_data_lost": "times that the network was found to drop data that comes with a SYN",
     "exposed": "incoming connections at published ports",
     "exposed_refused": "connections to published ports reset, or answered with an HTTP error",

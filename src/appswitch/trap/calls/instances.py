@@ -75,6 +75,9 @@ def _try_detached(client: DetachedConnect, reach: Reach, ordered: Sequence[Servi
             code = remote.dial(client, reach, note.server_port, untried) if untried else errno.ECONNREFUSED
             if not (code and full):
                 return code
+            if not worker.backlog_waiters.has_room(full[0].cookie):
+                worker.counters.add("backlog_full")
+                return errno.ENOBUFS
             full_queue.put(worker, full[0], theirs.fileno(), note, client.program)
         transport = client.flow_transport or "tcp"
         worker.counters.add(transport)

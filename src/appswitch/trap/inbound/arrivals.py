@@ -4,6 +4,9 @@ Each starts with a header that has the client's identity, authenticated by a key
 header is verified and policy allows it does the program get the socket, with a `Note` of its virtual addresses. Replays
 are detected by the listener's `windows` of counters, which start anew with each *epoch*, a random id in the header.
 A listener's `row` is its entry in the service table. Once it has closed, its connections go to its `successors`.
+
+While a connection waits for space in the listener's queue, the real port does not accept. Further clients then wait in
+the kernel, and their headers are verified and judged by the policy when their turn comes.
 """
 
 from __future__ import annotations
@@ -16,16 +19,18 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from appswitch.header import proxy2
 from appswitch.header.connection import Header, pattern, verify
 from appswitch.header.keys import KeyRing
 from appswitch.header.refused import HeaderRefused, Truncated
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.model.address import pack, show
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import remote_client
-from appswitch.model.service import TCP
+from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN
 from appswitch.model.telemetry.flow import to_instance
 from appswitch.peer.handoff import Note
@@ -41,12 +46,14 @@ from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
 
-#: Seconds for which a connection waits for space in the server's queue.
-QUEUE_TIMEOUT = 5.0
-#: The maximum number of connections at one listener that have not sent their header.
+#: The maximum number of strangers' connections at one listener that have not sent their header.
 MAX_HEADERLESS = 128
-#: The maximum number of connections that wait for space in one listener's queue. Further ones are reset.
-MAX_QUEUED = 128
+#: The same for a whole worker's connections from *known hosts*, the addresses that have sent it a valid header.
+MAX_LATE_HEADERS = 8192
+#: Seconds for their headers. TCP repeats one that a full queue has dropped after at most 120 s, and the handshake may
+#: complete long before that.
+LATE_HEADER_TIMEOUT = 130.0
+_MAX_KNOWN_HOSTS = 4096
 
 
 class Arrivals:
@@ -54,11 +61,18 @@ class Arrivals:
 
     def __init__(self) -> None:
         max_fds, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        self.headers = HeaderReader(min(MAX_WAITING, max_fds // 8), MAX_HEADERLESS)
+        self._from_strangers = HeaderReader(min(MAX_WAITING, max_fds // 8), MAX_HEADERLESS)
+        max_late = min(MAX_LATE_HEADERS, max_fds // 4)
+        self._from_known_hosts = HeaderReader(max_late, max_late, LATE_HEADER_TIMEOUT)
+        self._known_hosts = BoundedDict[str, None](_MAX_KNOWN_HOSTS)
         #: The number of connections that wait for queue space, by their listener's cookie.
         self._queued: Counter[int] = Counter()
         #: Handles a readable real port. The C extension (`core`) replaces it, and calls `take` for what it declines.
         self.on_ready: Callable[[Worker, Listener], None] = self.take
+
+    def headerless(self) -> list[Inbound[Any]]:
+        """Return the connections whose headers are incomplete."""
+        return [*self._from_strangers.waiting, *self._from_known_hosts.waiting]
 
     def new_acceptor(self, worker: Worker, listener: Listener) -> Acceptor:
 
@@ -70,9 +84,8 @@ class Arrivals:
 
     def take(self, worker: Worker, listener: Listener) -> None:
         """Admit the connections that wait at a listener's real port, and at its previous one if that is still open."""
-        for acceptor in (listener.previous_acceptor, listener.acceptor):
-            if acceptor is not None:
-                acceptor.accept_pending()
+        for acceptor in _acceptors(listener):
+            acceptor.accept_pending()
 
     def admit(
         self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int], received: bytes = b""
@@ -86,7 +99,8 @@ class Arrivals:
             return
         parse, rejected = partial(_verify, worker, listener, address[0]), partial(_log_rejection, listener, address)
         authorize = partial(self._authorize, worker, listener, sock, address)
-        self.headers.read(Inbound(worker, sock, parse, authorize, rejected, listener.cookie, received))
+        reader = self._from_known_hosts if address[0] in self._known_hosts else self._from_strangers
+        reader.read(Inbound(worker, sock, parse, authorize, rejected, listener.cookie, received))
 
     def _authorize(
         self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int], header: Header | None
@@ -96,6 +110,7 @@ class Arrivals:
         if header is None or ring is None:
             _reject_unidentified(worker, listener, sock, address)
             return
+        self._known_hosts[address[0]] = None
         client = _client_of(header, listener)
         kind = INGRESS if client.outside else REMOTE
         note = Note(kind, header.client, header.client_port, header.server, header.server_port)
@@ -120,30 +135,36 @@ class Arrivals:
     def deliver(
         self, worker: Worker, listener: Listener, sock: _socket.socket, note: Note, header: Header | None = None
     ) -> None:
-        """Deliver an admitted connection. If the listener's queue is full, wait for space for a limited time.
+        """Deliver an admitted connection. If the listener's queue is full, stop accepting until there is space.
 
         `header` is any header of the same client. It is None if a previous worker has admitted the connection.
         """
-        if _try_deliver(worker, listener, sock, note, header):
+        if (full := _try_deliver(worker, listener, sock, note, header)) is None:
             return
-        cookie = listener.cookie
-        if self._queued[cookie] >= MAX_QUEUED:
-            _reject_overflow(worker, sock)
-            return
-        self._queued[cookie] += 1
-        deadline = time.monotonic() + QUEUE_TIMEOUT
+        self._queued[listener.cookie] += 1
+        listener.full_at = time.monotonic()
+        for acceptor in _acceptors(listener):
+            acceptor.stop()
 
         def retry() -> None:
-            if not _try_deliver(worker, listener, sock, note, header):
-                if time.monotonic() < deadline:
-                    worker.backlog_waiters.hold(listener.row, sock.fileno(), note, retry)
-                    return
-                _reject_overflow(worker, sock)
-            self._queued[cookie] -= 1
-            if not self._queued[cookie]:
-                del self._queued[cookie]
+            try:
+                self.deliver(worker, listener, sock, note, header)
+            finally:
+                self._end_wait(listener)
 
-        worker.backlog_waiters.hold(listener.row, sock.fileno(), note, retry)
+        worker.backlog_waiters.hold(full, sock.fileno(), note, retry)
+
+    def _end_wait(self, listener: Listener) -> None:
+        """Count one waiting connection less, and accept again if it was the listener's last."""
+        self._queued[listener.cookie] -= 1
+        if not self._queued[listener.cookie]:
+            del self._queued[listener.cookie]
+            for acceptor in _acceptors(listener):
+                acceptor.start()
+
+
+def _acceptors(listener: Listener) -> list[Acceptor]:
+    return [acceptor for acceptor in (listener.previous_acceptor, listener.acceptor) if acceptor is not None]
 
 
 def _client_of(header: Header, listener: Listener) -> Party:
@@ -189,25 +210,22 @@ def _cache_admission(listener: Listener, header: Header, ring: KeyRing, version:
     listener.admitted[key] = Admitted(header, listener.row, version, source_number)
 
 
-def _try_deliver(worker: Worker, listener: Listener, sock: _socket.socket, note: Note, header: Header | None) -> bool:
-    """Deliver a connection, or pass it on if the listener is closed. Returns False if the queue is full."""
+def _try_deliver(
+    worker: Worker, listener: Listener, sock: _socket.socket, note: Note, header: Header | None
+) -> Service | None:
+    """Deliver a connection, or pass it on if the listener is closed. If it must wait, return the row to wait for."""
     if listener.row.state != DOWN:
         try:
             accept.deliver(worker, listener, sock.fileno(), note)
         except BlockingIOError:
-            return False
+            return listener.row
         except OSError:
             worker.listeners.refused(listener.row)
         else:
             worker.counters.add("arrived")
             sock.close()
-            return True
-    return successors.pass_on(worker, listener, sock, note, header and _client_of(header, listener)) is None
-
-
-def _reject_overflow(worker: Worker, sock: _socket.socket) -> None:
-    worker.counters.add("backlog_full")
-    reset(sock)
+            return None
+    return successors.pass_on(worker, listener, sock, note, header and _client_of(header, listener))
 
 
 def _deny(worker: Worker, listener: Listener, header: Header, client: Party, rule: str) -> None:

@@ -18,6 +18,8 @@ from appswitch.trap.events import Events
 
 #: Seconds for which a port lingers. That covers the repair of several lost updates.
 LINGER = 10.0
+#: Seconds for which it lingers after it has last held clients back. Linux repeats a SYN after at most 64 s by default.
+LINGER_AFTER_FULL = 70.0
 #: The maximum number of lingering ports in one worker. Beyond it, the oldest is closed.
 MAX_PORTS = 128
 _POLL_INTERVAL = 0.05
@@ -28,6 +30,14 @@ class _Port(NamedTuple):
     number: int
     until: float
     close: Callable[[], None]
+    full_at: Callable[[], float | None]
+
+    def may_have_waiting_clients(self, now: float) -> bool:
+        full_at = self.full_at()
+        return full_at is not None and now < full_at + LINGER_AFTER_FULL
+
+    def has_expired(self, now: float) -> bool:
+        return self.until <= now and not self.may_have_waiting_clients(now)
 
 
 class LingeringPorts:
@@ -39,15 +49,24 @@ class LingeringPorts:
         self._ports: list[_Port] = []
         self._seen_version = -1
 
-    def add(self, row: Service, number: int, close: Callable[[], None]) -> None:
-        """Call `close` once the port of a closed listener is no longer needed. Without a successor, that is now."""
+    def add(
+        self, row: Service, number: int, close: Callable[[], None], full_at: Callable[[], float | None] = lambda: None
+    ) -> None:
+        """Call `close` once the port of a closed listener is no longer needed. Without a successor, that is now.
+
+        `full_at` returns when a connection at the port last had to wait for a full queue.
+        """
         if not self._has_successor(row):
             close()
             return
-        self._ports.append(_Port(row, number, time.monotonic() + LINGER, close))
+        self._ports.append(_Port(row, number, time.monotonic() + LINGER, close, full_at))
         if len(self._ports) > MAX_PORTS:
             self.close_oldest()
         self._timer.start(_POLL_INTERVAL)
+
+    def may_have_waiting_clients(self) -> bool:
+        """Return whether the kernel may still be holding back clients of any of the ports."""
+        return any(port.may_have_waiting_clients(time.monotonic()) for port in self._ports)
 
     def close_oldest(self) -> bool:
         """Close the port that has lingered longest. Return False if there is none."""
@@ -66,7 +85,7 @@ class LingeringPorts:
             return
         now, version = time.monotonic(), self._table.version()
         has_changed, self._seen_version = version != self._seen_version, version
-        self._close_if(lambda port: port.until <= now or (has_changed and not self._has_successor(port.row)))
+        self._close_if(lambda port: port.has_expired(now) or (has_changed and not self._has_successor(port.row)))
 
     def _close_if(self, condition: Callable[[_Port], bool]) -> None:
         for port in list(filter(condition, self._ports)):

@@ -37,6 +37,7 @@ from appswitch.model.options.exposure import (
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.handoff import Note
+from appswitch.peer.listening import BACKLOG
 from appswitch.peer.tcp import reset, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.inbound.ingress_delivery import deliver
@@ -45,8 +46,6 @@ from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
-
-_BACKLOG = 1024
 
 #: An accepted socket, with the client's address and port.
 AcceptedClient = tuple[_socket.socket, str, int]
@@ -206,7 +205,7 @@ class PublishedPorts:
         try:
             # Ignore old connections. While the port listens, no other socket can bind it anyway.
             published.sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
-            published.sock.listen(_BACKLOG)
+            published.sock.listen(BACKLOG)
         except OSError as error:
             log.error("the published port %s cannot be opened: %s", published.endpoint, error.strerror)
             return False

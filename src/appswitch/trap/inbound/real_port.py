@@ -23,7 +23,7 @@ from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
 from appswitch.model.service import Service
 from appswitch.peer.hosts import Hosts
-from appswitch.peer.listening import TUNNEL_OVERLAP, PersistentWindows, enters_tunnel, listen
+from appswitch.peer.listening import TUNNEL_OVERLAP, ConnectionWindows, PersistentWindows, enters_tunnel, listen
 from appswitch.table.store import Table
 from appswitch.trap.events import Events
 from appswitch.trap.inbound.lingering import LingeringPorts
@@ -67,13 +67,13 @@ class RealPorts:
             epoch = os.urandom(EPOCH_SIZE)
             listener.row = replace(listener.row, epoch=epoch)
             _forget_windows(listener)
-            listener.windows = PersistentWindows.create(epoch)
+            listener.windows = ConnectionWindows.create(epoch)
 
     def inherit(self, listener: Listener, stored: list[int]) -> None:
         """Take over the socket and the replay windows that the previous worker had in a cluster."""
         if stored:
             listener.real_port_fd, memory = stored
-            listener.windows = PersistentWindows(memory)
+            listener.windows = ConnectionWindows(memory)
         else:
             _forget_windows(listener)  # `release` leaves them, if this worker has had the listener before
 
@@ -151,7 +151,9 @@ class RealPorts:
     def retire(self, listener: Listener) -> None:
         """Close the port of a listener that has closed. In a cluster it lingers while the listener has a successor."""
         if listener.row.epoch and listener.acceptor is not None:
-            self.lingering.add(listener.row, listener.row.real[1], lambda: self.close(listener))
+            self.lingering.add(
+                listener.row, listener.row.real[1], lambda: self.close(listener), lambda: listener.full_at
+            )
         else:
             self.close(listener)
         self.lingering.close_unneeded()  # it may have been the last successor of others

@@ -79,7 +79,7 @@ def _undelivered(
 ) -> Iterator[tuple[Listener | None, int, list[Any]]]:
     """Yield (listener, descriptor, details) for each. The listener is None if it is closed, or another worker's."""
     listeners = worker.listeners
-    for inbound in arrivals.headers.waiting:
+    for inbound in arrivals.headerless():
         yield listeners.get(inbound.group), inbound.sock.fileno(), [_HEADER, inbound.received.hex()]
     held = [(fd, row, note) for fd, (row, note) in worker.backlog_waiters.held.items()]
     for fd, row, note in [*held, *published.held()]:

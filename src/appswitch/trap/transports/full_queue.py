@@ -26,7 +26,7 @@ from appswitch.table.connections.ends import TCP, UNIX, End
 from appswitch.trap.answering import answers
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.inspection.socket_finder import SocketFinder
-from appswitch.trap.program import Borrowed, TrappedProgram, cookie_of
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
 from appswitch.trap.transports import tcp, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.local_failover import CLOSED, replacement
@@ -37,11 +37,16 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
     """Give the caller a Unix socket that looks like it is connecting, and leave the call blocked or answer EINPROGRESS.
 
     If the socket must stay TCP, a non-blocking connect() succeeds at once, and its connection is queued later. A
-    blocking one is parked, and `retry` restarts it.
+    blocking one is parked, and `retry` restarts it. Only that needs no descriptor, so when the worker can spare none, a
+    non-blocking connect() raises Failure.
     """
     worker = attempt.worker
     nonblocking = bool(attempt.open_flags() & os.O_NONBLOCK)
-    if unix.is_possible(attempt, row.transport, waits=True):
+    has_room = worker.backlog_waiters.has_room(row.cookie)
+    if nonblocking and not has_room:
+        worker.counters.add("backlog_full")
+        raise Failure(errno.ENOBUFS)
+    if has_room and unix.is_possible(attempt, row.transport, waits=True):
         ours, theirs = _connecting_pair()
         with ExitStack() as on_failure, ours:
             on_failure.callback(theirs.close)
@@ -142,7 +147,6 @@ class QueuedConnect:
         answers.send_carrier(carrier, self.theirs.fileno(), self.note)
         self.worker.counters.add("unix")
         self._finish(0)
-        self.worker.backlog_waiters.wake_one(self.row.cookie)
 
     def _finish(self, code: int) -> None:
         self.record(self.row, code)
@@ -190,7 +194,6 @@ def _deliver_later(worker: Worker, row: Service, fd: int, note: Note, client: Tr
             answers.send_carrier(carrier, fd, note)
         finally:
             os.close(fd)
-        worker.backlog_waiters.wake_one(row.cookie)
 
     if note.kind == TCP:
         reset_on_close(view(fd))  # as in the queue itself (`handoff.send`)

@@ -5,6 +5,9 @@ of the client's own user, or else to that user's program of `--forward`. The sup
 Every worker with a program that holds it accepts there, for all names. No data is consumed, so the program reads the
 whole request. A client that cannot be delivered gets an HTTP error.
 
+The clients of a server whose queue is full wait in the worker. The kernel cannot hold them back, because that would
+delay the clients of the port's other names too.
+
 A `row` describes a listener, and a `Note` has the addresses that its program will see.
 
 A silent client may wait for its server's greeting, or be a browser's spare connection that will name any host later. So
@@ -18,7 +21,7 @@ from __future__ import annotations
 import _socket
 import os
 import select
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -29,12 +32,12 @@ from appswitch.features.apps.worker.opened_targets import OpenedService, OpenedT
 from appswitch.features.apps.worker.waiting_clients import (
     HANGUP,
     MAX_LEARNED,
-    MAX_WAITING,
     MORE_DATA,
     PAUSE,
     SILENCE,
     TIMEOUT,
     RefusedClients,
+    reading_limit,
     unread,
 )
 from appswitch.limits.bounded_dict import BoundedDict
@@ -47,7 +50,7 @@ from appswitch.model.apps.opening_http import BadRequest, HttpError, NoHost, hos
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.service import Service
 from appswitch.peer.handoff import Note
-from appswitch.peer.tcp import loopback_pair, reset_on_close, socket_of
+from appswitch.peer.tcp import has_failed, loopback_pair, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.inbound.ingress_delivery import deliver
@@ -63,7 +66,6 @@ class _Client:
     port: int
     host_port: int
     host: str = ""  # stays empty unless HTTP or TLS names one
-    name: str = ""  # of the service that it is routed to
     is_web: bool = False  # it speaks HTTP or TLS, so it may be a browser
     is_tls: bool = False
     wants_body: bool = True
@@ -149,7 +151,7 @@ class OpenedPorts(WorkerExtension):
             return
         client = _Client(sock, pack(address), port, view(fd).getsockname()[1])
         if not self._peek(client, events=0):
-            self._enter(self._reading, client, self._close)
+            self._start_reading(client)
             client.handle = self._events.watch(sock.fileno(), lambda events: self._peek(client, events), MORE_DATA)
             client.pause_timer = self._events.call_later(SILENCE, lambda: self._on_pause(client))
 
@@ -166,12 +168,16 @@ class OpenedPorts(WorkerExtension):
 
     # stages -----------------------------------------------------------------------------------------
 
-    def _enter(self, stage: _Stage, client: _Client, on_timeout: Callable[[_Client], None]) -> None:
-        """Add a client to a stage. If that is full, its oldest client times out early, so idle ones block nobody."""
-        if len(stage) >= MAX_WAITING:
-            on_timeout(next(iter(stage)))
-        stage[client] = None
-        client.timer = self._events.call_later(TIMEOUT, lambda: on_timeout(client))
+    def _start_reading(self, client: _Client) -> None:
+        """Wait for a client's header. At the limit, the oldest client times out early, so idle ones block nobody."""
+        if len(self._reading) >= reading_limit():
+            self._close(next(iter(self._reading)))
+        self._reading[client] = None
+        self._start_timeout(client)
+
+    def _start_timeout(self, client: _Client) -> None:
+        self._events.cancel(client.timer)
+        client.timer = self._events.call_later(TIMEOUT, lambda: self._close(client))
 
     def _leave(self, client: _Client) -> None:
         for stage in (self._reading, self._queued):
@@ -255,13 +261,22 @@ class OpenedPorts(WorkerExtension):
             ours, theirs = loopback_pair()
         except OSError:  # the client still works if it speaks first
             return
-        if self._deliver(client, rows, theirs) is not None:
+        if (full := self._deliver(client, rows, theirs)) is not None:
             ours.close()
             theirs.close()
+            if full:
+                self._events.cancel(client.timer)
+                self._worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry_stand_in(client))
             return
         handle = self._events.watch(ours.fileno(), lambda _: self._on_greeting(client))
         client.stand_in = _StandIn(ours, handle, [row.cookie for row in rows])
         self._events.cancel(client.timer)  # the server decides how long an idle connection may last
+
+    def _retry_stand_in(self, client: _Client) -> None:
+        if client in self._reading and client.stand_in is None:
+            self._start_timeout(client)
+            self._events.cancel(client.pause_timer)
+            self._on_pause(client, is_long=True)
 
     def _drop_stand_in(self, client: _Client) -> None:
         if client.stand_in is not None:
@@ -273,7 +288,7 @@ class OpenedPorts(WorkerExtension):
         """Close a stand-in, which would block a web server that handles one connection at a time. The client waits."""
         if client.stand_in is not None:
             self._drop_stand_in(client)
-            client.timer = self._events.call_later(TIMEOUT, lambda: self._close(client))
+            self._start_timeout(client)
 
     def _on_greeting(self, client: _Client) -> None:
         """Handle data or the end of the connection at a client's stand-in."""
@@ -321,7 +336,6 @@ class OpenedPorts(WorkerExtension):
             urls = self._targets.urls(client.host_port, lambda: self._user(client))
             self._refuse(client, opening_http.unknown_host(client.host, urls))
             return
-        client.name = service.name
         rows = self._targets.listeners(service)
         allowed = self._worker.flows.admit_outsider(client.address, rows)
         if rows and not allowed:
@@ -336,10 +350,12 @@ class OpenedPorts(WorkerExtension):
         elif not full:  # no listener is open
             ports = (target.opening.port for target in service.targets)
             self._refuse_routed(client, opening_http.not_listening(service.name, ports))
-        else:
-            if client not in self._queued:
-                self._enter(self._queued, client, self._refuse_overloaded)
+        elif client in self._queued or self._worker.backlog_waiters.has_room(full[0].cookie):
+            self._queued[client] = None
             self._worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry(client))
+        else:
+            self._worker.counters.add("backlog_full")
+            self._refuse_routed(client, opening_http.overloaded(service.name))
 
     def _deliver(self, client: _Client, rows: list[Service], sock: _socket.socket) -> list[Service] | None:
         """Return None if delivered, else the listeners with full queues. Tries the most specific listeners first."""
@@ -359,11 +375,10 @@ class OpenedPorts(WorkerExtension):
         return []
 
     def _retry(self, client: _Client) -> None:
-        if client in self._queued:
+        if has_failed(client.sock):
+            self._close(client)
+        else:
             self._route(client)
-
-    def _refuse_overloaded(self, client: _Client) -> None:
-        self._refuse_routed(client, opening_http.overloaded(client.name))
 
     # errors -----------------------------------------------------------------------------------------
 

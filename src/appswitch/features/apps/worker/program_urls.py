@@ -31,6 +31,7 @@ from appswitch.features.apps.worker.waiting_clients import (
     SILENCE,
     TIMEOUT,
     RefusedClients,
+    reading_limit,
     unread,
 )
 from appswitch.model.address import LOOPBACK4, LOOPBACK6
@@ -48,8 +49,9 @@ from appswitch.trap.sockets import server_family
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
 
-#: The maximum number of connections that are held for one program. Those that have waited for a fault or a service do
-#: not count: they are released all at once, and each has had a descriptor in the worker already.
+#: The maximum number of connections that are held for one program, once the worker is at its `reading_limit`. Those
+#: that have waited for a fault or a service do not count: they are released all at once, and each has had a descriptor
+#: in the worker already.
 MAX_HELD = 1024
 
 
@@ -137,7 +139,7 @@ class ProgramUrls(WorkerExtension):
 
     def _make_room(self, program: TrappedProgram) -> None:
         """If too many of the program's clients are held, route the oldest as it is."""
-        if len(self._held) < MAX_HELD:
+        if len(self._held) < reading_limit():
             return
         counted = [client for client in self._held_for(program) if not client.has_waited]
         if len(counted) >= MAX_HELD:

@@ -77,6 +77,9 @@ class UrlDelivery:
             ordered = worker.balancer.order_for(allowed, program.identity.vip, program.number)
             if self._offer(program, decision, ordered, sock, lambda row: _note_for(program, note, row), rule):
                 return None
+            if not all(worker.backlog_waiters.has_room(row.cookie) for row in ordered):
+                worker.counters.add("backlog_full")
+                return opening_http.overloaded(service.name)
             rows = [row for row in rows if row.cookie not in best]
         self._record(program, note, Refuse(flow.NO_LISTENER, service=service.name))
         if not service.targets:
@@ -92,13 +95,13 @@ class UrlDelivery:
         note_for: Callable[[Service], Note],
         rule: str,
     ) -> Service | None:
-        """Return the instance that has taken the connection, or will when its queue has space. None means closed."""
+        """Return the instance that has taken the connection, or will when its queue has space, if there is one."""
         worker = self._worker
         worker.balancer.count(ordered)
         taken, full, _ = offer(worker, ordered, lambda row: deliver_to(worker, row, sock, note_for(row)))
         if taken is not None:
             row = taken[0]
-        elif full:
+        elif full and worker.backlog_waiters.has_room(full[0].cookie):
             row = full[0]
             full_queue.put(worker, row, sock.fileno(), note_for(row))
         else:

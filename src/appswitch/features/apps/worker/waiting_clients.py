@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import _socket
+import resource
 import select
 from contextlib import suppress
 from functools import partial
@@ -12,10 +13,12 @@ from appswitch.model.apps.opening_http import MAX_HEAD
 from appswitch.peer.tcp import END_AT_CLOSE
 from appswitch.trap.events import Events
 
-#: Seconds that a client may spend in each stage: sending its header, waiting for queue space, and reading an error.
+#: Seconds that a client may take to send its header, and to read an error.
 TIMEOUT = 10.0
-#: The maximum number of clients in each stage, for each worker.
-MAX_WAITING = 256
+#: The maximum number of a worker's clients that have not named a host. A burst may connect long before it sends.
+MAX_READING = 16_384
+#: The maximum number of a worker's clients that are reading an error.
+MAX_REFUSED = 256
 #: Seconds until a silent client gets a stand-in.
 SILENCE = 0.1
 #: Seconds until a few words without an end count as another protocol.
@@ -25,6 +28,11 @@ MAX_LEARNED = 4096
 #: Edge-triggered, because bytes that were only peeked at keep a socket readable.
 MORE_DATA = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
 HANGUP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
+
+
+def reading_limit() -> int:
+    """Return how many clients may be held until they name a host, given the worker's limit of open files."""
+    return min(MAX_READING, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 3)
 
 
 def unread(sock: _socket.socket) -> bytes | None:
@@ -51,7 +59,7 @@ class RefusedClients:
             sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
             sock.send(response, MSG_DONTWAIT | MSG_NOSIGNAL)
             sock.shutdown(SHUT_WR)
-        if len(self._waiting) >= MAX_WAITING:
+        if len(self._waiting) >= MAX_REFUSED:
             self._close(next(iter(self._waiting)))
         handle = self._events.watch(sock.fileno(), lambda _: self._discard(sock))
         self._waiting[sock] = handle, self._events.call_later(TIMEOUT, partial(self._close, sock))

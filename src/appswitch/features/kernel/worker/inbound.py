@@ -141,24 +141,27 @@ class KernelListener:
         arrivals.put(caller, layout.ARRIVAL.pack(note.client, note.client_port, note.server, note.server_port, path))
 
         def finish(arrivals: BpfMap) -> None:
-            connected = not (tcp.is_connecting(far) or tcp.has_failed(far))
+            is_queue_full = tcp.is_connecting(far)
+            connected = not (is_queue_full or tcp.has_failed(far))
             # If the listener was closed earlier, another process may own the port by now.
             if connected and layout.was_admitted(arrivals.get(caller)):
                 splice(worker, near, far)
                 return
             arrivals.delete(caller)
             tcp.reset(far)
-            if self.is_open():
-                near.close()
-            else:
+            if not self.is_open():
                 self._pass_on(near, note)
+            elif is_queue_full and not tcp.has_failed(near):
+                self._dial(near, note)
+            else:
+                near.close()
 
         def on_done() -> None:
             stop()
             self._dialing -= 1
             with libc.closing_fd(copy.fd):
                 finish(copy)
-            if not self._closed:
+            if not self._closed and self._dialing < _MAX_DIALING:
                 self._acceptor.start()
 
         far.connect_ex(("127.0.0.1", self.port))

@@ -3,7 +3,7 @@
 from functools import partial
 
 from appswitch.linux.events.timers import Timers
-from appswitch.trap.answering.backlog_waiters import RETRY_INTERVAL, BacklogWaiters
+from appswitch.peer.backlog_waiters import BATCH, RETRY_INTERVAL, BacklogWaiters
 
 COOKIE = 7
 
@@ -52,3 +52,29 @@ def test_a_waiter_has_one_timer_and_leaves_nothing_behind():
     assert queue.attempts == 1
     queue.wake(space=1)
     assert (queue.served, bool(queue.waiters), queue.timers.next_timeout()) == (["only"], False, None)
+
+
+def long_line():
+    queue = FullQueue()
+    for client in range(20 * BATCH):
+        queue.connect(client)
+    queue.attempts = 0
+    return queue
+
+
+def test_a_long_line_is_retried_in_batches_and_empties_without_wake_ups():
+    queue = long_line()
+    queue.advance(RETRY_INTERVAL)
+    assert queue.attempts == 1 + BATCH
+    queue.space = 20 * BATCH
+    for _ in range(20):
+        queue.advance(queue.timers.next_timeout())
+    assert queue.served == list(range(20 * BATCH))
+
+
+def test_a_waiter_that_has_given_up_is_found_behind_those_that_stay():
+    queue = long_line()
+    queue.waiters.wait(COOKIE, lambda: queue.served.append("gone"))
+    for _ in range(20):
+        queue.advance(RETRY_INTERVAL)
+    assert queue.served == ["gone"]
