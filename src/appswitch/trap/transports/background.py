@@ -44,6 +44,8 @@ from appswitch.trap.worker import Worker
 
 #: Seconds between checks that the program still has the placeholder, because close() is not trapped.
 CHECK_INTERVAL = 0.25
+#: With thousands of placeholders the interval grows, so that a worker makes only so many checks each second.
+_CHECKS_PER_SECOND = 1000
 #: Seconds in which the program must ask for the result: if the peer has already sent data, and otherwise.
 HANDOVER_TIMEOUT_WITH_DATA, HANDOVER_TIMEOUT = 0.1, 2.0
 #: Seconds for which the errno of a failure is kept. After that the kernel reports ECONNRESET.
@@ -300,7 +302,7 @@ class BackgroundConnect(DetachedConnect):
                 self._timer.start(HANDOVER_TIMEOUT_WITH_DATA)
             return
         if self.is_still_wanted():
-            self._timer.start(CHECK_INTERVAL)
+            self._timer.start(max(CHECK_INTERVAL, len(self.worker.background) / _CHECKS_PER_SECOND))
 
     def _is_handover_overdue(self) -> bool:
         assert self._real is not None
