@@ -8,7 +8,7 @@ SHELL := /bin/bash
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
-  bench-all bench-testing test-example test-agents bench-detection bench-fleet bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
+  bench-all bench-testing test-example test-agents bench-detection bench-fleet bench-pressure bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -66,7 +66,7 @@ In depth   make compat | suites | differential       Compare with native sockets
 Measure    make bench               Run host and, as root, workloads (WordPress, Django, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app testing
-             as root: workloads busy cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox commands
+             as root: workloads busy pressure cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox commands
            make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
 Release    make check-release       Run every test that CI leaves out, resumably (root; CHECKS=--help)
            make packages            Build a deb, an rpm, a wheel and an sdist into dist/
@@ -396,7 +396,7 @@ fuzz-traps: core
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
 BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  detection fleet workloads busy sandbox commands
+  detection fleet workloads busy pressure sandbox commands
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 	@$(if $(filter-out $(BENCHMARKS),$(or $(WHAT),none)),$(error WHAT must be one of: $(BENCHMARKS)),:)
 
@@ -476,6 +476,11 @@ bench-detection: core
 bench-fleet: core
 	@tools/debian-packages.sh iproute2 nftables wireguard-go >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.fleet $(BENCH_ARGS)
+
+# Count failures under pressure, beside a bridge (as root); writes a section of docs/results/cluster-benchmarks.md.
+bench-pressure: core
+	@tools/debian-packages.sh caddy curl iproute2 iptables nftables nginx-light redis-server wireguard-go >/dev/null
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.pressure $(BENCH_ARGS)
 
 # Measure a sandbox beside a native program and sandbox-runtime (as root); writes a section of docs/results/benchmarks.md.
 bench-sandbox: core

@@ -31,6 +31,7 @@ TARGETS = (
     "bench-kubernetes",
     "bench-detection",
     "bench-fleet",
+    "bench-pressure",
     "sim",
     "sim-signing",
     "compat",

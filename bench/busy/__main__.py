@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-import resource
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 
 from ..harness import page
-from ..harness.lab import Lab
+from ..harness.lab import Lab, need_descriptors
 from ..harness.procs import Unavailable
 from ..report import busy as report
 from ..workloads.stacks import Stack
@@ -22,10 +21,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
     """Measure one case after the other, each on new networks."""
     if os.geteuid() != 0:
         raise Unavailable("these cases need root, for their namespaces and NAT: run this with sudo")
-    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if limit < DESCRIPTORS:
-        raise Unavailable(f"a process may open only {limit} descriptors: run `ulimit -n {DESCRIPTORS}` first")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
+    need_descriptors(DESCRIPTORS)
     for case in cases:
         lab.say(case)
         _compare(lab, case)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import resource
 import shutil
 import socket
 import sys
@@ -50,6 +51,8 @@ class Settings:
     """The maximum number of runs of each case of failure detection."""
     hosts: int = 40
     """The number of real switches in the fleet benchmark."""
+    scale: int = 1
+    """The number of programs that each apply a load of the pressure benchmark."""
 
 
 FULL = Settings()
@@ -217,6 +220,14 @@ def need(*programs: str) -> None:
     for program in programs:
         if shutil.which(program) is None:
             raise Unavailable(f"{program} is not installed")
+
+
+def need_descriptors(count: int) -> None:
+    """Lift the limit of open files to its maximum. Raises Unavailable if that is below `count`."""
+    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limit < count:
+        raise Unavailable(f"a process may open only {limit} descriptors: run `ulimit -n {count}` first")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
 
 
 def parse_load(text: str) -> Load:

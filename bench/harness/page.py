@@ -22,6 +22,7 @@ from .record import Run
 from .sections import with_section
 
 MAX_ROUNDS, MAX_SECONDS, MAX_HOSTS = 1000, 20, 100
+MAX_SCALE = 10
 
 
 @dataclass(frozen=True)
@@ -43,6 +44,8 @@ class Page:
     """The networks among which `--networks` chooses, if the benchmark allows that."""
     has_hosts: bool = False
     """Whether `--hosts` sets the size of its cluster."""
+    has_scale: bool = False
+    """Whether `--scale` multiplies its loads."""
 
     @property
     def file(self) -> str:
@@ -52,7 +55,7 @@ class Page:
 def main(page: Page, argv: Sequence[str] | None = None) -> int:
     """Run the command line. Return 0 if everything was measured, 1 if not or unreliably, and 130 if interrupted."""
     args = _parser(page).parse_args(argv)
-    is_full_run = not (args.quick or args.only or args.networks or args.rounds or args.seconds or args.hosts)
+    is_full_run = not any((args.quick, args.only, args.networks, args.rounds, args.seconds, args.hosts, args.scale))
     results_file = RESULTS_DIR / f"{page.name}{'' if is_full_run else '-part'}.json"
     if not args.again:
         try:
@@ -102,7 +105,7 @@ def _current_page(folder: Path, name: str) -> str:
 def _parser(page: Page) -> argparse.ArgumentParser:
     description = f"Measures, and writes {page.file}. A partial or shortened run prints its figures instead."
     parser = argparse.ArgumentParser(description=description)
-    parser.set_defaults(networks=[], hosts=None)
+    parser.set_defaults(networks=[], hosts=None, scale=None)
     parser.add_argument("--quick", action="store_true", help="a short, rough run")
     for option, metavar, names in (("--only", "CASE,…", page.cases), ("--networks", "NAME,…", page.networks)):
         if names:
@@ -116,6 +119,9 @@ def _parser(page: Page) -> argparse.ArgumentParser:
     if page.has_hosts:
         text = f"the number of hosts (1 to {MAX_HOSTS})"
         parser.add_argument("--hosts", type=partial(_parse_count, MAX_HOSTS), metavar="N", help=text)
+    if page.has_scale:
+        text = f"apply N times each load, and report memory, a bystander and the recovery (up to {MAX_SCALE})"
+        parser.add_argument("--scale", type=partial(_parse_count, MAX_SCALE), metavar="N", help=text)
     parser.add_argument("--again", action="store_true", help="measure nothing: the page of the last whole run")
     output = parser.add_mutually_exclusive_group()
     output.add_argument("--write", type=Path, metavar="DIR", help="where the page goes (of a whole run: docs)")
@@ -143,6 +149,8 @@ def _settings(args: argparse.Namespace) -> Settings:
     if args.seconds:
         transfer_s = settings.transfer_s * args.seconds / settings.requests_s
         settings = replace(settings, requests_s=args.seconds, transfer_s=transfer_s)
+    if args.scale:
+        settings = replace(settings, scale=args.scale)
     return replace(settings, rounds=args.rounds or settings.rounds, hosts=args.hosts or settings.hosts)
 
 

@@ -133,7 +133,7 @@ def application(lab: Lab, command: Command) -> Samples:
         yield from _packet_costs(lab, hosts)
 
 
-def _has_all_tunnels(host: Host) -> bool:
+def has_all_tunnels(host: Host) -> bool:
     return all(row["own"] or (row.get("tunnel") or {}).get("state") == "up" for row in host.members())
 
 
@@ -142,7 +142,7 @@ def secure(lab: Lab, command: Command) -> Samples:
     need("nft")
     with _cluster(lab.settings.hosts, command, "--secure") as hosts:
         for host in hosts:
-            until(partial(_has_all_tunnels, host), "all tunnels", _TIMEOUT, 1)
+            until(partial(has_all_tunnels, host), "all tunnels", _TIMEOUT, 1)
         time.sleep(_SETTLING_TIME)
         idle = _traffic_during(hosts, lambda: time.sleep(report.secure_window(lab.settings)))
         yield report.SECURE, idle.octets / idle.seconds / len(hosts) / 1000

@@ -10,4 +10,6 @@ The programs are:
     link.c      an emulated link with latency
     floor.c     runs a command under the bare traps
     flows.c     times the compiled core's recording of a flow
+
+pressure_clients.py has thousands of clients that count their failures, and pressure_server.py their slow UDP servers.
 """

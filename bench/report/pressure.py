@@ -1,0 +1,118 @@
+"""Renders a section of docs/results/cluster-benchmarks.md: what fails under pressure, beside a bridge."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from ..harness.record import Run
+from ..harness.stats import MISSING, Results
+from .tables import duration, figure, gaps, machine, other_load, reflow, table
+
+NAME = "pressure"
+FILE = "cluster-benchmarks.md"
+BRIDGE, ONE_HOST, TWO_HOSTS, SECURE = NETWORKS = "bridge", "one-host", "two-hosts", "secure"
+FAILURES = "failures"
+BYSTANDER = "failures of the bystander"
+AFTERWARDS = "failures afterwards"
+MEMORY = "memory"
+
+PAUSE_SECONDS = 3
+STOP_SECONDS = 30
+SICK_SECONDS = 8
+REPLY_SECONDS = 6
+RECOVERY_SECONDS = 5
+ROUND_TRIP_MS = 20
+
+
+class Row(NamedTuple):
+    """A situation's title, and the number of attempts that one client program makes."""
+
+    title: str
+    attempts: int
+
+
+ROWS = {
+    "paused": Row(f"clients of a Redis that pauses for {PAUSE_SECONDS} s", 1000),
+    "reconnect": Row("clients that reconnect to Redis at once", 5000),
+    "stopped": Row(f"clients of an nginx that is stopped for {STOP_SECONDS} s", 1000),
+    "refusing": Row(f"curls, while one of two instances refuses after {ROUND_TRIP_MS} ms", 20),
+    "silent": Row("curls, while one of two instances is silent", 20),
+    "kept": Row(f"requests through Caddy, {SICK_SECONDS} s after its instance fell sick", 200),
+    "lookups": Row("parallel lookups by glibc at a resolver that takes 1 s", 2000),
+    "burst": Row("datagrams at once to a service", 3000),
+    "outside-burst": Row("datagrams at once to the outside", 3000),
+    "fragments": Row("datagrams of 1,400 bytes, where fragments are dropped", 100),
+    "udp-clients": Row(f"clients of a UDP server that replies after {REPLY_SECONDS} s", 5000),
+    "poller": Row(f"outside targets of a UDP poller, which reply after {REPLY_SECONDS} s", 5000),
+}
+
+
+def files(run: Run) -> dict[str, str]:
+    """Return the section, by file name."""
+    text = f"""
+## Under pressure
+
+This section counts failures on a Linux bridge and under AppSwitch: on one host, on two, and on two hosts of a secure
+cluster. A number is bold if it exceeds the bridge's. Faults of the link between hosts do not apply to one host.
+
+{_failures(run, FAILURES)}
+
+Redis, nginx, Caddy and curl are Debian's, and the servers have their default backlogs. The other clients and the UDP
+servers are small Python programs. These clients never retry, and wait 90 s for a reply over TCP and 30 s for the echo
+of a datagram. On the bridge, curl knows the addresses of both instances, and Caddy checks their health itself. Under
+AppSwitch, both know one address, and Caddy's instances have `--health-cut`.
+
+{_overload(run) if run.settings.scale > 1 else ""}
+
+`make bench WHAT=pressure` writes these figures{duration(run.seconds)}. With `BENCH_ARGS="--scale 10"`, it applies ten
+times each load, and also prints the switch's memory, the failures of a bystander, and whether everything recovers.
+
+Measured once on {run.date}, as root: {machine(run.machine)}. {other_load(run.machine)}
+
+{gaps(run.results)}
+"""
+    return {FILE: reflow(text) + "\n"}
+
+
+def _overload(run: Run) -> str:
+    return f"""
+During the load, a bystander on the clients' host looks up its own TCP and UDP servers, and asks them:
+
+{_failures(run, BYSTANDER)}
+
+The same servers get one program's load again {RECOVERY_SECONDS} s later, and are not stopped this time:
+
+{_failures(run, AFTERWARDS)}
+
+This is the memory (PSS) of the largest switch before the load, at its peak, and {RECOVERY_SECONDS} s afterwards:
+
+{_table(run, "MiB", partial(_memory, run.results))}
+"""
+
+
+def _failures(run: Run, cell: str) -> str:
+    def count(case: str, network: str) -> str:
+        found = run.results.get(case, cell, network)
+        if found is MISSING:
+            return "-"
+        on_bridge = run.results.median(case, cell, BRIDGE)
+        text = figure(found.median, 0)
+        return f"**{text}**" if on_bridge is not None and (found.median or 0) > on_bridge else text
+
+    return _table(run, cell, count)
+
+
+def _memory(results: Results, case: str, network: str) -> str:
+    samples = results.get(case, MEMORY, network).samples
+    return " / ".join(figure(size, 0) for size in (samples[0], max(samples), samples[-1])) if samples else "-"
+
+
+def _table(run: Run, heading: str, cell: Callable[[str, str], str]) -> str:
+    rows = (
+        [f"{row.attempts * run.settings.scale:,} {row.title}", *(cell(case, network) for network in NETWORKS)]
+        for case, row in ROWS.items()
+        if run.results.has(case)
+    )
+    return table([heading, *(network.replace("-", " ") for network in NETWORKS)], rows)
