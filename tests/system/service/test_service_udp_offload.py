@@ -104,7 +104,7 @@ def test_established_conversations_bypass_the_relay(
     assert client("[hear(c, b'%d' % i) for i in range(1000)].count(True)") == 1000
     for size in (0, 1, 1400, 15900):
         assert client(f"hear(c, bytes({size}))")
-    assert scene.turns(relay) == turns, "it sleeps"
+    assert scene.turns(relay) <= turns + 2, "it sleeps, except to read the drop counter of each device once"
     assert scene.count("datagrams") == before
     assert scene.count("offloaded") == 1
     # What the other sees is what it saw before: the same conversation, by the same device.
