@@ -19,7 +19,7 @@ from functools import partial
 from typing import Protocol
 
 from appswitch.dns import message as dns
-from appswitch.dns.inquiries import Abandon, Deliver, Effect, Inquiries, Send
+from appswitch.dns.inquiries import Abandon, Deliver, Effect, Inquiries, Resend, Send
 from appswitch.dns.resolv_conf import ResolvConf, ResolvConfWatcher, parse_server
 from appswitch.dns.upstream import Cache, key_of
 from appswitch.linux.events.event_loop import EventLoop
@@ -38,6 +38,7 @@ class PortClosed(bytes):
 class UpstreamAttempt(Protocol):
     """A query in flight to one server."""
 
+    def resend(self, wire: bytes) -> None: ...
     def close(self) -> None: ...
 
 
@@ -116,6 +117,9 @@ class Forwarder:
             match queue.popleft():
                 case Send() as send:
                     queue.extend(self._send(send))
+                case Resend(attempt, wire):
+                    if (sock := self._sockets.get(attempt)) is not None:
+                        sock.resend(wire)
                 case Abandon(attempt):
                     if (sock := self._sockets.pop(attempt, None)) is not None:
                         sock.close()
@@ -178,6 +182,10 @@ class _Socket:
     def start(self, address: tuple[object, ...], wire: bytes) -> None:
         """Start sending the query, and register the socket with the loop."""
         raise NotImplementedError
+
+    def resend(self, wire: bytes) -> None:
+        with suppress(OSError):  # the first copy may still be answered
+            self.sock.send(wire)
 
     def close(self) -> None:
         self._loop.forget(self.sock.fileno())

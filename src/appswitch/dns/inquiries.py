@@ -26,7 +26,7 @@ from appswitch.dns.silent_servers import SilentServers
 from appswitch.dns.upstream import Cache
 from appswitch.linux.events.timers import Timers
 
-#: An owner with more waiting clients asks each server only once, because every attempt holds a socket.
+#: An owner with more waiting clients repeats a query on the same socket, because a new attempt holds another one.
 BUSY_OWNER = 256
 TIMEOUT_FRACTION = 0.9  # of the client's `timeout`, after which it gets a failure
 
@@ -45,6 +45,14 @@ class Send:
 
 
 @dataclass(frozen=True, slots=True)
+class Resend:
+    """Send `wire` again on the attempt's UDP socket."""
+
+    attempt: int
+    wire: bytes
+
+
+@dataclass(frozen=True, slots=True)
 class Abandon:
     """Close the attempt's socket."""
 
@@ -60,7 +68,7 @@ class Deliver:
     counter: str | None = None
 
 
-Effect = Send | Abandon | Deliver
+Effect = Send | Resend | Abandon | Deliver
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +104,7 @@ class _Inquiry:
     pending: dict[int, _Attempt] = field(default_factory=dict)
     error_answer: upstream.UpstreamAnswer | None = None  # an error response, in case no other server does better
     timer: int = 0
+    reuses_sockets: bool = False
 
     def before(self, server: Server) -> list[Server]:
         """Return the servers whose answers would count instead of this server's."""
@@ -150,12 +159,11 @@ class Inquiries:
         if (cached := self.cache.get(key, now)) is not None:
             answer, age = cached
             return [Deliver(client, answer.for_client(query, raw, over_tcp, age), "dns_cached")]
-        if self._owners[owner] >= BUSY_OWNER:
-            conf = replace(conf, attempts=1)
         self._owners[owner] += 1
         self._waiting += 1
         if (inquiry := self._open.get((key, over_tcp, conf.servers))) is None:
             inquiry = self._start_inquiry(query, raw, (key, over_tcp, conf.servers), over_tcp, conf, now)
+            inquiry.reuses_sockets = self._owners[owner] > BUSY_OWNER
             inquiry.clients.append(_Client(owner, client, query, raw))
             return self._ask_next(inquiry, now)
         inquiry.clients.append(_Client(owner, client, query, raw))
@@ -252,6 +260,12 @@ class Inquiries:
     def _ask_next(self, inquiry: _Inquiry, now: float) -> list[Effect]:
         """Make the next attempt. If its server is silent, also ask the following one for the first time."""
         server = inquiry.servers_left.pop(0)
+        if inquiry.reuses_sockets:
+            for number, attempt in inquiry.pending.items():
+                if attempt.server == server:
+                    inquiry.next_attempt_at = now + inquiry.retry_interval
+                    self._schedule(inquiry)
+                    return [] if attempt.over_tcp else [Resend(number, attempt.wire)]
         effects = self._send(inquiry, server, inquiry.start_over_tcp, now)
         asked = {attempt.server for attempt in inquiry.pending.values()}
         if inquiry.ranking and server in self._silent and not asked.issuperset(inquiry.servers_left[:1]):

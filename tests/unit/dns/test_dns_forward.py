@@ -233,6 +233,15 @@ def test_a_closed_port_costs_no_time(bench: Bench, closed_port: str) -> None:
     assert answer.header.id == 4711
 
 
+def test_a_busy_program_survives_a_lost_query(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("appswitch.dns.inquiries.BUSY_OWNER", 0)
+    server = bench.upstream(lambda record: good(record) if len(server.asked) > 1 else [])
+    bench.start()
+    bench.ask(query())
+    assert bench.until_answers()[0].header.rcode == dnslib.RCODE.NOERROR
+    assert len(set(server.clients)) == 1
+
+
 def test_servfail_when_all_are_silent(bench: Bench) -> None:
     bench.upstream(silent)
     bench.upstream(silent)

@@ -78,7 +78,7 @@ def test_the_configured_attempts_are_spread_over_one_timeout() -> None:
     assert times == pytest.approx([0, TIMEOUT / 5, 2 * TIMEOUT / 5, 3 * TIMEOUT / 5])
 
 
-def test_a_busy_program_asks_each_server_only_once() -> None:
+def test_a_busy_program_opens_only_one_socket_for_each_server() -> None:
     core = TimedInquiries()
     for number in range(BUSY_OWNER + 50):
         core.ask(query(f"n{number}.test"), "busy", number, False, ONE, 0.0)

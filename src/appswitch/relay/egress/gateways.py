@@ -9,6 +9,7 @@ import dataclasses
 import errno
 import socket
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from appswitch.dns import resolv_conf
@@ -28,6 +29,7 @@ from appswitch.table.store import Table
 class _PendingQuery(NamedTuple):
     """A DNS query in flight through a gateway. `close` cancels it."""
 
+    resend: Callable[[bytes], None]
     close: Callable[[], None]
 
 
@@ -77,7 +79,7 @@ class DatagramGateways:
         peer = RemotePeer(address, epoch, DATA, program, RESOLVER, number, RESOLVER, 0, ())
         peer.party = Party(address=RESOLVER, host=self._relays.host)  # a secure cluster accepts no DATA without one
         self._relays.send(peer, send.wire)
-        return _PendingQuery(lambda: self._queries.__delitem__(number))
+        return _PendingQuery(partial(self._relays.send, peer), lambda: self._queries.__delitem__(number))
 
     def on_dns_answer(self, datagram: Datagram) -> None:
         """Pass a gateway's DNS answer to its query. The port field holds the query's number."""
