@@ -33,9 +33,12 @@ CLIENTS = {
     "go": "./client $0:$1",
     "node": """node -e 'http.get(process.argv[1], reply => reply.pipe(process.stdout))' http://$0:$1/""",
     "python3": """python3 -c "import urllib.request as web; print(web.urlopen('http://$0:$1/', timeout=60).read())" """,
+    "ruby": """ruby -rnet/http -e 'puts Net::HTTP.get(URI(ARGV[0]))' http://$0:$1/""",
+    "pgbouncer": "sh pgbouncer.sh $0 $1",
     "nginx": "sh proxy.sh nginx $0:$1",
     "haproxy": "sh proxy.sh haproxy $0:$1",
 }
+QUICK_CLIENTS = ("curl", "python3", "ruby")
 
 
 class Lab:
@@ -86,7 +89,7 @@ def lab(appswitch_command, python):
 @pytest.mark.parametrize("failure", ["refusing", "silent"])
 @pytest.mark.parametrize(
     "client",
-    [name if name in ("curl", "python3") else pytest.param(name, marks=pytest.mark.extended) for name in CLIENTS],
+    [name if name in QUICK_CLIENTS else pytest.param(name, marks=pytest.mark.extended) for name in CLIENTS],
 )
 def test_a_real_client_reaches_the_remaining_instance(lab, client, failure):
     need(client)
@@ -113,6 +116,7 @@ def test_a_client_that_only_polls_gets_no_placeholder(lab):
     working = lab.service("working")
     spliced = lab.spliced()
     lab.unknown_client(*[f"polls:{working}"] * 5)
+    lab.unknown_client(*[f"repeats:{working}", f"polls:{working}"] * 5)  # as redis-benchmark does
     assert lab.spliced() == spliced
     lab.unknown_client(*[f"asks:{working}", f"polls:{working}"] * 10)
     assert lab.spliced() <= spliced + 1

@@ -13,14 +13,14 @@ from enum import Enum, auto
 
 
 class ClientKind(Enum):
-    #: It gives up at POLLERR or POLLHUP, and always reads SO_ERROR.
+    #: It gives up at POLLERR or POLLHUP, or if its first write would block. It always reads SO_ERROR.
     STRICT = auto()
     #: It believes SO_ERROR, or retries by itself.
     TOLERANT = auto()
     UNKNOWN = auto()
 
 
-_STRICT_FILES = re.compile(r"/(?:libcurl[-.]|libjvm\.so|(?:curl|git-remote-https?|java)$)", re.MULTILINE)
+_STRICT_FILES = re.compile(r"/(?:libcurl[-.]|libjvm\.so|(?:curl|git-remote-https?|java|pgbouncer)$)", re.MULTILINE)
 _TOLERANT_EXECUTABLES = re.compile(r"(?:python|php|php-fpm)[0-9.t]*|node|nginx|haproxy|psql")
 #: The type and name of the ELF note with Go's build ID.
 _GO_NOTE = b"\4\0\0\0Go\0\0"

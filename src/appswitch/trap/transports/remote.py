@@ -23,6 +23,7 @@ from functools import partial
 from itertools import chain, islice
 from socket import IPPROTO_TCP, SOCK_STREAM
 
+from appswitch.linux.arch import NR
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.isolation import namespace
 from appswitch.linux.process import procfs
@@ -364,7 +365,7 @@ class _BackgroundDial:
 def answer_error(
     worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, answer: Callable[[int], None]
 ) -> bool:
-    """Answer getsockopt(SO_ERROR) after any failover. Return False if the kernel's own answer is correct.
+    """Answer SO_ERROR or a repeated connect() after any failover. Return False if the kernel's answer is correct.
 
     If the next instance takes longer than FAILOVER_GRACE, the answer is 0, and the first read or write waits instead.
     """
@@ -387,7 +388,8 @@ def answer_error(
 
     code = dialer.code
     with closing(_duplicate(dialer, sock)) as ours:
-        if dialer.is_finished_and_unused(ours):
+        # A repeated connect() says nothing about other sockets: hiredis makes one only for blocking connections.
+        if call.nr == NR.getsockopt and dialer.is_finished_and_unused(ours):
             program.failover_clients.on_error_read(program.group(call.tid))
         if dialer.state is not State.FAILED:
             is_failing_over = dialer.attempts > 1 if is_connecting(ours) else has_failed(ours) and dialer.more
@@ -435,6 +437,9 @@ def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Bor
         return False
     if not dialer.is_unattended():
         raise Failure(errno.EALREADY)
+    # After poll() has woken it, a client expects the result, as from SO_ERROR. Ruby gives up at EALREADY.
+    if not os.get_blocking(sock.fileno()):
+        return answer_error(worker, program, call, sock, partial(program.fail, call))
     with closing(_duplicate(dialer, sock)) as ours:
         if dialer.state is not State.FAILED and not is_connecting(ours) and not (has_failed(ours) and dialer.more):
             _stop_tracking_if_done(worker, end.cookie, ours, dialer)
@@ -443,7 +448,5 @@ def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Bor
         if outcome:
             worker.remote_connects.forget(end.cookie)
             raise Failure(outcome)
-        if outcome is None and fcntl.fcntl(ours.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
-            raise Failure(errno.EALREADY)
         _wait_or_answer(worker, program, call, dialer, ours, end)
         return True

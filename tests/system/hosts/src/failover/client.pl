@@ -1,5 +1,5 @@
 # `client.pl HOST WAY:PORT...` is a client that the switch does not know, and that gives up at POLLERR and POLLHUP.
-# It `asks` for the result of a connect, does so `late`, or only `polls`.
+# It `asks` for the result of a connect, does so `late`, `repeats` the connect instead, or only `polls`.
 use IO::Poll;
 use Socket;
 
@@ -14,7 +14,8 @@ for (@ARGV) {
     $poll->poll(60);
     die "poll reports an error" if $poll->events($socket) & (POLLERR | POLLHUP);
     sleep 3 if $way eq "late";
-    getsockopt($socket, SOL_SOCKET, SO_ERROR) unless $way eq "polls";
+    connect($socket, sockaddr_in($port, inet_aton($host))) if $way eq "repeats";
+    getsockopt($socket, SOL_SOCKET, SO_ERROR) if $way =~ /asks|late/;
     $socket->blocking(1);
     syswrite($socket, "GET / HTTP/1.0\r\n\r\n");
     print <$socket>;
