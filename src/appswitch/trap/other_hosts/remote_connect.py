@@ -214,7 +214,10 @@ class RemoteConnects:
         if fd >= 0:
             with closing(_socket.socket(dialer.family, socket.SOCK_STREAM, 0, fd)) as sock:
                 if not tcp.has_failed(sock):
+                    attempts = dialer.attempts
                     outcome = dialer.check(sock)
+                    if outcome is None and dialer.attempts > attempts:
+                        dialer.record(0)  # as for the first instance: the socket may be closed before the next poll
                     # After a failover it stays tracked, because the program may have seen the error and ask about it.
                     is_only_instance = not dialer.more and dialer.attempts == 1
                     done = done or outcome == 0 or (outcome is None and is_only_instance)
