@@ -23,6 +23,7 @@ HEADINGS = {
     "workloads.__main__": "## Ordinary workloads",
     "busy.__main__": "## Busy servers and the outside",
     "multihost.cluster": "## Five hosts",
+    "pressure.__main__": "## Under pressure",
     "multihost.secure": "## Encryption",
     "multihost.gateway": "## Gateways",
     "multihost.detection": "## Failure detection",
