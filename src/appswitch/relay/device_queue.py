@@ -34,6 +34,8 @@ class DeviceQueue:
         #: The frames that have left the device and still wait, and their total size.
         self.frames = deque[bytes]()
         self._size = 0
+        #: Whether its DNS queries are discarded, because nobody is left to read the answers.
+        self.skips_queries = False
         self._counted_drops = 0
         self._serve_timer = Timer(timers, serve)
         self._count_timer = Timer(timers, self._count_drops)

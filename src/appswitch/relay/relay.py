@@ -47,6 +47,8 @@ from appswitch.table.store import Table
 PACKET_BUDGET = 64  # per device and iteration of the loop, so that no program can starve the others
 _QUERY_COST = PACKET_BUDGET // QUERIES_PER_TURN
 _MAX_FINAL_TURNS = device.QUEUE_LENGTH // QUERIES_PER_TURN  # for the queued packets of a program that has ended
+#: In the first of those turns its queries are still handled, so that they are recorded.
+_FINAL_QUERY_TURNS = 16
 #: Seconds for which such a program then stays attached at most, and between two checks whether it must.
 _MAX_LINGER = 1.0
 _LINGER_INTERVAL = 0.01
@@ -247,6 +249,8 @@ class Relay:
     def _drain(self, ended: RelayProgram, turns_left: int) -> None:
         """Forward the datagrams that a program has sent just before it ended, in turns with others. Then retire it."""
         if ended in self._queues:
+            is_flood = _MAX_FINAL_TURNS - turns_left >= _FINAL_QUERY_TURNS
+            self._queues[ended].skips_queries = is_flood and self._programs.is_alone(ended)
             self._read_packets(ended, PACKET_BUDGET)
         if turns_left and ended in self._queues and not self._queues[ended].is_empty():
             self._loop.call_later(0, partial(self._drain, ended, turns_left - 1))
@@ -335,6 +339,8 @@ class Relay:
             self._stats.add("spoofed")
             return 0
         if packet.port == DNS_PORT and packet.protocol == packets.UDP and not is_own_server(program, packet):
+            if self._queues[program].skips_queries:
+                return 0
             self._dns.on_packet(program, packet)
             if packet.payloads:
                 return _QUERY_COST * len(packet.payloads)

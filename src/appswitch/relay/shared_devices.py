@@ -25,6 +25,9 @@ class SharedDevices:
     def is_in_use(self, namespace: bytes | int) -> bool:
         return namespace in self._members
 
+    def is_alone(self, program: RelayProgram) -> bool:
+        return self._members.get(program.namespace) == [program]
+
     def owners_last(self) -> list[RelayProgram]:
         """Return all programs, in an order in which no removal passes a device to another program."""
         return [program for members in self._members.values() for program in reversed(members)]

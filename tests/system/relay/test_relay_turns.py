@@ -1,5 +1,6 @@
 """How the relay shares its time: in this process, over sockets that stand for the programs' devices."""
 
+import select
 import socket
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
@@ -153,6 +154,17 @@ def test_a_flood_of_queries_gets_short_turns(bench: Bench) -> None:
             flooding.send(asking(f"n{number}.test", number))
         bench.turn()
         assert 0 < bench.stats["dns_forwarded"] <= PACKET_BUDGET // 10
+
+
+def test_the_flood_of_a_program_that_has_ended_is_not_resolved(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("appswitch.relay.relay._FINAL_QUERY_TURNS", 1)
+    with bench.attach(1) as flooding:
+        for number in range(PACKET_BUDGET):
+            flooding.send(asking(f"n{number}.test", number))
+        bench.tell(messages.DetachDevice(1))
+        while not select.select([flooding], [], [], 0)[0]:
+            bench.turn()
+        assert bench.stats["dns_forwarded"] < PACKET_BUDGET
 
 
 def test_a_second_attach_replaces_the_first(bench: Bench) -> None:
