@@ -101,7 +101,7 @@ def test_programs_see_the_same(switch: Switch, python: str) -> None:
     assert code == 0
     assert "the caller's pid" in output
     assert "\0LC_CTYPE=POSIX\0" in output
-    for address in ("10.1.2.3", "fd00::5"):
+    for address in ("10.1.2.3", "fd00:1::5"):
         arguments = ["--ip", address, "--", "sh", "-c", SURROUNDINGS, python]
         code, output, errors = same_on_both_paths(switch, arguments, launched=True)
         assert (code, errors) == (0, "")

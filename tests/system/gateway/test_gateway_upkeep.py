@@ -75,6 +75,7 @@ def test_only_silent_conversations_are_closed(monkeypatch, tmp_path):
     loop = SimpleNamespace(
         watch=lambda fd, *_: watched.add(fd),
         forget=watched.remove,
+        now=lambda: now[0],
         call_later=lambda seconds, callback: timers.call_at(now[0] + seconds, callback),
     )
     monkeypatch.setattr(egress_datagrams, "Forwarder", lambda *_, **__: None)

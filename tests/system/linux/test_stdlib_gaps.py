@@ -23,29 +23,30 @@ ALWAYS_PRESENT = {
     """,
     "mmap": "MAP_PRIVATE PAGESIZE PROT_READ mmap",
     "os": """
-        CLD_EXITED CLD_TRAPPED EFD_CLOEXEC EFD_NONBLOCK O_ACCMODE O_APPEND O_CLOEXEC O_CREAT O_DIRECTORY O_EXCL
-        O_NOCTTY O_NOFOLLOW O_NONBLOCK O_PATH O_RDONLY O_RDWR O_TRUNC O_WRONLY PRIO_PROCESS P_ALL P_PID PathLike
-        R_OK SCHED_OTHER SEEK_SET SPLICE_F_MOVE SPLICE_F_NONBLOCK ST_RDONLY WEXITED WNOHANG WNOWAIT WSTOPPED W_OK
-        X_OK _exit access chdir chmod chown chroot close closerange defpath devnull dup dup2 environ environb
-        eventfd eventfd_read eventfd_write execv execve fchdir fchmod fchown fork fsdecode fsencode fspath fstat
-        fsync ftruncate fwalk get_blocking get_terminal_size getcwd getegid geteuid getgrouplist getgroups getpid
-        getppid getpriority getsid isatty kill killpg link listdir lstat makedev makedirs mkdir mkfifo open openpty
-        path pathsep pipe pipe2 posix_fallocate posix_spawn pread pwrite pwritev read readlink rename replace rmdir
-        sched_getaffinity sched_getscheduler set_blocking set_inheritable seteuid setgroups setpriority setresgid
-        setresuid setsid splice stat stat_result statvfs strerror symlink sync sysconf truncate umask uname unlink
-        urandom waitid waitpid waitstatus_to_exitcode write writev getpgrp tcgetpgrp ST_NOEXEC
-        SEEK_CUR __file__ fdopen lseek DirEntry F_OK getcwdb mknod scandir ttyname WEXITSTATUS WIFSIGNALED WTERMSIG
+        CLD_EXITED CLD_TRAPPED DirEntry EFD_CLOEXEC EFD_NONBLOCK F_OK O_ACCMODE O_APPEND O_CLOEXEC O_CREAT
+        O_DIRECTORY O_EXCL O_NOCTTY O_NOFOLLOW O_NONBLOCK O_PATH O_RDONLY O_RDWR O_TRUNC O_WRONLY PRIO_PROCESS P_ALL
+        P_PID PathLike R_OK SCHED_OTHER SEEK_CUR SEEK_SET SPLICE_F_MOVE SPLICE_F_NONBLOCK ST_NOEXEC ST_RDONLY
+        WEXITED WEXITSTATUS WIFSIGNALED WNOHANG WNOWAIT WSTOPPED WTERMSIG W_OK X_OK __file__ _exit access chdir
+        chmod chown chroot close closerange defpath devnull dup dup2 environ environb eventfd eventfd_read
+        eventfd_write execv execve fchdir fchmod fchown fdopen fork fsdecode fsencode fspath fstat fstatvfs fsync
+        ftruncate fwalk get_blocking get_terminal_size getcwd getcwdb getegid geteuid getgrouplist getgroups getpgrp
+        getpid getppid getpriority getsid getuid isatty kill killpg link listdir lseek lstat makedev makedirs mkdir
+        mkfifo mknod open openpty path pathsep pipe pipe2 posix_fallocate posix_spawn pread pwrite pwritev read
+        readlink rename replace rmdir scandir sched_getaffinity sched_getscheduler sched_yield set_blocking
+        set_inheritable seteuid setgroups setpriority setresgid setresuid setsid splice stat stat_result statvfs
+        strerror symlink sync sysconf tcgetpgrp truncate ttyname umask uname unlink urandom waitid waitpid
+        waitstatus_to_exitcode write writev
     """,
     "resource": "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit",
     "select": """
-        EPOLLERR EPOLLET EPOLLHUP EPOLLIN EPOLLONESHOT EPOLLOUT EPOLLPRI EPOLLRDHUP POLLERR POLLHUP POLLIN POLLOUT
-        POLLRDHUP epoll poll select
+        EPOLLERR EPOLLET EPOLLHUP EPOLLIN EPOLLONESHOT EPOLLOUT EPOLLPRI EPOLLRDHUP PIPE_BUF POLLERR POLLHUP POLLIN
+        POLLOUT POLLRDHUP epoll poll select
     """,
     "signal": """
-        SIGALRM SIGCHLD SIGCONT SIGHUP SIGINT SIGKILL SIGPIPE SIGQUIT SIGSYS SIGTERM SIGTRAP SIGTSTP SIGURG SIGUSR1
-        SIGUSR2 SIGWINCH SIGXFSZ SIG_BLOCK SIG_DFL SIG_IGN SIG_SETMASK SIG_UNBLOCK Signals alarm default_int_handler
-        getsignal pthread_sigmask raise_signal set_wakeup_fd signal strsignal valid_signals SIGTTIN
-        NSIG SIGABRT SIGBUS SIGFPE SIGILL SIGPROF SIGSEGV SIGVTALRM
+        ITIMER_REAL NSIG SIGABRT SIGALRM SIGBUS SIGCHLD SIGCONT SIGFPE SIGHUP SIGILL SIGINT SIGKILL SIGPIPE SIGPROF
+        SIGQUIT SIGSEGV SIGSYS SIGTERM SIGTRAP SIGTSTP SIGTTIN SIGURG SIGUSR1 SIGUSR2 SIGVTALRM SIGWINCH SIGXFSZ
+        SIG_BLOCK SIG_DFL SIG_IGN SIG_SETMASK SIG_UNBLOCK Signals alarm default_int_handler getsignal
+        pthread_sigmask raise_signal set_wakeup_fd setitimer signal strsignal valid_signals
     """,
     "socket": """
         AF_INET AF_INET6 AF_NETLINK AF_PACKET AF_UNIX AF_UNSPEC AI_NUMERICHOST AddressFamily CMSG_SPACE
