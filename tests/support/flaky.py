@@ -1,6 +1,6 @@
 """A busy machine makes a sound test fail now and then: `--flaky FILE` tries failed ones again, each alone, at the end.
 
-Those that pass then count as passed; the end of the output and FILE list them with their failures, to be mended.
+Those that pass then count as passed; the end of the output and FILE list them with their failures, to be fixed.
 A test with the marker `security` is never retried, because a guard that leaks once is broken. No test is retried when
 more than LIMIT others have failed.
 """
