@@ -4,7 +4,7 @@ SHELL := /bin/bash
 # Prerequisites are made in their order, so that packages are installed before anything is built.
 .NOTPARALLEL:
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-all \
-  test-other-modes check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
+  test-other-modes test-settings test-secure check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
@@ -20,6 +20,9 @@ SOAK_ARGS ?=
 RELOADS_ARGS ?=
 # Which tests `make test-no-core` runs, by their markers.
 NO_CORE_TESTS ?= not other_mode and not same_without_core and not extended
+# The settings of `make test-settings`, and the tests that it runs in each.
+SETTINGS ?= secure owners user ipv6 delay restart
+SETTINGS_TESTS ?= $(addprefix tests/system/,hosts gateway policy health grants faults app)
 # The checks and options of `make check-release`: CHECKS="soak compat", CHECKS=--list, CHECKS=--help.
 CHECKS ?=
 # The benchmarks that `make bench` runs. By default: host, and first the workloads, if they can run (they need root)
@@ -60,6 +63,7 @@ Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx")
            make test-all            Run test, test-slow, test-no-core and test-extended (installs 2.5 GB)
            make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
+           make test-settings | test-secure          Repeat the tests in a secure cluster, as a user and more (root)
            make suites-projects | test-agents        Run the tests of libuv, Node and Twisted; real coding agents (root)
            make soak | reloads | fuzz | fuzz-traps   Kill processes and reload servers under load; fuzz the input
            make kernels | pythons | oldest           Try other kernels, interpreters and libraries
@@ -149,7 +153,7 @@ $(INSTALLED)-quick-tests $(INSTALLED)-slow-tests: | core
 	@touch $@
 
 test: $(INSTALLED)-quick-tests
-test-slow test-no-core test-extended test-other-modes: $(INSTALLED)-slow-tests
+test-slow test-no-core test-extended test-other-modes test-settings test-secure: $(INSTALLED)-slow-tests
 
 # The number of test processes. Tests mostly wait, so it takes three to keep a core busy. With many more than 16, their
 # switches would use up a user's 128 inotify instances.
@@ -179,6 +183,16 @@ test-extended: bpf
 # The modes of each test that the targets above leave out (as root).
 test-other-modes: bpf
 	@$(call pytest,--for-tests,-m 'other_mode and extended')
+
+# The tests of the features again in other settings, which tests/support/settings/kinds.py describes (as root).
+test-settings: bpf
+	@status=0; for setting in $(SETTINGS); do \
+	  $(call pytest,--for-tests,--one-mode --setting $$setting $(SETTINGS_TESTS)) || status=1; \
+	done; exit $$status
+
+# One test of each feature in a secure cluster (as root).
+test-secure: bpf
+	@$(call pytest,--for-tests,--one-mode --setting secure -m also_secure $(SETTINGS_TESTS))
 
 # The tests of trapped calls, with Python alone and one worker.
 test-no-core: core

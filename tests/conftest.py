@@ -15,14 +15,14 @@ import hypothesis
 import pytest
 
 from appswitch.linux.isolation import control_groups
-from support import modes, needs, offline, tiers
+from support import modes, needs, offline, settings, tiers
 from support.command import command_for, python_for_everybody
 from support.modes import Mode, Person
 from support.native import Native
 from support.program import wait_until
 from support.switch import Switch, open_switches
 
-pytest_plugins = ["support.flaky", "support.outside_programs", "support.tiers"]
+pytest_plugins = ["support.flaky", "support.outside_programs", "support.settings.plugin", "support.tiers"]
 
 _HOST_FILES = ("/etc/resolv.conf", "/etc/nsswitch.conf", "/etc/hosts")
 _WHY_ONLINE = pytest.StashKey[str]()
@@ -83,7 +83,10 @@ def _in_other_modes(items: list[pytest.Item]) -> list[pytest.Item]:
             variants.setdefault(tuple(rest), []).append(item)
     for test, same in variants.items():
         key = same[0].path.name if _shares_switch(same[0]) else repr(test)
-        del same[zlib.crc32(key.encode()) % len(same)]
+        candidates = same
+        if settings.current.name == "user":
+            candidates = [item for item in same if settings.current.mode in item.callspec.params.values()] or same
+        same.remove(candidates[zlib.crc32(key.encode()) % len(candidates)])
     return [item for same in variants.values() for item in same]
 
 

@@ -52,6 +52,14 @@ def slow_link(
 
 
 @contextlib.contextmanager
+def slow_bridge(namespace: Namespace, round_trip: float) -> Iterator[list[int]]:
+    """Delay the IPv4 packets that cross the bridge in a namespace. This needs the kernel's module br_netfilter."""
+    namespace.sysctl("net/bridge/bridge-nf-call-iptables", 1)
+    with _queued(namespace, [("FORWARD",)], lambda: round_trip / 2) as delayed:
+        yield delayed
+
+
+@contextlib.contextmanager
 def _queued(
     namespace: Namespace, chains: Sequence[tuple[str, ...]], wait: Callable[[], float | None]
 ) -> Iterator[list[int]]:

@@ -19,7 +19,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, TypeVar
 
-from .modes import MODES, Mode, Person
+from . import settings
+from .modes import Mode, Person
 from .needs import need, writable_sysctls
 from .offline import CLONE_NEWNET, CURRENT_NAMESPACE, system_call
 from .program import DEADLINE, Program, wait_until
@@ -156,10 +157,7 @@ class Host(Switch):
     # The switch and its cluster.
 
     def up(self, *options: str, env: Mapping[str, str] | None = None) -> None:
-        """Start the switch; returns when it serves. `env` is for its processes alone."""
-        words = [str(self._command(self.mode.switch_owner)), "up", *self.mode.up_options, *options]
-        program = self.start(words, "up", self.mode.switch_owner, env)
-        assert program.wait() == 0, f"{self!r}: {program}"
+        super().up(*options, env=env)
         self._killed = False
 
     def members(self, state: str | None = None) -> list[Row]:
@@ -244,7 +242,7 @@ class Hosts:
         count: int,
         command: Callable[[Person], Path],
         *,
-        mode: Mode = MODES[0],
+        mode: Mode | None = None,
         env: Mapping[str, str] | None = None,
         family: int = 0,
         networks: int = 1,
@@ -252,12 +250,16 @@ class Hosts:
     ) -> None:
         self._bridges = [bridge_of_ports() for _ in range(networks)]
         self._hosts: list[Host] = []
+        self._setting = contextlib.ExitStack()
+        self.family = family
+        self.has_default_mode = mode is None
         try:
             for number in range(1, count + 1):
-                host = host_class(number, mode, command, env)
+                host = host_class(number, mode or settings.current.mode, command, env)
                 self._hosts.append(host)
                 for network, bridge in enumerate(self._bridges):
                     self._plug_in(host, network, bridge, family)
+            self._setting.enter_context(settings.current.network(self))
         except BaseException:
             self.close()
             raise
@@ -275,6 +277,11 @@ class Hosts:
         host.addresses.append(six if family == 6 else four)
         if network == 0:
             host._port = bridge
+
+    @property
+    def bridge(self) -> Namespace:
+        """The namespace of the first bridge."""
+        return self._bridges[0]
 
     def __len__(self) -> int:
         return len(self._hosts)
@@ -367,6 +374,7 @@ class Hosts:
             return ""
 
         problems = list(filter(None, self.at_once(end)))
+        self._setting.close()
         for bridge in self._bridges:
             bridge.close()
         assert not problems, "\n".join(problems)

@@ -16,7 +16,7 @@ import dnslib
 
 from . import modes
 from .hosts import Host, Hosts, Namespace
-from .modes import MODES, Mode, Person
+from .modes import Mode, Person
 from .needs import need
 from .program import Program
 from .switch import Switch
@@ -49,7 +49,7 @@ class Internet(Hosts):
     `records` maps a name, or `*.NAME`, to addresses or to the target of a CNAME. `asked` has the name of every query.
     """
 
-    def __init__(self, command: Callable[[Person], Path], count: int = 1, *, mode: Mode = MODES[0]) -> None:
+    def __init__(self, command: Callable[[Person], Path], count: int = 1, *, mode: Mode | None = None) -> None:
         super().__init__(count, command, mode=mode, host_class=HostWithFiles)
         self.records: dict[str, list[str]] = {}
         self.asked: list[str] = []

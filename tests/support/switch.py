@@ -11,6 +11,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
 from appswitch.linux.features import ENVIRONMENT as WITHOUT
 
+from . import settings
 from .modes import Mode, Person
 from .program import DEADLINE, Program, wait_until
 
@@ -48,6 +50,7 @@ class Switch:
         self._extra_env = dict(env or {})
         self._names: dict[str, list[Program]] = {}
         self._count = 0
+        self._up_again: Callable[[], None] | None = None
         self.base = Path(tempfile.mkdtemp(prefix="as-", dir="/tmp"))
         self.base.chmod(0o755)
         self.run_dir = self.base / "run"
@@ -61,9 +64,22 @@ class Switch:
 
     # The switch itself.
 
-    def up(self, *options: str) -> None:
-        """Start it; returns when it serves."""
-        self.control("up", *self.mode.up_options, *options, status=0)
+    def up(self, *options: str, env: Mapping[str, str] | None = None) -> None:
+        """Start it; returns when it serves. `env` is for its processes alone."""
+        if not self.is_up():
+            self._up_again = partial(self.up, *options, env=env)
+        self.control("up", *self.mode.up_options, *options, status=0, env=env)
+        settings.current.after_up(self, options)
+
+    def can_restart(self) -> bool:
+        """Return whether `up` has started it, so that `restart` knows its options."""
+        return self._up_again is not None
+
+    def restart(self) -> None:
+        """Stop it with `down --force`, and start it as before, so that it adopts its programs."""
+        assert self._up_again is not None
+        self.control("down", "--force", status=0)
+        self._up_again()
 
     def control(
         self, *words: str, user: Person | None = None, status: int | None = None, **keywords: Any
@@ -113,13 +129,13 @@ class Switch:
         def look() -> list[Row] | None:
             started = self._names.get(who, [])
             ended = bool(started) and all(program.returncode is not None for program in started)
-            rows = self.services(who, port) if self._is_up() else []
+            rows = self.services(who, port) if self.is_up() else []
             assert len(rows) >= count or not ended, f"ended before it served: {started[-1]}"
             return rows if len(rows) >= count else None
 
         return wait_until(look, lambda: f"{count} rows of {who} port {port or 'any'}:\n{self._describe()}")
 
-    def _is_up(self) -> bool:
+    def is_up(self) -> bool:
         """False while the first program is still about to start it; its socket has a name before it listens."""
         with socket.socket(socket.AF_UNIX) as sock:
             return sock.connect_ex(str(self.run_dir / "control.sock")) == 0
@@ -216,11 +232,11 @@ class Switch:
         """Start a command as it stands, not under the switch; `label` names its files of output."""
         self._count += 1
         return Program(
-            argv,
+            settings.current.command(self, argv),
             directory=self._output,
             label=f"{self._count}-{label}",
             person=person,
-            env=self.environment() | dict(env or {}),
+            env=settings.current.environment(self, self.environment() | dict(env or {})),
             **({"cwd": self.work} | popen),
         )
 

@@ -56,6 +56,7 @@ def all_checks() -> list[Check]:
         Check("test-extended"),
         Check("test-other-modes"),
         Check("test-no-core", "rest", {"NO_CORE_TESTS": "other_mode or same_without_core or extended"}),
+        *(Check("test-settings", setting, {"SETTINGS": setting}) for setting in defaults["SETTINGS"].split()),
         Check("pythons"),
         Check("test-example"),
         Check("test-packages"),

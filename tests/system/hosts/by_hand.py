@@ -16,7 +16,6 @@ from appswitch.model.identity import Claim
 from appswitch.model.service import Service
 from appswitch.table.store import Table
 from support.hosts import Host, Hosts
-from support.modes import MYSELF
 from support.program import DEADLINE, wait_until
 
 KEY = bytes(range(32))
@@ -33,9 +32,9 @@ def node_of(host: Host, /, **changes: Any) -> LocalNode:
 
 def up(host: Host, /, *options: str, senders: int | None = None, **changes: Any) -> None:
     """Start a switch that takes itself for a member; `changes` to its Node. `senders`: see header.window.SENDERS."""
-    python = host._command(MYSELF).with_name("python")
+    python = host._command(host.mode.switch_owner).with_name("python")
     words = [str(python), str(_UP), json.dumps(node_of(host, **changes).document()), str(senders or 0), "up", *options]
-    program = host.start(words, "up", MYSELF)
+    program = host.start(words, "up", host.mode.switch_owner)
     assert program.wait() == 0, f"{host!r}: {program}"
     host._killed = False
 

@@ -1,38 +1,17 @@
 """connect() from one host to another: what both programs see."""
 
 import select
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Callable
 from socket import create_server
 
 import pytest
 
 from support.hosts import Host, Hosts
-from support.modes import Person
-from support.program import DEADLINE
+from support.program import DEADLINE, wait_until
 from system.hosts.by_hand import carry, counters, rows_of, up_all, vip_of
 from system.service.acting import Actor
 
 Start = Callable[..., Actor]
-
-
-@pytest.fixture(scope="module")
-def pair(appswitch_command: Callable[[Person], Path], needs_root: None) -> Iterator[Hosts]:
-    """Two hosts whose switches know of each other; for all tests that do not break them."""
-    lab = Hosts(2, appswitch_command)
-    try:
-        up_all(lab)
-        yield lab
-    finally:
-        lab.close()
-
-
-@pytest.fixture(scope="module")
-def needs_root() -> None:
-    from support import modes
-
-    if modes.MYSELF.uid != 0:
-        pytest.skip("network namespaces for hosts need root")
 
 
 @pytest.fixture
@@ -45,6 +24,11 @@ def b(pair: Hosts) -> Host:
     return pair[1]
 
 
+def await_rows(source: Host, target: Host) -> None:
+    """Wait until `target` has the same rows as `source`."""
+    wait_until(lambda: source.table() == target.table(), lambda: f"{source.table()}, not {target.table()}")
+
+
 def connections(host: Host, program: Actor) -> list[dict[str, object]]:
     ids = {row["pid"]: row["id"] for row in host.cli("ps", "-o", "json")}
     rows = host.cli("ps", "--connections", "-o", "json")
@@ -55,7 +39,7 @@ def test_both_sides_see_virtual_addresses(a: Host, b: Host, actor_on: Start) -> 
     before = counters(a), counters(b)
     server, client = actor_on(b, "story-web"), actor_on(a, "story-cli", ip="10.20.30.40")
     server("l = listen(80)")
-    carry(b, a)
+    await_rows(b, a)
     vip = vip_of(b, "story-web")
     client(f"s = call('{vip}', 80)")
     server("s, address = take(l)")
@@ -113,7 +97,7 @@ s.connect((host, port))
 def test_every_way_to_connect(a: Host, b: Host, actor_on: Start, way: str) -> None:
     server, client = actor_on(b, "ways-web"), actor_on(a, "ways-cli")
     server("l = listen(80)")
-    carry(b, a)
+    await_rows(b, a)
     client(f"host, port = '{vip_of(b, 'ways-web')}', 80")
     client(_WAYS[way])
     client("s.setblocking(True); s.settimeout(TIMEOUT); s.sendall(b'hello')")
@@ -140,7 +124,7 @@ _SERVERS = {
 def test_every_way_to_accept(a: Host, b: Host, actor_on: Start, way: str) -> None:
     server, client = actor_on(b, "serves"), actor_on(a)
     server("l = listen(80)")
-    carry(b, a)
+    await_rows(b, a)
     before, after = _SERVERS[way]
     server(before)
     client(f"s = call('{vip_of(b, 'serves')}', 80)")
@@ -155,7 +139,7 @@ def test_every_way_to_accept(a: Host, b: Host, actor_on: Start, way: str) -> Non
 def test_a_server_may_speak_first_and_neither_waits(a: Host, b: Host, actor_on: Start) -> None:
     server, client = actor_on(b, "greeter"), actor_on(a)
     server("greet(listen(80), 'welcome')")
-    carry(b, a)
+    await_rows(b, a)
     for _ in range(3):
         assert client(f"hear('{vip_of(b, 'greeter')}', 80)") == "welcome"
 
@@ -165,7 +149,7 @@ def test_options_hold_and_are_inherited(a: Host, b: Host, actor_on: Start) -> No
     server, client = actor_on(b, "opts-web"), actor_on(a)
     server("l = socket(); l.setsockopt(SOL_SOCKET, SO_KEEPALIVE, 1); l.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)")
     server("l.setsockopt(IPPROTO_TCP, TCP_KEEPIDLE, 66); l.bind(('', 80)); l.listen()")
-    carry(b, a)
+    await_rows(b, a)
     options = {
         "(IPPROTO_TCP, TCP_NODELAY)": 1,
         "(SOL_SOCKET, SO_KEEPALIVE)": 1,
@@ -190,7 +174,7 @@ def test_options_hold_and_are_inherited(a: Host, b: Host, actor_on: Start) -> No
 def test_much_data_both_ways_and_half_closes(a: Host, b: Host, actor_on: Start) -> None:
     server, client = actor_on(b, "bulk"), actor_on(a)
     server("l = listen(80)")
-    carry(b, a)
+    await_rows(b, a)
     client(f"s = call('{vip_of(b, 'bulk')}', 80)")
     server("s, _ = take(l)")
     for sender, receiver in ((client, server), (server, client)):
@@ -205,7 +189,7 @@ def test_much_data_both_ways_and_half_closes(a: Host, b: Host, actor_on: Start) 
 def test_virtual_addresses_of_both_families(a: Host, b: Host, actor_on: Start, client_of: str, service: str) -> None:
     server, client = actor_on(b, "families", ip=service), actor_on(a, ip=client_of)
     server("l = listen(80, '::', only6=0)")
-    carry(b, a)
+    await_rows(b, a)
     client(f"s = call('{service}', 80)")
     server("s, _ = take(l)")
     local, peer = client("story(s)")
@@ -223,7 +207,7 @@ def test_virtual_addresses_of_both_families(a: Host, b: Host, actor_on: Start, c
 def test_loopback_reaches_the_other_hosts_of_a_virtual_ip(a: Host, b: Host, actor_on: Start, bound: str) -> None:
     server, client, other = actor_on(b, ip="10.3.3.3"), actor_on(a, ip="10.3.3.3"), actor_on(a, ip="10.3.3.4")
     server(f"l = listen(80, '{bound}')")
-    carry(b, a)
+    await_rows(b, a)
     if bound != "10.3.3.3":
         client("s = call('127.0.0.1', 80)")
         server("s, _ = take(l)")
@@ -246,7 +230,7 @@ def test_this_host_s_instances_come_first_unless_spread(a: Host, b: Host, actor_
         far, near = (actor_on(host, name, options=["--balance", method]) for host in (b, a))
         far("greet(listen(80), 'far')")
         near("l = listen(80); greet(l, 'near')")
-        carry(b, a)
+        await_rows(b, a)
         client, vip = actor_on(a), vip_of(a, name)
         assert {client(f"hear('{vip}', 80)") for _ in range(6)} == expected, method
         near("l.shutdown(SHUT_RDWR); l.close()")
@@ -254,7 +238,10 @@ def test_this_host_s_instances_come_first_unless_spread(a: Host, b: Host, actor_
 
 
 @pytest.mark.security
-def test_both_sides_apply_the_policy(a: Host, b: Host, actor_on: Start) -> None:
+@pytest.mark.not_in("secure", "owners", "restart", reason="has no router, and copies the rows itself")
+def test_both_sides_apply_the_policy(hosts: Callable[..., Hosts], actor_on: Start) -> None:
+    a, b = lab = hosts(2)
+    up_all(lab)
     server = actor_on(b, "grouped", tags=["group=1", "group=2"])
     server("l = listen(80); greet(l, 'in')")
     carry(b, a)
@@ -280,7 +267,7 @@ def test_both_sides_apply_the_policy(a: Host, b: Host, actor_on: Start) -> None:
 def test_a_connection_survives_the_workers(a: Host, b: Host, actor_on: Start) -> None:
     server, client = actor_on(b, "lasting"), actor_on(a)
     server("l = listen(80)")
-    carry(b, a)
+    await_rows(b, a)
     client(f"s = call('{vip_of(b, 'lasting')}', 80)")
     server("s, _ = take(l)")
     before = rows_of(b, "lasting")[0]
@@ -312,7 +299,7 @@ def with_pidfd_killed(pid: int) -> None:
 def test_one_bound_port_connects_to_other_hosts_and_outside(a: Host, b: Host, actor_on: Start) -> None:
     server, client = actor_on(b, ip="10.20.30.50"), actor_on(a, "bound-cli")
     server("ports = [listen(80), listen(81)]")
-    carry(b, a)
+    await_rows(b, a)
     client("def shared(): s = socket(); s.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1); s.bind(('', 20)); return s")
     vip, (first, second) = "10.20.30.50", b.namespace.call(lambda: [create_server((b.address, 0)) for _ in range(2)])
     with first, second:

@@ -22,7 +22,11 @@ from support.program import wait_until
 from system.hosts.by_hand import KEY, Caller, counters, fate, row_of, rows_of, tell, up
 from system.service.acting import Actor
 
-pytestmark = [pytest.mark.slow, pytest.mark.security]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.security,
+    pytest.mark.not_in("secure", "owners", "restart", reason="has no router, and copies the rows itself"),
+]
 
 Start = Callable[..., Actor]
 Giving = Callable[..., tuple[Host, Caller, Service]]

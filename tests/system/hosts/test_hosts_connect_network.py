@@ -19,7 +19,10 @@ from support.program import wait_until
 from system.hosts.by_hand import carry, counters, name_of, put, remote_row, row_of, tell, up_all, vip_of
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.not_in("secure", "owners", "restart", reason="has no router, and copies the rows itself"),
+]
 
 Start = Callable[..., Actor]
 WAYS = ("blocking", "non-blocking")

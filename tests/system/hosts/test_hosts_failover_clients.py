@@ -16,7 +16,11 @@ from support.needs import need
 from support.program import wait_until
 from system.hosts.by_hand import carry, name_of, put, remote_row, rows_of, up_all
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(modes.MYSELF.uid != 0, reason="hosts need root")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(modes.MYSELF.uid != 0, reason="hosts need root"),
+    pytest.mark.not_in("secure", "owners", "restart", reason="has no router, and copies the rows itself"),
+]
 
 SOURCES = Path(__file__).with_name("src") / "failover"
 VIP = "10.5.1.1"

@@ -14,7 +14,10 @@ from appswitch.table.connections.ends import INGRESS
 from support.program import DEADLINE, wait_until
 from system.hosts.by_hand import Caller, fate, row_of, up
 
-pytestmark = pytest.mark.slow
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.not_in("secure", "owners", "restart", reason="has no router, and copies the rows itself"),
+]
 
 ECHO = "with take(l)[0] as s: s.sendall(s.recv(100))"
 

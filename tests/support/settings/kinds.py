@@ -1,0 +1,188 @@
+"""The settings that `--setting` can name."""
+
+import ipaddress
+import shutil
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from weakref import WeakKeyDictionary, WeakSet
+
+from .. import policies
+from ..delay import slow_bridge
+from ..hosts import Host, Hosts
+from ..modes import MODES, ORDINARY_ID
+from ..program import wait_until
+from ..switch import Switch, open_switches
+from . import Setting
+
+
+def _arguments(argv: Sequence[str]) -> list[str]:
+    """Return the words after `appswitch`, which a wrapper such as nsenter may precede."""
+    for index, word in enumerate(argv):
+        if str(word).endswith("/appswitch"):
+            return list(argv[index + 1 :])
+    return []
+
+
+def _is_released(argv: Sequence[str]) -> bool:
+    return any("/released-" in str(word) for word in argv)
+
+
+class Secure(Setting):
+    """Every new cluster has certificates and a WireGuard tunnel."""
+
+    name = "secure"
+    needs_hosts = True
+
+    def command(self, switch: Switch, argv: Sequence[str]) -> Sequence[str]:
+        words = _arguments(argv)
+        creates_cluster = words[:1] == ["up"] and "--node-interface" in words and "--join" not in words
+        return [*argv, "--secure"] if creates_cluster and "--secure" not in words else argv
+
+    def affects(self, switch: Switch) -> bool:
+        return isinstance(switch, Host) and "appswitch" in switch.namespace.ip("link")
+
+
+class Owners(Setting):
+    """Every policy gives all names, addresses, tags and gateways to the tests' users, so each claim is checked."""
+
+    name = "owners"
+    _USERS = f"host = '*', user = ['root', '65534', '{ORDINARY_ID}', '{ORDINARY_ID + 1}']"
+    _CLAIMS = ("name = '*'", "ip = ['10.0.0.0/8', '100.64.0.0/10', 'fc00::/7']", "tag = ['group=*', 'tier=*']")
+
+    def command(self, switch: Switch, argv: Sequence[str]) -> Sequence[str]:
+        match _arguments(argv):
+            case ["policy", "apply", file, *_] if Path(file).is_file() and not _is_released(argv):
+                self._add_owners(Path(file))
+        return argv
+
+    def _add_owners(self, file: Path) -> None:
+        if b"[[owner]]" in file.read_bytes():
+            return
+        with file.open("a") as policy:
+            policy.write("\n")
+            policy.writelines(policies.owner(claim, self._USERS) for claim in self._CLAIMS)
+            policy.write(policies.owner("gateway = true", "host = '*'"))
+
+    def after_up(self, switch: Switch, options: Sequence[str]) -> None:
+        if "--join" not in options and not self.affects(switch) and not _is_released(switch.command_line([])):
+            policies.apply(switch, "")
+
+    def affects(self, switch: Switch) -> bool:
+        return Path(f"{switch.run_dir}.policy").exists()
+
+
+class OrdinaryUser(Setting):
+    """An ordinary user owns the switches and the programs, on hosts that let users bind any port."""
+
+    name = "user"
+    mode = MODES[1]
+
+    @contextmanager
+    def network(self, hosts: Hosts) -> Iterator[None]:
+        if hosts.has_default_mode:
+            for host in hosts:
+                host.namespace.sysctl("net/ipv4/ip_unprivileged_port_start", 0)
+        yield
+
+    def environment(self, switch: Switch, variables: dict[str, str]) -> dict[str, str]:
+        """Copy a test's sitecustomize.py, because only root can read pytest's temporary folders."""
+        folder = variables.get("PYTHONPATH")
+        if not folder or not Path(folder, "sitecustomize.py").exists():
+            return variables
+        copy = switch.base / Path(folder).name
+        if not copy.exists():
+            shutil.copytree(folder, copy).chmod(0o755)
+        return variables | {"PYTHONPATH": str(copy)}
+
+    def affects(self, switch: Switch) -> bool:
+        return switch.mode.program_owner.uid != 0
+
+
+class IPv6(Setting):
+    """Hosts reach each other by their IPv6 addresses. They keep their IPv4 addresses for the outside."""
+
+    name = "ipv6"
+    needs_hosts = True
+
+    @contextmanager
+    def network(self, hosts: Hosts) -> Iterator[None]:
+        if len(hosts) > 1 and not hosts.family:
+            for host in hosts:
+                host.addresses[0] = f"fd77::{host.number:x}"
+        yield
+
+    def command(self, switch: Switch, argv: Sequence[str]) -> Sequence[str]:
+        words = list(argv)
+        if self.affects(switch) and "--node-interface" in words[:-1]:
+            value = words.index("--node-interface") + 1
+            if words[value] == "eth0":
+                words[value] = switch.address
+        return words
+
+    def affects(self, switch: Switch) -> bool:
+        return isinstance(switch, Host) and bool(switch.addresses) and ipaddress.ip_address(switch.address).version == 6
+
+
+class Delay(Setting):
+    """A round trip across the hosts' first network takes 20 ms."""
+
+    name = "delay"
+    needs_hosts = True
+    ROUND_TRIP = 0.02
+
+    def __init__(self) -> None:
+        self._delayed: WeakKeyDictionary[Switch, list[int]] = WeakKeyDictionary()
+
+    @contextmanager
+    def network(self, hosts: Hosts) -> Iterator[None]:
+        with slow_bridge(hosts.bridge, self.ROUND_TRIP) as delayed:
+            self._delayed.update(dict.fromkeys(hosts, delayed))
+            yield
+
+    def affects(self, switch: Switch) -> bool:
+        return any(self._delayed.get(switch, ()))
+
+
+class Restart(Setting):
+    """Between a test's set-up and its checks, each switch with programs or a gateway gets `down --force` and `up`."""
+
+    name = "restart"
+
+    def __init__(self) -> None:
+        self.restarted: WeakSet[Switch] = WeakSet()
+
+    def restart_switches(self) -> None:
+        """Restart the switches together, and wait until each one lists what it listed before."""
+        running = [switch for switch in open_switches if switch.is_up() and switch.can_restart()]
+        if not any(switch.ask("ps") for switch in running):
+            return
+        before = {switch: _listed(switch) for switch in running}
+        chosen = [switch for switch in running if switch.ask("ps") or _is_gateway(switch)]
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(Switch.restart, chosen))
+        self.restarted.update(chosen)
+        for switch, rows in before.items():
+            _await_listed(switch, rows)
+
+    def affects(self, switch: Switch) -> bool:
+        return switch in self.restarted
+
+
+def _is_gateway(switch: Switch) -> bool:
+    return any(row["own"] and row["gateway"] for row in switch.ask("members"))
+
+
+def _listed(switch: Switch) -> set[tuple]:
+    """Return the live members, and the working services of programs that still run."""
+    members = {(row["name"], str(row["gateway"])) for row in switch.ask("members") if row["state"] == "alive"}
+    rows = [row for row in switch.services() if row["state"] == "up"]
+    return members | {(row["host"], row["program"], row["port"], row["protocol"]) for row in rows}
+
+
+def _await_listed(switch: Switch, rows: set[tuple]) -> None:
+    wait_until(lambda: rows <= _listed(switch), lambda: f"{rows - _listed(switch)} on {switch!r} after the restart")
+
+
+ALL = {kind.name: kind for kind in (Secure, Owners, OrdinaryUser, IPv6, Delay, Restart)}
