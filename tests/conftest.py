@@ -84,8 +84,8 @@ def _in_other_modes(items: list[pytest.Item]) -> list[pytest.Item]:
     for test, same in variants.items():
         key = same[0].path.name if _shares_switch(same[0]) else repr(test)
         candidates = same
-        if settings.current.name == "user":
-            candidates = [item for item in same if settings.current.mode in item.callspec.params.values()] or same
+        if settings.is_active("user"):
+            candidates = [item for item in same if settings.default_mode() in item.callspec.params.values()] or same
         same.remove(candidates[zlib.crc32(key.encode()) % len(candidates)])
     return [item for same in variants.values() for item in same]
 

@@ -83,8 +83,7 @@ class _Flaky:
 def _passes(config: pytest.Config, test: str) -> bool:
     """Run one test in a pytest of its own; a test that is skipped has not passed."""
     words = [sys.executable, "-m", "pytest", "-q", "--color=no", "-p", "no:cacheprovider", test]
-    if setting := config.getoption("setting", None):
-        words.append(f"--setting={setting}")
+    words += [f"--setting={name}" for name in config.getoption("setting", [])]
     done = subprocess.run(words, cwd=config.rootpath, stdin=subprocess.DEVNULL, capture_output=True, text=True)
     return done.returncode == 0 and re.search(r"^1 passed\b", done.stdout, re.MULTILINE) is not None
 

@@ -139,6 +139,20 @@ class Host(Switch):
         """Its address on its first network."""
         return self.addresses[0]
 
+    def endpoint(self, port: object) -> str:
+        """Return its address with a port, as commands take and print it."""
+        return f"[{self.address}]:{port}" if ":" in self.address else f"{self.address}:{port}"
+
+    @property
+    def family(self) -> socket.AddressFamily:
+        """The family of its address."""
+        return socket.AF_INET6 if ":" in self.address else socket.AF_INET
+
+    @property
+    def as_source(self) -> str:
+        """The rule for `Namespace.drop` that matches the packets from its address."""
+        return _from(self.address)
+
     def __repr__(self) -> str:
         return f"host {self.number} ({', '.join(self.addresses)})"
 
@@ -203,6 +217,8 @@ class Host(Switch):
     def _down(self) -> list[str]:
         if not self._killed:
             return super()._down()
+        for device in self.tunnels():  # wireguard-go ends with its device
+            self.namespace.ip(f"link delete {device}")
         return []
 
     def describe(self) -> str:
@@ -217,6 +233,10 @@ class Host(Switch):
             self.namespace.close()
 
     # Its network.
+
+    def tunnels(self) -> list[str]:
+        """Return the names of its WireGuard devices."""
+        return [name for _, name in self.namespace.call(socket.if_nameindex) if name.startswith("appswitch")]
 
     def cut(self) -> None:
         """Pull the cable of `eth0`."""
@@ -250,16 +270,17 @@ class Hosts:
     ) -> None:
         self._bridges = [bridge_of_ports() for _ in range(networks)]
         self._hosts: list[Host] = []
-        self._setting = contextlib.ExitStack()
+        self._settings = contextlib.ExitStack()
         self.family = family
         self.has_default_mode = mode is None
         try:
             for number in range(1, count + 1):
-                host = host_class(number, mode or settings.current.mode, command, env)
+                host = host_class(number, mode or settings.default_mode(), command, env)
                 self._hosts.append(host)
                 for network, bridge in enumerate(self._bridges):
                     self._plug_in(host, network, bridge, family)
-            self._setting.enter_context(settings.current.network(self))
+            for setting in settings.active:
+                self._settings.enter_context(setting.network(self))
         except BaseException:
             self.close()
             raise
@@ -374,7 +395,7 @@ class Hosts:
             return ""
 
         problems = list(filter(None, self.at_once(end)))
-        self._setting.close()
+        self._settings.close()
         for bridge in self._bridges:
             bridge.close()
         assert not problems, "\n".join(problems)

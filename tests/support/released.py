@@ -4,9 +4,11 @@ import json
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
+
+import pytest
 
 import appswitch
 
@@ -87,6 +89,12 @@ class Versions:
         )
         found: dict[str, Any] = json.loads(done.stdout)
         return found
+
+
+def as_parameters(versions: Iterable[str]) -> list[object]:
+    """Return versions for `parametrize`, of which the old ones are left out in the settings that they lack."""
+    too_old = pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
+    return [pytest.param(version, marks=too_old if version < "0.3.0" else ()) for version in versions]
 
 
 def use(switch: Switch, command: Command) -> None:

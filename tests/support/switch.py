@@ -69,7 +69,8 @@ class Switch:
         if not self.is_up():
             self._up_again = partial(self.up, *options, env=env)
         self.control("up", *self.mode.up_options, *options, status=0, env=env)
-        settings.current.after_up(self, options)
+        for setting in settings.active:
+            setting.after_up(self, options)
 
     def can_restart(self) -> bool:
         """Return whether `up` has started it, so that `restart` knows its options."""
@@ -230,13 +231,17 @@ class Switch:
         **popen: Any,
     ) -> Program:
         """Start a command as it stands, not under the switch; `label` names its files of output."""
+        variables = self.environment() | dict(env or {})
+        for setting in settings.active:
+            argv = setting.command(self, argv)
+            variables = setting.environment(self, variables)
         self._count += 1
         return Program(
-            settings.current.command(self, argv),
+            argv,
             directory=self._output,
             label=f"{self._count}-{label}",
             person=person,
-            env=settings.current.environment(self, self.environment() | dict(env or {})),
+            env=variables,
             **({"cwd": self.work} | popen),
         )
 
@@ -245,6 +250,7 @@ class Switch:
     def close(self) -> None:
         """Stop all programs and the switch; AssertionError if anything stays, or a log has a traceback."""
         open_switches.remove(self)
+        settings.note_effects(self)
         problems = []
         try:
             for program in reversed(self.programs):

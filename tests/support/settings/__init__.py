@@ -1,7 +1,7 @@
 """Runs the same tests in other settings, such as a secure cluster: `pytest --setting secure`.
 
-The fixtures call the hooks of `current`, which change nothing by default. `kinds` has the other settings, and `plugin`
-selects one, leaves out the tests that are marked `not_in` it, and counts the rest.
+The fixtures call the hooks of each setting in `active`, which is empty by default. `kinds` has the settings, and
+`plugin` selects them, leaves out the tests that are marked `not_in` one of them, and counts the rest.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING
 
-from ..modes import MODES
+from ..modes import MODES, Mode
 
 if TYPE_CHECKING:
     from ..hosts import Hosts
@@ -18,11 +18,9 @@ if TYPE_CHECKING:
 
 
 class Setting:
-    """The default setting, and the hooks by which another one changes the fixtures."""
+    """The hooks by which a setting changes the fixtures."""
 
-    name = "default"
-    #: The mode of hosts whose test names none.
-    mode = MODES[0]
+    name: str
     #: Whether it changes only what happens between hosts.
     needs_hosts = False
 
@@ -41,9 +39,28 @@ class Setting:
     def after_up(self, switch: Switch, options: Sequence[str]) -> None:
         """Prepare a switch that has started with these options."""
 
+    def before_checks(self) -> None:
+        """Act between a test's set-up and its checks."""
+
     def affects(self, switch: Switch) -> bool:
-        """Return whether a switch is really in this setting. The plugin asks at the end of each test."""
+        """Return whether a switch is really in this setting."""
         return False
 
 
-current = Setting()
+active: list[Setting] = []
+#: The names of the settings that have had an effect on the current test.
+in_effect: set[str] = set()
+
+
+def note_effects(switch: Switch) -> None:
+    """Record the settings that a switch is in, before it is closed or when its test ends."""
+    in_effect.update(setting.name for setting in active if setting.name not in in_effect and setting.affects(switch))
+
+
+def is_active(name: str) -> bool:
+    return any(setting.name == name for setting in active)
+
+
+def default_mode() -> Mode:
+    """Return the mode of hosts whose test names none."""
+    return MODES[1] if is_active("user") else MODES[0]

@@ -1,6 +1,7 @@
 """The settings that `--setting` can name."""
 
 import ipaddress
+import re
 import shutil
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -8,10 +9,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from weakref import WeakKeyDictionary, WeakSet
 
+import appswitch
+
 from .. import policies
 from ..delay import slow_bridge
 from ..hosts import Host, Hosts
-from ..modes import MODES, ORDINARY_ID
+from ..modes import ORDINARY_ID
 from ..program import wait_until
 from ..switch import Switch, open_switches
 from . import Setting
@@ -34,14 +37,40 @@ class Secure(Setting):
 
     name = "secure"
     needs_hosts = True
+    _ADMIN_COMMANDS = re.compile("token|policy (apply|rollback)|stop|drain|undrain|tag|keys? |members? remove")
+
+    def __init__(self) -> None:
+        self._labs: dict[Switch, Hosts] = {}
+        self._founders: WeakSet[Switch] = WeakSet()
+        self._admins: WeakSet[Switch] = WeakSet()
+
+    @contextmanager
+    def network(self, hosts: Hosts) -> Iterator[None]:
+        self._labs.update(dict.fromkeys(hosts, hosts))
+        yield
 
     def command(self, switch: Switch, argv: Sequence[str]) -> Sequence[str]:
         words = _arguments(argv)
-        creates_cluster = words[:1] == ["up"] and "--node-interface" in words and "--join" not in words
-        return [*argv, "--secure"] if creates_cluster and "--secure" not in words else argv
+        if words[:1] == ["up"] and "--node-interface" in words and not {"--join", "--secure"}.intersection(words):
+            self._founders.add(switch)
+            self._admins.add(switch)
+            return [*argv, "--secure"]
+        if self._ADMIN_COMMANDS.match(" ".join(words)) and switch not in self._admins and self.affects(switch):
+            self._make_admin(switch)
+        return argv
+
+    def _make_admin(self, switch: Switch) -> None:
+        """Give a member the authority's key, because tests give their commands on any host."""
+        for founder in self._labs[switch]:
+            if founder in self._founders and founder.is_up():
+                file = str(switch.base / "authority.pem")
+                founder.cli("trust", "export", file)
+                switch.cli("trust", "import", file)
+                self._admins.add(switch)
+                return
 
     def affects(self, switch: Switch) -> bool:
-        return isinstance(switch, Host) and "appswitch" in switch.namespace.ip("link")
+        return isinstance(switch, Host) and bool(switch.tunnels())
 
 
 class Owners(Setting):
@@ -77,7 +106,6 @@ class OrdinaryUser(Setting):
     """An ordinary user owns the switches and the programs, on hosts that let users bind any port."""
 
     name = "user"
-    mode = MODES[1]
 
     @contextmanager
     def network(self, hosts: Hosts) -> Iterator[None]:
@@ -151,33 +179,35 @@ class Restart(Setting):
     name = "restart"
 
     def __init__(self) -> None:
-        self.restarted: WeakSet[Switch] = WeakSet()
+        self._restarted: WeakSet[Switch] = WeakSet()
 
-    def restart_switches(self) -> None:
+    def before_checks(self) -> None:
         """Restart the switches together, and wait until each one lists what it listed before."""
+        self._restarted.clear()
         running = [switch for switch in open_switches if switch.is_up() and switch.can_restart()]
+        running = [switch for switch in running if switch.ask("status")["version"] == appswitch.__version__]
         if not any(switch.ask("ps") for switch in running):
             return
         before = {switch: _listed(switch) for switch in running}
         chosen = [switch for switch in running if switch.ask("ps") or _is_gateway(switch)]
         with ThreadPoolExecutor() as pool:
             list(pool.map(Switch.restart, chosen))
-        self.restarted.update(chosen)
+        self._restarted.update(chosen)
         for switch, rows in before.items():
             _await_listed(switch, rows)
 
     def affects(self, switch: Switch) -> bool:
-        return switch in self.restarted
+        return switch in self._restarted
 
 
 def _is_gateway(switch: Switch) -> bool:
-    return any(row["own"] and row["gateway"] for row in switch.ask("members"))
+    return any(row["own"] and row.get("gateway") for row in switch.ask("members"))
 
 
 def _listed(switch: Switch) -> set[tuple]:
     """Return the live members, and the working services of programs that still run."""
-    members = {(row["name"], str(row["gateway"])) for row in switch.ask("members") if row["state"] == "alive"}
-    rows = [row for row in switch.services() if row["state"] == "up"]
+    members = {(row["name"], str(row.get("gateway"))) for row in switch.ask("members") if row["state"] == "alive"}
+    rows = [row for row in switch.services() if row.get("state") == "up"]
     return members | {(row["host"], row["program"], row["port"], row["protocol"]) for row in rows}
 
 

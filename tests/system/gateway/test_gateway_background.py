@@ -245,6 +245,7 @@ def test_a_new_policy_stops_a_pending_connect(edge, client, cut):
 
 @pytest.mark.extended
 @pytest.mark.parametrize("default_ttl", [64, 255])
+@pytest.mark.not_in("secure", reason="has a user's own switch")
 def test_a_users_own_switch_needs_no_privilege(lab, appswitch_command, actor_on, default_ttl):
     with closing(Edge(appswitch_command, mode=MODES[1])) as own, own.server(OUTSIDE4, BANNER):
         own.a.namespace.sysctl("net/ipv4/ip_default_ttl", default_ttl)

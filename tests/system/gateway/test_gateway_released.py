@@ -10,6 +10,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("old", ["g1", "a"], ids=["old-gateway", "old-client"])
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_egress_with_a_released_host(appswitch_command, public, actor_on, old):
     if modes.MYSELF.uid != 0:
         pytest.skip("network namespaces for hosts need root")

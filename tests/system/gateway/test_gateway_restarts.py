@@ -112,6 +112,7 @@ def released_edge(lab, appswitch_command, public):
         yield edge
 
 
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_upgrade_from_a_released_gateway_and_its_former_one(released_edge, publish, appswitch_command):
     edge, host = released_edge, released_edge.g1
     publish(edge.a, "shop", 443)  # only connections to other hosts stay in a gateway
@@ -173,6 +174,7 @@ def test_one_of_two_concurrent_claims_wins_on_all_hosts(edge, publish):
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_an_instance_on_a_host_of_the_released_version(edge, publish, actor_on, appswitch_command, public):
     released.use(edge.b, released.Versions(appswitch_command, public).released)
     edge.join("b")

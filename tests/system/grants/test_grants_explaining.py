@@ -39,6 +39,7 @@ def test_a_long_list_reaches_the_worker_and_explains_its_denials(internet, clien
     assert "write a.test:443" in host.check(["true"], options=["--egress-allow=https://a.test"], status=125).stderr
 
 
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_a_suggested_policy_has_every_name_and_waits_for_old_members(appswitch_command, public, client_on):
     versions = Versions(appswitch_command, public, "0.2.0")
     with world(appswitch_command, 2) as internet:

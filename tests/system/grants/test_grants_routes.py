@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 POLICY = "default = 'deny'\n" + rule("allow", "name = 'api'", "domain = ['git.test', '*.site.test'], port = 7")
 
 
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_through_a_released_and_a_current_gateway(appswitch_command, public, client_on):
     with world(appswitch_command, 2) as internet:
         gateway, host = internet

@@ -99,6 +99,7 @@ def test_an_instance_that_refused_is_not_retried_by_every_connect(pair: Hosts, a
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_the_released_version_reaches_stalled_but_not_drained_instances(
     hosts: Callable[..., Hosts], actor_on: Start, appswitch_command: Callable[[Person], Path], public: Path
 ) -> None:

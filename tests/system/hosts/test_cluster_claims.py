@@ -170,6 +170,6 @@ def test_real_ports_come_from_the_range_and_addresses_as_advertised(hosts: Make,
     server = actor_on(one, "web")
     server("greet(listen(80), 'eighty'); greet(listen(81), 'eighty-one')")
     rows = wait_until(lambda: len(found := two.services("web")) == 2 and found, lambda: f"{two.services()}")
-    assert {row["address"] for row in rows} == {f"{one.address}:20100", f"{one.address}:20101"}
+    assert {row["address"] for row in rows} == {one.endpoint(20100), one.endpoint(20101)}
     client = actor_on(two)
     assert [client(f"hear('web', {port})") for port in (80, 81)] == ["eighty", "eighty-one"]

@@ -140,7 +140,7 @@ def test_up_reports_why_a_join_failed(hosts: Make) -> None:
     said = {
         "as1-junk": "the token is incomplete or mistyped",
         "swarm-junk": "a token begins with as1-",
-        tokens.encode(nobody): f"no member of the cluster can be reached at {three.address}:7942: check that",
+        tokens.encode(nobody): f"no member of the cluster can be reached at {three.endpoint(7942)}: check that",
         tokens.encode(wrong_key): "it has another key, or belongs to another cluster",
         tokens.encode(foreign): "it has another key, or belongs to another cluster",
     }

@@ -13,6 +13,7 @@ from system.service.acting import Actor
 pytestmark = pytest.mark.extended
 
 
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_other_hosts_reach_an_adopted_program(
     hosts: Callable[..., Hosts], actor_on: Callable[..., Actor], appswitch_command: Command, public: Path
 ) -> None:

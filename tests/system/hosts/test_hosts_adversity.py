@@ -91,7 +91,7 @@ def test_tables_agree_after_anything(scene: Scene) -> None:
         scene.agree()
 
     # One hears nothing of two, which hears it: others vouch for both, and tell one what two says.
-    one.namespace.drop(f"ip saddr {two.address}")
+    one.namespace.drop(two.as_source)
     start = one.namespace.dropped()
     scene.change()
     scene.agree()

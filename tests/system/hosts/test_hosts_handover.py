@@ -63,7 +63,7 @@ def test_connections_whose_header_is_incomplete(lab, actor_on):
 @pytest.mark.parametrize("port", ["real", "published"])
 def test_connections_that_wait_for_queue_space(lab, actor_on, port):
     here, there = lab
-    server, caller = actor_on(here, "server", options=["--expose", f"{here.address}:8080:80"]), Caller(there)
+    server, caller = actor_on(here, "server", options=["--expose", f"{here.endpoint(8080)}:80"]), Caller(there)
     server("l = listen(80, backlog=0)")
     row = row_of(here, "server")
 

@@ -150,7 +150,7 @@ def test_noise_at_the_gossip_s_port_does_no_harm(hosts: Callable[..., Hosts]) ->
     [(address, port)] = [address for address in tokens.decode(one.token()).addresses if address[0] == one.address]
 
     def noise() -> None:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        with socket.socket(one.family, socket.SOCK_DGRAM) as udp:
             for size in (0, 1, 2, 20, 100, 1400, 60000):
                 udp.sendto(os.urandom(size), (address, port))
         for data in (b"", b"\xf4", b"\x0a" + struct.pack("!I", 1 << 31), os.urandom(5000)):

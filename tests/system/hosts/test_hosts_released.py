@@ -11,7 +11,11 @@ from support.modes import Person
 from support.released import Versions, use
 from system.service.acting import Actor
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.starts_first,
+    pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0"),
+]
 
 Start = Callable[..., Actor]
 

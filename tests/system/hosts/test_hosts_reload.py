@@ -236,6 +236,7 @@ def test_hooks_of_a_released_version(hosts, actor_on, appswitch_command, public)
     assert server("[outcome('web', 80) for _ in range(9)]") == ["new"] * 9
 
 
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_a_released_client_and_a_narrow_port_range(hosts, actor_on, appswitch_command, public):
     """Lingering ports give way to new listeners."""
     one, two = lab = hosts(2)

@@ -54,7 +54,7 @@ def test_agents_and_switches_see_each_other_live_die_and_leave(
     one.up("--node-interface", "eth0", "--serf", serf.setting, "--serf-join", "{}:{}".format(*agent.where), *LOCAL)
     two.up("--join", one.token(), "--serf", serf.setting, *LOCAL)
     # An agent joins us.
-    other = serf.agent(four, f"-join={two.address}:{PORT}")
+    other = serf.agent(four, f"-join={two.endpoint(PORT)}")
     switches = [name_of(one), name_of(two)]
     await_seen([agent, other], dict.fromkeys([*switches, "agent-3", "agent-4"], "alive"))
     await_shown([one, two], "alive", "agent-3", "agent-4")
@@ -104,13 +104,13 @@ def test_agents_and_switches_probe_indirectly_for_each_other(serf: Serf, hosts: 
     one, two, three, four = hosts(4)
     one.up("--node-interface", "eth0", "--serf", serf.setting)
     two.up("--join", one.token(), "--serf", serf.setting)
-    agent, other = (serf.agent(host, f"-join={one.address}:{PORT}") for host in (three, four))
+    agent, other = (serf.agent(host, f"-join={one.endpoint(PORT)}") for host in (three, four))
     everybody = dict.fromkeys([name_of(one), name_of(two), "agent-3", "agent-4"], "alive")
     await_seen([agent, other], everybody)
     await_shown([one, two], "alive", "agent-3", "agent-4")
 
     # One way between a switch and an agent is cut: both hear nothing of each other but what others say.
-    one.namespace.drop(f"ip saddr {three.address}")
+    one.namespace.drop(three.as_source)
     agent.program.wait_output(f"Failed ping: {name_of(one)}")
     # Without helpers every probe fails; with them one may whose answers a busy machine has made late.
     begun, doubts = one.namespace.dropped(), (-1, -1, -1)
@@ -131,7 +131,7 @@ def test_agents_and_switches_probe_indirectly_for_each_other(serf: Serf, hosts: 
 
     # With nobody left to be asked it is over.
     for host in (two, four):
-        host.namespace.drop(f"ip saddr {three.address}")
+        host.namespace.drop(three.as_source)
     await_shown([one, two], "failed", "agent-3")
     await_seen([other], {"agent-3": "failed", name_of(one): "alive", name_of(two): "alive"})
 
@@ -141,7 +141,7 @@ def test_agents_and_switches_probe_indirectly_for_each_other(serf: Serf, hosts: 
 def test_agents_see_a_host_at_its_new_address_at_once(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two, three = hosts(3)
     one.up("--node-interface", "eth0", "--serf", serf.setting)
-    agents = [serf.agent(host, f"-join={one.address}:{PORT}") for host in (two, three)]
+    agents = [serf.agent(host, f"-join={one.endpoint(PORT)}") for host in (two, three)]
     name = name_of(one)
     await_seen(agents, {name: "alive"})
     # By memberlist's rules nobody believes it at another address: neither while it runs nor after a power cut.
@@ -205,7 +205,7 @@ def test_serf_keys_changes_the_key_on_switches_too(serf: Serf, hosts: Callable[.
     two.control("down", status=0)
     await_seen([agent], {names[1]: "left"})
     two.up("--serf", serf.setting)
-    serf.agent(four, f"-join={two.address}:{PORT}", f"-encrypt={new}")
+    serf.agent(four, f"-join={two.endpoint(PORT)}", f"-encrypt={new}")
     await_seen([agent], dict.fromkeys([*names, "agent-4"], "alive"))
     await_shown([one, two], "alive", "agent-3", "agent-4")
     assert one.token() == token, "the cluster's own key is another affair"
@@ -218,7 +218,7 @@ def test_serf_messages_do_not_affect_the_cluster(serf: Serf, hosts: Callable[...
     one, two, three, four = hosts(4)
     one.up("--node-interface", "eth0", "--serf", "plain")
     two.up("--join", one.token(), "--serf", "plain")
-    agent, other = (serf.agent(host, f"-join={one.address}:{PORT}") for host in (three, four))
+    agent, other = (serf.agent(host, f"-join={one.endpoint(PORT)}") for host in (three, four))
     await_shown([one, two], "alive", "agent-3", "agent-4")
     name = name_of(two)
     server, client = actor_on(two, "web"), actor_on(one)
@@ -238,7 +238,7 @@ def test_serf_messages_do_not_affect_the_cluster(serf: Serf, hosts: Callable[...
 
     # Agents that do not hear each other hear each other's events by way of the switches.
     for host, away in ((three, four), (four, three)):
-        host.namespace.drop(f"ip saddr {away.address}")
+        host.namespace.drop(away.as_source)
 
     # Gossip sends an event to a few random members, so any single one may miss an agent.
     def has_received_an_event() -> bool:
@@ -283,7 +283,7 @@ def test_settings_and_their_error_messages(serf: Serf, hosts: Callable[..., Host
     assert "-encrypt" in refused(*node, "--serf", "secret")
     assert "need --serf" in refused(*node, "--serf-join", "10.0.0.1")
     assert "such as 10.0.0.5:7946" in refused(*node, "--serf", "plain", "--serf-join", "somewhere")
-    agent = serf.agent(two, f"-bind={two.address}:{PORT}")
+    agent = serf.agent(two, f"-bind={two.endpoint(PORT)}")
     taken = one.namespace.call(lambda: socket.create_server(("0.0.0.0", PORT)))
     assert f"port {PORT} is in use" in refused(*node, "--serf", "plain")
     taken.close()
@@ -297,7 +297,7 @@ def test_settings_and_their_error_messages(serf: Serf, hosts: Callable[..., Host
     assert one.cli("status", "-o", "json")["cluster"]["serf"] == {"port": PORT, "encrypted": False}
     # An agent that has a key does not take it, nor it the agent.
     with pytest.raises(AssertionError, match="join"):
-        agent.command("join", f"{one.address}:{PORT}")
+        agent.command("join", one.endpoint(PORT))
     wait_until(lambda: one.counters()["serf_refused"], lambda: str(one.counters()))
     assert [row["name"] for row in one.members()] == [name_of(one)]
     one.control("down", status=0)
@@ -309,5 +309,5 @@ def test_two_switches_of_different_clusters_meet_in_serf(hosts: Callable[..., Ho
     one, two = hosts(2)
     options = ("--node-interface", "eth0", "--serf", base64.b64encode(KEY).decode())
     one.up(*options)
-    two.up(*options, "--serf-join", f"{one.address}:{PORT}")
+    two.up(*options, "--serf-join", one.endpoint(PORT))
     await_shown([one], "alive", name_of(two))

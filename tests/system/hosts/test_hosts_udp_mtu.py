@@ -5,7 +5,7 @@ import time
 import pytest
 
 from support.needs import RELEASES
-from support.released import Versions, use
+from support.released import Versions, as_parameters, use
 
 pytestmark = pytest.mark.slow
 
@@ -65,7 +65,7 @@ def test_a_narrow_link_behind_a_router_is_discovered(hosts, udp_on):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.parametrize("version", as_parameters(RELEASES))
 def test_a_released_host_receives_the_parts(hosts, udp_on, appswitch_command, public, version):
     _, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public, version).released)

@@ -9,7 +9,7 @@ import pytest
 
 from support.hosts import Hosts
 from support.program import wait_until
-from support.released import Versions, use
+from support.released import Versions, as_parameters, use
 from support.upgrading import OURS, install, up
 from system.service.acting import Actor
 
@@ -64,7 +64,7 @@ def test_no_connection_of_another_host_is_refused(hosts: Callable[..., Hosts], a
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
+@pytest.mark.parametrize("version", as_parameters(["0.2.0", "0.3.0"]))
 def test_the_real_ports_of_a_released_version_stay_open(hosts, actor_on, appswitch_command, public, version) -> None:
     [host] = hosts(1)
     use(host, Versions(appswitch_command, public, version).released)

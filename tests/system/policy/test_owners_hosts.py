@@ -30,6 +30,7 @@ def gateways(host):
     return [row["name"] for row in host.members() if row["gateway"]]
 
 
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_a_host_that_ignores_owners_gains_nothing(hosts, udp_on, appswitch_command, public):
     new, old = hosts(2)
     versions = Versions(appswitch_command, public, "0.2.0")

@@ -126,6 +126,7 @@ def test_retagged_instances_on_another_host_that_listen_no_more(hosts, udp_on):
     assert (cut(one, DENY, status=3)["unjudged"], web(OPEN)[0]) == ([], False)
 
 
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_a_gateway_cuts_for_a_host_that_knows_no_policy(hosts, udp_on, appswitch_command, public):
     edge, old, outside = hosts(3)
     use(old, Versions(appswitch_command, public).released)
@@ -162,6 +163,7 @@ def test_a_gateway_cuts_for_a_host_that_knows_no_policy(hosts, udp_on, appswitch
         assert publisher.end() == "ECONNRESET"
 
 
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_the_servers_host_cuts_what_a_client_on_the_last_release_keeps(hosts, actor_on, appswitch_command, public):
     new, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public, "0.2.0").released)

@@ -84,6 +84,7 @@ def test_hosts_that_were_away_or_apart_catch_up(hosts):
 
 
 @pytest.mark.slow
+@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_beside_the_released_version_policy_and_groups_must_both_allow(hosts, udp_on, appswitch_command, public):
     new, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public).released)
