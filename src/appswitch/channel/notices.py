@@ -12,38 +12,42 @@ import socket
 import struct
 from collections.abc import Iterator
 
+from appswitch.channel.runner_address import RunnerAddress
+
 _CREDENTIALS = struct.Struct("iII")  # struct ucred
 _MAX_SIZE, _MAX_BATCH = 2048, 64
 _CHANGE = b"changed"
-
-
-def _address(run_dir: str, uid: int, copy_digest: str) -> str:
-    folder = os.stat(run_dir)
-    return f"\0appswitch-notices/{folder.st_dev}/{folder.st_ino}/{uid}/{copy_digest}"
 
 
 def _new_socket() -> socket.socket:
     return socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
 
 
+def _new_receiver() -> socket.socket:
+    sock = _new_socket()
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+    return sock
+
+
+def _send(run_dir: str, uid: int, copy_digest: str, data: bytes) -> None:
+    with _new_socket() as sock:
+        RunnerAddress.of("notices", run_dir, uid, copy_digest).connect(sock)
+        sock.send(data)
+
+
 def send(run_dir: str, uid: int, copy_digest: str, pid: int, text: str) -> None:
     """Send a notice about the program whose first process is `pid`. Raises OSError if the runner cannot take it."""
-    with _new_socket() as sock:
-        sock.sendto(f"{pid} {text}".encode(), _address(run_dir, uid, copy_digest))
+    _send(run_dir, uid, copy_digest, f"{pid} {text}".encode())
 
 
 def send_change(run_dir: str, uid: int, copy_digest: str) -> None:
     """Tell the runner that a part's listeners may have changed. Raises OSError if it cannot take that."""
-    with _new_socket() as sock:
-        sock.sendto(_CHANGE, _address(run_dir, uid, copy_digest))
+    _send(run_dir, uid, copy_digest, _CHANGE)
 
 
-def listen(run_dir: str, copy_digest: str) -> socket.socket:
-    """Return the runner's socket. Raises OSError."""
-    with _new_socket() as sock:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-        sock.bind(_address(run_dir, os.geteuid(), copy_digest))
-        return sock.dup()
+def listen(run_dir: str, copy_digest: str) -> list[socket.socket]:
+    """Return the runner's sockets. Raises OSError."""
+    return RunnerAddress.of("notices", run_dir, os.geteuid(), copy_digest).bind(_new_receiver)
 
 
 def receive(sock: socket.socket) -> Iterator[tuple[int, str]]:

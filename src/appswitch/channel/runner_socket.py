@@ -9,28 +9,25 @@ from __future__ import annotations
 import os
 import socket
 
+from appswitch.channel.runner_address import RunnerAddress
+
 _BACKLOG = 16
-
-
-def _address(run_dir: str, uid: int, copy_digest: str) -> str:
-    folder = os.stat(run_dir)
-    return f"\0appswitch-runner/{folder.st_dev}/{folder.st_ino}/{uid}/{copy_digest}"
 
 
 def _new_socket() -> socket.socket:
     return socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
 
 
-def listen(run_dir: str, copy_digest: str) -> socket.socket:
-    """Return the runner's listener. Raises OSError."""
-    with _new_socket() as sock:
-        sock.bind(_address(run_dir, os.geteuid(), copy_digest))
-        sock.listen(_BACKLOG)
-        return sock.dup()
+def listen(run_dir: str, copy_digest: str) -> list[socket.socket]:
+    """Return the runner's listeners. Raises OSError."""
+    listeners = RunnerAddress.of("runner", run_dir, os.geteuid(), copy_digest).bind(_new_socket)
+    for listener in listeners:
+        listener.listen(_BACKLOG)
+    return listeners
 
 
 def connect(run_dir: str, uid: int, copy_digest: str) -> socket.socket:
     """Connect without blocking. Any user could listen there, so check the peer. Raises OSError."""
     with _new_socket() as sock:
-        sock.connect(_address(run_dir, uid, copy_digest))
+        RunnerAddress.of("runner", run_dir, uid, copy_digest).connect(sock)
         return sock.dup()

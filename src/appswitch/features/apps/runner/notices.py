@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import select
+import socket
 from collections.abc import Callable
+from functools import partial
 
 from appswitch.channel import notices
 from appswitch.control.paths import RunDir
@@ -19,15 +21,16 @@ def watch(
 ) -> None:
     """Call `on_notice` with the pid of a part's process and a sentence, and `on_change` when a part may listen anew."""
     try:
-        sock = notices.listen(run_dir.path, copy_digest)
+        sockets = notices.listen(run_dir.path, copy_digest)
     except OSError:
         return  # the switch then writes to the part's stderr
 
-    def receive(_: int) -> None:
+    def receive(sock: socket.socket, _: int) -> None:
         for pid, text in notices.receive(sock):
             if pid:
                 on_notice(pid, text)
             else:
                 on_change()
 
-    loop.watch(sock.fileno(), select.EPOLLIN, receive)
+    for sock in sockets:
+        loop.watch(sock.fileno(), select.EPOLLIN, partial(receive, sock))

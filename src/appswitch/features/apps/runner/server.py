@@ -135,13 +135,14 @@ class _Server:
 
     def _listen_to_sandbox(self, copy_digest: str) -> None:
         try:
-            listener = runner_socket.listen(self._state.run_dir.path, copy_digest)
+            listeners = runner_socket.listen(self._state.run_dir.path, copy_digest)
         except OSError as error:
             if not self._sandbox_listeners:  # otherwise an earlier one has the address
                 self._warning = f"`appswitch app` will not work inside the sandbox: {error.strerror}"
         else:
-            self._sandbox_listeners.append(listener)
-            Acceptor(self._loop, listener.fileno(), self._on_sandbox_accept).start()
+            self._sandbox_listeners += listeners
+            for listener in listeners:
+                Acceptor(self._loop, listener.fileno(), self._on_sandbox_accept).start()
 
     def _handle_signals(self) -> None:
         """Shut down on termination signals. Also reset ignored and blocked signals, which parts must not inherit."""
@@ -208,7 +209,7 @@ class _Server:
                 with suppress(ValueError):  # the list would be too long
                     runner.change_options(lambda plan: lists.changed(plan, targets, entries, remove=remove))
             case {"op": "reconnect"} if not self._is_ending:
-                if runner.plan.sandbox:  # the address depends on the run directory's inode
+                if runner.plan.sandbox:  # the legacy address depends on the run directory's inode
                     self._listen_to_sandbox(runner.plan.digest)
                 runner.reconnect()
             case {"op": "hold"}:
