@@ -6,6 +6,7 @@ is told to let them go. Not nftables, for its `queue` is missing in many kernels
 
 import contextlib
 import heapq
+import os
 import random
 import select
 import socket
@@ -13,7 +14,9 @@ import struct
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from itertools import product
 
+from . import settings
 from .hosts import Namespace
 from .needs import need
 
@@ -64,7 +67,9 @@ def _queued(
     namespace: Namespace, chains: Sequence[tuple[str, ...]], wait: Callable[[], float | None]
 ) -> Iterator[list[int]]:
     """`wait` gives each packet's delay in seconds, or None to drop it."""
-    iptables = (need("iptables"), "-w")
+    programs = [need("iptables")]
+    if settings.is_active("ipv6"):
+        programs.append(programs[0].replace("iptables", "ip6tables"))
     rules = [(*chain, "-j", "NFQUEUE", "--queue-num", str(_NUMBER), "--queue-bypass") for chain in chains]
     queue = namespace.call(lambda: socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER))
     queue.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 1 << 24)
@@ -81,12 +86,12 @@ def _queued(
     thread = threading.Thread(target=_work, args=(queue, told, wait, delayed))
     thread.start()
     try:
-        for rule in rules:
-            namespace.do(*iptables, "-I", *rule)
+        for program, rule in product(programs, rules):
+            namespace.do(program, "-w", "-I", *rule)
         yield delayed
     finally:
-        for rule in rules:
-            namespace.do(*iptables, "-D", *rule)
+        for program, rule in product(programs, rules):
+            namespace.do(program, "-w", "-D", *rule)
         ending.close()
         thread.join()
         queue.close()  # what it still holds is dropped
@@ -100,6 +105,8 @@ def _message(kind: int, flags: int, attribute: int, value: bytes) -> bytes:
 
 
 def _work(queue: socket.socket, told: socket.socket, wait: Callable[[], float | None], delayed: list[int]) -> None:
+    with contextlib.suppress(PermissionError):  # on a busy machine, packets would otherwise wait far longer
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
     held: list[tuple[float, int, int]] = []
     poll = select.poll()
     poll.register(queue, select.POLLIN)

@@ -139,6 +139,11 @@ class Host(Switch):
         """Its address on its first network."""
         return self.addresses[0]
 
+    @property
+    def ipv4(self) -> str:
+        """Its IPv4 address on its first network, which it keeps when a setting makes `address` an IPv6 one."""
+        return f"10.77.0.{self.number}"
+
     def endpoint(self, port: object) -> str:
         """Return its address with a port, as commands take and print it."""
         return f"[{self.address}]:{port}" if ":" in self.address else f"{self.address}:{port}"
@@ -178,6 +183,10 @@ class Host(Switch):
         """Rows of `appswitch members`, all or those in one state, such as alive."""
         rows: list[Row] = self.ask("members")
         return [row for row in rows if state in (None, row["state"])]
+
+    def member_address(self) -> str:
+        """Return the address that `members` and `services` list for it, which in a secure cluster is the tunnel's."""
+        return next(str(row["address"]) for row in self.members() if row["own"])
 
     def table(self) -> list[Row]:
         """All rows of the service table, sorted, with what every host should know alike."""
@@ -399,6 +408,17 @@ class Hosts:
         for bridge in self._bridges:
             bridge.close()
         assert not problems, "\n".join(problems)
+
+
+def network_address(member: Row) -> str:
+    """Return the address on the hosts' network of a row of `members`, also in a secure cluster."""
+    return str((member.get("tunnel") or {}).get("endpoint") or member["address"])
+
+
+def real_address(service: Row) -> tuple[str, int]:
+    """Return the address and the real port of a row of `services`."""
+    address, _, port = service["address"].rpartition(":")
+    return address.strip("[]"), int(port)
 
 
 def _from(address: str) -> str:

@@ -213,6 +213,7 @@ def _listed(switch: Switch) -> set[tuple]:
 
 def _await_listed(switch: Switch, rows: set[tuple]) -> None:
     wait_until(lambda: rows <= _listed(switch), lambda: f"{rows - _listed(switch)} on {switch!r} after the restart")
+    wait_until(lambda: switch.ask("status")["policy"]["synced"], lambda: f"the cluster's policy on {switch!r}")
 
 
 ALL = {kind.name: kind for kind in (Secure, Owners, OrdinaryUser, IPv6, Delay, Restart)}

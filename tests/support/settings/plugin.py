@@ -48,6 +48,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
     if MODES[1] in parameters and not _ONE_HOST.intersection(item.fixturenames):
         item.add_marker(pytest.mark.not_in("secure", reason="has a user's own switch"))
+    if "secure" in item.name:
+        item.add_marker(pytest.mark.not_in("user", reason="a secure cluster needs root"))
     if _KERNEL_GENERATOR.search(item.name):
         item.add_marker(pytest.mark.not_in("user", reason="the kernel generator needs root"))
 

@@ -114,7 +114,7 @@ def test_a_program_that_asks_gets_the_socket_to_the_gateway(edge, client):
     assert client(f"[s.getsockopt(*option) for option in {options}]") == [4, 1, 1]
     assert client("copy.send(b'x') and poll.poll(TIMEOUT) == [(s.fileno(), select.EPOLLIN)]")
     [own] = [line for line in edge.a.namespace.do("ss", "-Htnp").splitlines() if f"pid={client.pid}," in line]
-    assert edge.g1.address in own
+    assert edge.g1.member_address() in own
     assert edge.a.counters()["spliced"] == before
 
 

@@ -12,6 +12,7 @@ from appswitch.relay.device_queue import MAX_BYTES
 from appswitch.relay.udp.bound_ports import MAX_ROWS
 from support import modes
 from support.program import wait_until
+from support.settings import kinds
 from system.gateway.edge import OUTSIDE4, Edge
 from system.generators.signalling import stopped
 from system.service.acting import Actor, source
@@ -21,18 +22,21 @@ pytestmark = pytest.mark.slow
 PORT = 10000
 PATHS = ("local", "hosts", "outside", "egress", "ingress")
 _RMEM_MAX = int(Path("/proc/sys/net/core/rmem_max").read_text())
+OWN_SETTING = [pytest.mark.extended, pytest.mark.not_in(*kinds.ALL, reason="is a variant with a setting of its own")]
 
 
 def extended(*values):
     return [pytest.param(value, marks=pytest.mark.extended) for value in values]
 
 
-@pytest.fixture(scope="module", params=["root", *extended("user", "secure")])
+@pytest.fixture(
+    scope="module", params=["root", *(pytest.param(kind, marks=OWN_SETTING) for kind in ("user", "secure"))]
+)
 def edge(request, appswitch_command):
     """Return a cluster in which g1 is the egress gateway of a, and g2 is the ingress gateway."""
     if modes.MYSELF.uid != 0:
         pytest.skip("network namespaces for hosts need root")
-    lab = Edge(appswitch_command, mode=modes.MODES[request.param == "user"])
+    lab = Edge(appswitch_command, mode=modes.MODES[1] if request.param == "user" else None)
     try:
         secure = ["--secure"] if request.param == "secure" else []
         lab.begin(

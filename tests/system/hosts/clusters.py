@@ -1,6 +1,6 @@
 """Forms a cluster of test hosts, and waits for its members."""
 
-from support.hosts import Host, Hosts
+from support.hosts import Host, Hosts, network_address
 from support.program import wait_until
 from support.switch import Row
 
@@ -28,7 +28,7 @@ def await_members(hosts: list[Host]) -> None:
     expected = sorted(host.address for host in hosts)
     for host in hosts:
         wait_until(
-            lambda host=host: sorted(row["address"] for row in members(host, "alive")) == expected,
+            lambda host=host: sorted(network_address(row) for row in members(host, "alive")) == expected,
             lambda host=host: f"{host!r} to know {expected}: {members(host)}",
         )
 

@@ -90,7 +90,7 @@ class Native:
         pass
 
     def name_for(self, request):
-        return self._host.address
+        return self._host.ipv4
 
 
 class Placed:
@@ -120,7 +120,7 @@ class Placed:
     def name_for(self, request):
         server = request.server.program
         if request.target == "host" and self._places[server] is not self._places[request.program]:
-            return self._places[server].address
+            return self._places[server].ipv4
         if request.target == "any hostname":
             return self._hostnames[(server + 1) % PROGRAMS]
         return self._hostnames[server] if request.target == "hostname" else self._name

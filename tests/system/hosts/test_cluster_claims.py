@@ -12,7 +12,7 @@ import pytest
 from appswitch.model.address import pack, unpack
 from appswitch.model.virtual_ip import derived_vip
 from appswitch.table.store import Table
-from support.hosts import Host, Hosts
+from support.hosts import Host, Hosts, real_address
 from support.modes import MODES, MYSELF, ORDINARY
 from support.program import wait_until
 from system.hosts.clusters import await_members, cluster, members
@@ -170,6 +170,6 @@ def test_real_ports_come_from_the_range_and_addresses_as_advertised(hosts: Make,
     server = actor_on(one, "web")
     server("greet(listen(80), 'eighty'); greet(listen(81), 'eighty-one')")
     rows = wait_until(lambda: len(found := two.services("web")) == 2 and found, lambda: f"{two.services()}")
-    assert {row["address"] for row in rows} == {one.endpoint(20100), one.endpoint(20101)}
+    assert set(map(real_address, rows)) == {(one.member_address(), port) for port in (20100, 20101)}
     client = actor_on(two)
     assert [client(f"hear('web', {port})") for port in (80, 81)] == ["eighty", "eighty-one"]

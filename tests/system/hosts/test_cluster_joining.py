@@ -13,7 +13,7 @@ import pytest
 from appswitch import __version__
 from appswitch.cluster import token as tokens
 from appswitch.cluster.token import Token
-from support.hosts import Host, Hosts
+from support.hosts import Host, Hosts, network_address
 from support.modes import MODES, Mode
 from support.program import wait_until
 from support.switch import pids_with_environment
@@ -65,7 +65,7 @@ def test_a_token_is_enough_to_join(hosts: Make, mode: Mode) -> None:
         }
         assert {row["kind"] for row in rows} == {"switch"}
         assert {row["version"] for row in rows} == {__version__}
-        assert [row["own"] for row in rows if row["address"] == host.address] == [True]
+        assert [row["own"] for row in rows if network_address(row) == host.address] == [True]
         assert len({row["name"] for row in rows}) == 3
         memory = host.run_dir.parent / "run.cluster"
         assert memory.stat().st_mode & 0o777 == 0o600
@@ -263,7 +263,7 @@ def test_a_supervisor_that_is_killed_makes_no_host_leave(hosts: Make) -> None:
         await_members([one, two])
     [after] = [row for row in members(one) if not row["own"]]
     assert after["since"] == before["since"], "it has been alive all the time"
-    assert two.cli("status", "-o", "json")["cluster"]["address"] == two.address
+    assert two.cli("status", "-o", "json")["cluster"]["address"] == two.member_address()
 
 
 @pytest.mark.extended

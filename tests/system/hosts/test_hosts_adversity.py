@@ -8,7 +8,7 @@ import pytest
 
 from appswitch.table.store import Table
 from support.delay import delaying
-from support.hosts import PATIENCE, Host, Hosts
+from support.hosts import PATIENCE, Host, Hosts, network_address
 from support.program import wait_until
 from system.service.acting import Actor
 
@@ -53,7 +53,7 @@ class Scene:
             return [found for host in here if (found := services(host)) != wanted]
 
         wait_until(lambda: not different(), lambda: f"{wanted}, not {different()}", PATIENCE)
-        assert len({str(table) for table in self.lab.at_once(Host.table, here)}) == 1
+        wait_until(lambda: len(set(map(str, self.lab.at_once(Host.table, here)))) == 1, lambda: "the same rows")
 
     def all_live(self) -> None:
         self.lab.await_members()
@@ -114,7 +114,7 @@ def test_tables_agree_after_anything(scene: Scene) -> None:
     scene.actors.pop(five).close()
     scene.change()
     scene.agree(five)
-    wait_until(lambda: five.address in {row["address"] for row in one.members("failed")}, lambda: "its death")
+    wait_until(lambda: five.address in {network_address(row) for row in one.members("failed")}, lambda: "its death")
     five.up("--timings", "local")
     scene.actors[five] = scene._actor_on(five, "web-5")
     scene.actors[five](f"l = listen({scene.port})")

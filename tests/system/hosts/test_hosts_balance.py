@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from support.hosts import Host, Hosts
+from support.hosts import Host, Hosts, real_address
 from system.service.acting import Actor
 
 pytestmark = pytest.mark.slow
@@ -95,7 +95,7 @@ def test_an_instance_that_cannot_be_reached_is_passed_over(
     one, two, three = trio
     name = "team-" + str(len(verdict))
     pool(trio, actor_on, name, [one, two])
-    bad = [row for row in three.services(name, 80) if row["address"].startswith(two.endpoint(""))]
+    bad = [row for row in three.services(name, 80) if real_address(row)[0] == two.member_address()]
     trouble(two, int(bad[0]["address"].rpartition(":")[2]), verdict)
     blocking, polling = actor_on(three), actor_on(three)
     assert heard(blocking, name, 4) == "1111"
@@ -118,6 +118,6 @@ def test_all_instances_out_of_reach(trio: Hosts, actor_on: Start, trouble: Calla
     one, two, three = trio
     pool(trio, actor_on, "gone", [one, two])
     for host in (one, two):
-        [row] = [row for row in three.services("gone", 80) if row["address"].startswith(host.endpoint(""))]
+        [row] = [row for row in three.services("gone", 80) if real_address(row)[0] == host.member_address()]
         trouble(host, int(row["address"].rpartition(":")[2]), "reject with tcp reset")
     assert actor_on(three)("outcome('gone', 80)") == "ECONNREFUSED"

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from appswitch.cluster import token as tokens
-from support.hosts import PATIENCE, Host, Hosts
+from support.hosts import PATIENCE, Host, Hosts, network_address
 from support.modes import MODES
 from support.program import DEADLINE, wait_until
 from system.service.acting import Actor
@@ -20,7 +20,7 @@ SO_RCVBUFFORCE = 33
 
 def states(host: Host) -> dict[str, str]:
     """State by address."""
-    return {row["address"]: row["state"] for row in host.members()}
+    return {network_address(row): row["state"] for row in host.members()}
 
 
 def test_a_switch_with_programs_joins_and_leaves(hosts: Callable[..., Hosts], actor_on: Start) -> None:

@@ -19,7 +19,11 @@ from support.hosts import PATIENCE, Host, Hosts
 from support.program import wait_until
 from system.service.acting import Actor
 
-pytestmark = [pytest.mark.slow, pytest.mark.security]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.security,
+    pytest.mark.not_in("secure", reason="tests the shared key of an unencrypted cluster"),
+]
 
 Start = Callable[..., Actor]
 

@@ -14,7 +14,10 @@ from support.needs import need
 from support.program import DEADLINE, wait_until
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.extended
+pytestmark = [
+    pytest.mark.extended,
+    pytest.mark.not_in("secure", "owners", "user", "ipv6", "delay", "restart", reason="tests the fixtures themselves"),
+]
 
 Start = Callable[..., Actor]
 

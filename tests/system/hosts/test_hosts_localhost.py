@@ -105,6 +105,7 @@ def test_a_closed_port_is_refused_while_a_host_is_silent(pair, actor_on):
         pair[0].namespace.pass_all()
 
 
+@pytest.mark.not_in("user", reason="the kernel generator needs root")
 def test_a_hosts_address_leads_to_the_application_unless_a_native_server_has_the_port(hosts, actor_on, kernel_on):
     one, two = lab = hosts(2)
     cluster(lab)

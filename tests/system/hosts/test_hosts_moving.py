@@ -8,7 +8,7 @@ from support.hosts import PATIENCE, Host, Hosts
 from support.program import wait_until
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.not_in("ipv6", reason="changes IPv4 addresses")]
 
 Start = Callable[..., Actor]
 

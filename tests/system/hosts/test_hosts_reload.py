@@ -8,6 +8,7 @@ from contextlib import closing, contextmanager, nullcontext
 
 import pytest
 
+from support import settings
 from support.hosts import Hosts
 from support.policies import apply, rule
 from support.program import DEADLINE, wait_until
@@ -63,7 +64,7 @@ class Service:
         generator = generator or self.generator
         actor = self._actor_on(host, tags=tags, options=["--generator", generator])
         wait_until(lambda: self.hears(actor) == "old", lambda: str(host.services()))
-        if generator == "kernel":
+        if generator == "kernel" and not settings.is_active("owners"):  # with owners, it takes the fallback
             await_transport(host, actor, self.ip, "kernel")
         return lambda: self.hears(actor)
 

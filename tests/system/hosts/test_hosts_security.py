@@ -20,7 +20,11 @@ from support.hosts import Host, Hosts
 from support.program import DEADLINE, wait_until
 from system.service.acting import Actor
 
-pytestmark = [pytest.mark.slow, pytest.mark.security]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.security,
+    pytest.mark.not_in("secure", "owners", reason="forges headers with the key of an unencrypted cluster"),
+]
 
 Start = Callable[..., Actor]
 

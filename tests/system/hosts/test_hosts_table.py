@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from support.hosts import GOSSIP, Hosts
+from support.hosts import GOSSIP, Hosts, network_address, real_address
 from support.program import wait_until
 from system.service.acting import Actor
 
@@ -33,12 +33,12 @@ def test_every_host_has_every_row_with_its_tags(five: Hosts, actor_on: Start) ->
         one("listeners = [listen(port) for port in range(1000, 1020)]")
         actors.append(one)
     rows = five.await_same_tables(lambda rows: len(rows) == 100)
-    members = {row["address"]: row["name"] for row in five[0].members()}
+    members = {network_address(row): row["name"] for row in five[0].members()}
     for host in five:
         mine = [row for row in rows if row["name"] == f"at-{host.number}"]
         # A host is the author of its rows, which tell its own address.
         assert {row["host"] for row in mine} == {members[host.address]}
-        assert {row["address"].rpartition(":")[0] for row in mine} == {host.address}
+        assert {real_address(row)[0] for row in mine} == {host.member_address()}
         assert {tuple(row["tags"]) for row in mine} == {("group=1", f"home={host.number}")}
         assert ports(mine, f"at-{host.number}") == list(range(1000, 1020))
 

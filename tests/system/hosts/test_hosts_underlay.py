@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from support.hosts import PATIENCE, Hosts
+from support.hosts import PATIENCE, Hosts, network_address, real_address
 from support.modes import MODES, Person
 from support.program import wait_until
 from system.service.acting import Actor
@@ -25,7 +25,7 @@ def test_hosts_that_have_ipv6_alone(hosts: Callable[..., Hosts], actor_on: Start
         for other in lab:
             host.wait_service(f"web-{other.number}", 80)
             assert client(f"hear('web-{other.number}', 80)") == f"host {other.number}"
-    assert {row["address"] for row in lab[0].members()} == {host.address for host in lab}
+    assert {network_address(row) for row in lab[0].members()} == {host.address for host in lab}
     # Programs may be of the other family than the network between their hosts, both ways.
     server, client = actor_on(lab[0], "six", ip="fd99::1"), actor_on(lab[1], ip="fd99::2")
     server("greet(listen(80, '::'), 'six')")
@@ -52,11 +52,11 @@ def test_hosts_with_several_interfaces(hosts: Callable[..., Hosts], actor_on: St
     one.up("--node-interface", "eth1")
     two.up("--join", one.token(), "--node-interface", "eth1")
     lab.await_members()
-    assert {row["address"] for row in two.members()} == {host.addresses[1] for host in lab}
+    assert {network_address(row) for row in two.members()} == {host.addresses[1] for host in lab}
     server, client = actor_on(two, "web"), actor_on(one)
     server("greet(listen(80), 'other way')")
     [row] = one.wait_service("web", 80)
-    assert row["address"].startswith(f"{two.addresses[1]}:")
+    assert real_address(row)[0] == two.member_address()
     # Nothing of it needs the first network.
     for host in lab:
         host.cut()

@@ -16,7 +16,7 @@ from support.released import Versions, use
 from system.kernel.conftest import kernel_on
 from system.kernel.using import await_transport, transport
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.not_in("owners", reason="has owners of its own")]
 
 __all__ = ["kernel_on"]
 GATEWAY = "--gateway", "eth0", "--egress-gateway"
@@ -81,10 +81,10 @@ def test_a_gateway_that_is_not_entitled_stops_serving(hosts, udp_on):
 
     def serves():
         with outside.namespace.call(socket.socket) as sock:
-            is_open = sock.connect_ex((edge.address, 8080)) == 0
-        return is_open, shop(f"outcome_of(lambda: call('{outside.address}', 443).close())")
+            is_open = sock.connect_ex((edge.ipv4, 8080)) == 0
+        return is_open, shop(f"outcome_of(lambda: call('{outside.ipv4}', 443).close())")
 
-    with outside.namespace.call(lambda: socket.create_server((outside.address, 443), backlog=512)):
+    with outside.namespace.call(lambda: socket.create_server((outside.ipv4, 443), backlog=512)):
         wait_until(lambda: serves() == (True, None), lambda: str(serves()))
         assert "A gateway loses its claim" in apply(edge, owner("gateway = true", "host = 'other'")).stdout
         wait_until(lambda: serves() == (False, "EACCES"), lambda: str(serves()))
@@ -96,6 +96,7 @@ def test_a_gateway_that_is_not_entitled_stops_serving(hosts, udp_on):
             wait_until(lambda: serves() == (False, "EACCES"), lambda: str(serves()))
 
 
+@pytest.mark.not_in("user", reason="the kernel generator needs root")
 def test_kernel_programs_cross_hosts_only_with_a_header(hosts, kernel_on):
     one, two = lab = hosts(2)
     lab.up("--workers", "1")

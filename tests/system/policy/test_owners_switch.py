@@ -14,6 +14,8 @@ from support.launcher import FELL_BACK, launcher_of, with_compiled_parts, withou
 from support.policies import ALLOWED, DENIED, SERVE, apply, outcome, owner, rule
 from system.policy.fixtures import SHARED, only
 
+pytestmark = pytest.mark.not_in("owners", reason="has owners of its own")
+
 BY = f"user = {modes.ORDINARY.uid}"
 TEXT = owner("name = ['db*', 'mail']", BY) + owner("tag = ['tier=db', 'engine.network=back']\nip = '10.1.0.0/16'", BY)
 

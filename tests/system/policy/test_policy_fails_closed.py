@@ -59,6 +59,7 @@ def test_a_typo_is_refused_but_a_stored_one_decides_as_before(new_switch, udp_on
     assert outcome(web, "db") == as_stored
 
 
+@pytest.mark.not_in("owners", reason="counts the versions of the policy")
 def test_a_host_carries_no_cluster_traffic_before_it_has_the_policy(hosts, udp_on):
     one, two = lab = hosts(2)
     one.up("--node-interface", "eth0", "--timings", "local")
@@ -72,7 +73,7 @@ def test_a_host_carries_no_cluster_traffic_before_it_has_the_policy(hosts, udp_o
         await_program_count(two, 2)
         assert (two.services("db"), join.done()) == ([], False)
     join.result()
-    with one.namespace.call(lambda: socket.create_server((one.address, 443))):
+    with one.namespace.call(lambda: socket.create_server((one.address, 443), family=one.family)):
         assert web.errno(f"call('{one.address}', 443)") == "EACCES"
     two.wait_service("db", count=2)
     assert outcome(web, "db") == ALLOWED
@@ -118,6 +119,7 @@ def test_a_join_that_cannot_load_the_policy_fails_and_is_undone(hosts):
     assert own(two)["policy"] == own(one)["policy"]
 
 
+@pytest.mark.not_in("owners", reason="counts the versions of the policy")
 def test_a_failed_write_is_not_counted_is_shown_and_is_retried(hosts):
     one, two = lab = hosts(2)
     lab.up()
@@ -136,6 +138,7 @@ def test_a_failed_write_is_not_counted_is_shown_and_is_retried(hosts):
     assert "has not synced" in apply(two, DENY, status=3).stderr
 
 
+@pytest.mark.not_in("owners", reason="counts the versions of the policy")
 def test_a_conflict_is_reported_until_the_next_apply(hosts):
     one, two = lab = hosts(2)
     lab.up("--timings", "local")

@@ -126,16 +126,16 @@ def test_connections_from_and_to_the_outside_are_cut(hosts, udp_on):
 
         def visit():
             sock = stack.enter_context(outside.namespace.call(socket.socket))
-            return sock.connect_ex((edge.address, 8080)) == 0 and sock
+            return sock.connect_ex((edge.ipv4, 8080)) == 0 and sock
 
-        stack.enter_context(outside.namespace.call(lambda: socket.create_server((outside.address, 443))))
+        stack.enter_context(outside.namespace.call(lambda: socket.create_server((outside.ipv4, 443))))
         shop("ends = []")
         for _ in range(3):  # the compiled core admits the later ones
             wait_until(visit, lambda: "the gateway's port")
             shop("ends.append(take(l)[0])")
-        shop(f"ends.append(call('{outside.address}', 443))")
-        direct(f"ends = [call('{outside.address}', 443)]")
-        send, there = "[outcome_of(lambda: s.send(b'x')) for s in ends]", f"ip = '{outside.address}'"
+        shop(f"ends.append(call('{outside.ipv4}', 443))")
+        direct(f"ends = [call('{outside.ipv4}', 443)]")
+        send, there = "[outcome_of(lambda: s.send(b'x')) for s in ends]", f"ip = '{outside.ipv4}'"
         for selector, wanted in ((there, 1), (f"outside = true, {there}", "ECONNRESET")):
             apply(inner, rule("deny", selector) + rule("deny", "", selector), "--cut")
             assert shop(send) + direct(send) == [wanted] * 5

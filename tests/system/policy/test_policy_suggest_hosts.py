@@ -26,17 +26,17 @@ def test_the_suggested_policy_allows_what_was_seen_and_no_more(hosts, udp_on):
     def visit():
         with two.namespace.call(socket.socket) as sock:
             sock.settimeout(TIMEOUT)
-            sock.connect((one.address, 8080))
+            sock.connect((one.ipv4, 8080))
             return sock.recv(5)
 
     with (
-        two.namespace.call(lambda: socket.create_server((two.address, 7000))),
-        one.namespace.call(lambda: socket.create_server((one.address, 7001))),
+        two.namespace.call(lambda: socket.create_server((two.ipv4, 7000))),
+        one.namespace.call(lambda: socket.create_server((one.ipv4, 7001))),
         two.namespace.call(socket.socket) as guest,
     ):
-        leave = f"call('{one.address}', 7001).close()"
-        wait_until(lambda: guest.connect_ex((one.address, 8081)) == 0, lambda: "the gateway's port")
-        idle(f"guest = take(l); out = call('{two.address}', 7000)")
+        leave = f"call('{one.ipv4}', 7001).close()"
+        wait_until(lambda: guest.connect_ex((one.ipv4, 8081)) == 0, lambda: "the gateway's port")
+        idle(f"guest = take(l); out = call('{two.ipv4}', 7000)")
         idle("kept = call('db', 81)")
         db("kept = take(l)")
         assert (outcome(web, "db"), visit(), web(leave)) == (ALLOWED, b"hello", None)
@@ -51,8 +51,8 @@ def test_the_suggested_policy_allows_what_was_seen_and_no_more(hosts, udp_on):
         assert apply(two, said.stdout).stderr == ""
 
         assert (outcome(web, "db"), visit(), web(leave)) == (ALLOWED, b"hello", None)
-        idle(f"call('db', 81).close(); call('{two.address}', 7000).close()")
-        with two.namespace.call(lambda: socket.create_connection((one.address, 8081))):
+        idle(f"call('db', 81).close(); call('{two.ipv4}', 7000).close()")
+        with two.namespace.call(lambda: socket.create_connection((one.ipv4, 8081))):
             idle("take(l)[0].close()")
         assert outcome(idle, "db") == DENIED
         assert (web.errno("call('db', 82)"), idle.errno(leave)) == ("EACCES", "EACCES")

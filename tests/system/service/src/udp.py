@@ -23,6 +23,8 @@ def echo(sock, answer=lambda data: data):
             try:
                 data, peer = sock.recvfrom(65535)
                 sock.sendto(answer(data), peer)
+            except TimeoutError:
+                continue
             except OSError:
                 return
 
