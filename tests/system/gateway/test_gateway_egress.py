@@ -199,7 +199,7 @@ def test_a_header_with_another_key_is_refused(edge):
     place, far = real_port(edge.g1), pack(OUTSIDE4)
     row, party = egress.row(place, far, 7), Party("x", far)
     header = Sender(os.urandom).write(KeyRing([bytes(32)]), row, far, 1, far, 7, (), party)
-    with edge.b.namespace.call(lambda: socket.create_connection(place.address, DEADLINE)) as sock:
+    with edge.a.namespace.call(lambda: socket.create_connection(place.address, DEADLINE)) as sock:
         sock.sendall(header + egress.BLOCKING)
         with pytest.raises(ConnectionResetError):
             sock.recv(100)

@@ -93,7 +93,7 @@ def test_instances_are_balanced_and_one_that_fails_is_passed_over(edge, publish,
     real = next(row["address"] for row in edge.g1.services(name) if (row["host"], row["protocol"]) == ("a", "tcp"))
     before = edge.g1.counters()["passed_over"]
     try:
-        edge.a.namespace.drop(f"tcp dport {real.split(':')[1]}", verdict=verdict)
+        edge.a.namespace.drop(f"tcp dport {real.rpartition(':')[2]}", verdict=verdict)
         assert [edge.word(port) for _ in range(8)] == ["b"] * 8
         assert 0 < edge.g1.counters()["passed_over"] - before < 3  # not each client tries it again
     finally:
@@ -171,7 +171,9 @@ def test_an_instance_on_the_gateways_host_is_one_among_all(edge, publish):
         edge.g1.cli("undrain", "--host", "g1")
     # An instance that resets after the handshake is passed over, also for one on the gateway's host.
     real = next(row["address"] for row in edge.g1.services("even") if (row["host"], row["protocol"]) == ("a", "tcp"))
-    edge.a.namespace.drop(f"tcp dport {real.split(':')[1]} tcp flags & psh == psh", verdict="reject with tcp reset")
+    edge.a.namespace.drop(
+        f"tcp dport {real.rpartition(':')[2]} tcp flags & psh == psh", verdict="reject with tcp reset"
+    )
     try:
         assert [edge.word(464) for _ in range(4)] == ["g1"] * 4
         assert edge.a.namespace.dropped()
@@ -203,7 +205,9 @@ def test_a_known_clash_is_refused_with_the_holders_name(edge, publish):
     publish(edge.a, "first", 451)
     wait_until(lambda: any(row["gateways"] for row in edge.b.services("first")), lambda: "its publication")
     for host in (edge.a, edge.b):
-        assert "first:80 (user 0 on host a) has the port" in refusal(host, "second", *exposed(451))
+        assert f"first:80 (user {host.mode.program_owner.uid} on host a) has the port" in refusal(
+            host, "second", *exposed(451)
+        )
 
 
 def test_a_port_in_use_is_reported_and_opened_later(edge, publish):
@@ -213,6 +217,7 @@ def test_a_port_in_use_is_reported_and_opened_later(edge, publish):
     edge.await_word("late", 452)
 
 
+@pytest.mark.not_in("user", reason="needs root beside another user")
 def test_each_gateway_says_who_may_publish(edge, publish):
     user = ["--user", f"{USER.uid}:{USER.gid}"]
     assert f"--gateway-allow {USER.uid}:shop" in refusal(edge.a, "shop", *user, *exposed(453))
@@ -246,7 +251,7 @@ def test_a_delayed_connection_releases_its_slot(edge, publish):
     edge.await_word("late", 471, "10.78.0.2")
     real = next(row["address"] for row in edge.g2.services("late") if row["protocol"] == "tcp")
     for _ in range(4):  # one more than the gateway's limit
-        edge.a.namespace.drop(f"tcp dport {real.split(':')[1]} tcp flags == syn")
+        edge.a.namespace.drop(f"tcp dport {real.rpartition(':')[2]} tcp flags == syn")
         with edge.connect(471, "10.78.0.2") as client:
             try:
                 wait_until(edge.a.namespace.dropped, lambda: "the gateway's SYN")

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from appswitch.cluster import keys, token
+from appswitch.cluster import keys
 from appswitch.header import egress
 from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
@@ -17,6 +17,7 @@ from appswitch.peer.tcp import reset
 from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY, OUTSIDE4, await_open, echoes
 from system.gateway.ports import real_port
+from system.secure import using
 
 pytestmark = pytest.mark.slow
 
@@ -33,11 +34,13 @@ def edge(lab):
 def dial(edge):
     """Asks the gateway for a port of the outside machine, as a worker does. Returns the socket."""
     place = real_port(edge.g1)
-    ring, far = KeyRing([keys.derive(token.decode(edge.token).secret, keys.HEADER)]), pack(OUTSIDE4)
+    ring = KeyRing([keys.derive(using.ring(edge.a).secret, keys.HEADER)])
+    far = pack(OUTSIDE4)
+    party = Party("x", far, uid=0, user="root", host="a")
 
     def start(port, mode=egress.BLOCKING):
         sock = stack.enter_context(edge.a.namespace.call(lambda: socket.create_connection(place.address, DEADLINE)))
-        header = Sender(os.urandom).write(ring, egress.row(place, far, port), far, 1, far, port, (), Party("x", far))
+        header = Sender(os.urandom).write(ring, egress.row(place, far, port), far, 1, far, port, (), party)
         sock.sendall(header + mode)
         return sock
 
@@ -103,7 +106,7 @@ def silent_instance(edge, publish, port):
     edge.await_word("late", port)
     real = next(row["address"] for row in edge.g1.services(f"silent{port}") if row["protocol"] == "tcp")
     await_open(edge.g1, 0, 0)
-    with dropping(edge.a.namespace, f"tcp dport {real.split(':')[1]} tcp flags == syn"):
+    with dropping(edge.a.namespace, f"tcp dport {real.rpartition(':')[2]} tcp flags == syn"):
         yield
 
 

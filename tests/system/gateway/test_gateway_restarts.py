@@ -165,10 +165,9 @@ def test_one_of_two_concurrent_claims_wins_on_all_hosts(edge, publish):
     finally:
         os.kill(router, signal.SIGCONT)
     edge.await_word("one", 446)
+    clash = f"one:80 (user {edge.a.mode.program_owner.uid} on host a) has the port"
     for host in (edge.a, edge.g1):
-        wait_until(
-            lambda host=host: "one:80 (user 0 on host a) has the port" in str(host.services("two")), host.describe
-        )
+        wait_until(lambda host=host: clash in str(host.services("two")), host.describe)
     first.close()
     edge.await_word("two", 446)
 

@@ -268,6 +268,7 @@ def test_a_dns_query_that_waits_for_its_server_is_answered(edge, program, server
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("secure", reason="has a user's own switch")
 def test_an_ordinary_users_switch_keeps_a_stream(appswitch_command, program):
     with closing(Hosts(2, appswitch_command, mode=MODES[1])) as hosts:
         hosts[0].up()

@@ -25,6 +25,7 @@ from system.health.pools import Start
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.not_in("user", reason="needs root beside another user")
 def test_programs_without_listeners_and_hosts_out_of_reach(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up("--socket-mode", "0666")

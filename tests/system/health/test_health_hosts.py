@@ -122,6 +122,7 @@ def test_the_released_version_reaches_stalled_but_not_drained_instances(
 
 
 @pytest.mark.security
+@pytest.mark.not_in("user", reason="needs root beside another user")
 def test_a_user_has_no_more_rights_on_another_host(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up("--socket-mode", "0666")

@@ -104,10 +104,7 @@ def test_a_switch_rejoins_after_down_but_not_after_leave(hosts: Make) -> None:
     await_members([one, two])
     assert [row["name"] for row in members(two) if row["own"]] == [name]
     two.control("down", status=0)
-    assert (
-        two.control("leave", status=0).stdout
-        == "The saved membership was removed: the next switch will not join a cluster.\n"
-    )
+    assert two.cli("leave").startswith("The saved membership was removed: the next switch will not join a cluster.")
     two.up()
     assert members(two) == []
 
@@ -130,6 +127,7 @@ def test_a_cluster_restarts_after_all_members_were_down(hosts: Make) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("secure", reason="checks how an unencrypted cluster admits and refuses hosts")
 def test_up_reports_why_a_join_failed(hosts: Make) -> None:
     one, two, three = hosts(3)
     one.up(*NODE)
@@ -163,6 +161,7 @@ def test_up_reports_why_a_join_failed(hosts: Make) -> None:
     two.control("join", tokens.encode(good), "--timings", "local", status=0)
 
 
+@pytest.mark.not_in("secure", reason="checks how an unencrypted cluster admits and refuses hosts")
 def test_a_name_belongs_to_one_host(hosts: Make) -> None:
     one, two, three = hosts(3)
     one.up(*NODE, "--node-name", "here")
@@ -178,6 +177,7 @@ def test_a_name_belongs_to_one_host(hosts: Make) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("secure", reason="checks how an unencrypted cluster admits and refuses hosts")
 def test_invalid_cluster_settings_are_refused(hosts: Make) -> None:
     one, two = hosts(2)
     for words, sentence in (

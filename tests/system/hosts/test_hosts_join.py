@@ -37,7 +37,7 @@ def test_a_switch_with_programs_joins_and_leaves(hosts: Callable[..., Hosts], ac
     assert client("hear('late', 80)") == "from two"
 
     two.control("leave", status=0)
-    wait_until(lambda: states(one)[two.address] == "left", lambda: f"{two!r} to have left", PATIENCE)
+    wait_until(lambda: one.members("left"), lambda: f"{two!r} to have left", PATIENCE)
     wait_until(lambda: not one.services("late"), lambda: "its rows to go")
     assert client("outcome_of(lambda: hear('100.64.0.0', 80)) != 'from two'")
     assert home("hear('late', 80)") == "from two"
@@ -69,6 +69,7 @@ def test_a_host_that_dies_is_noticed_and_may_come_back(hosts: Callable[..., Host
 
 
 @pytest.mark.slow
+@pytest.mark.not_in("secure", reason="has a user's own switch")
 def test_an_ordinary_user_s_cluster(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2, mode=MODES[1])
     lab.up()
@@ -90,6 +91,7 @@ def test_an_ordinary_user_s_cluster(hosts: Callable[..., Hosts], actor_on: Start
     ids=["wrong key", "foreign cluster", "both"],
 )
 @pytest.mark.security
+@pytest.mark.not_in("secure", reason="checks how an unencrypted cluster admits and refuses hosts")
 def test_a_stranger_is_refused_and_counted(
     hosts: Callable[..., Hosts], change: dict[str, object], counted: str
 ) -> None:

@@ -17,6 +17,7 @@ from system.kernel.using import await_transport, need_hooks, real_port
 
 pytestmark = pytest.mark.slow
 
+DIRECT_PATH = pytest.mark.not_in("owners", reason="tests the kernel generator's direct path, which owners turn off")
 GENERATORS = ["seccomp", "ptrace", "kernel"]
 GATEWAY = "10.78.0.1"
 _numbers = itertools.count(1)
@@ -160,7 +161,7 @@ def test_policy_is_decided_for_the_new_listener(lab, actor_on, generator):
         apply(lab[1], "default = 'group'\n")
 
 
-@pytest.mark.parametrize("generator", ["seccomp", "kernel"])
+@pytest.mark.parametrize("generator", ["seccomp", pytest.param("kernel", marks=DIRECT_PATH)])
 def test_the_old_port_refuses_once_no_listener_is_left(lab, actor_on, generator):
     """Only a refusal makes a client try another host."""
     web = Service(lab, actor_on, generator)
@@ -175,6 +176,7 @@ def test_the_old_port_refuses_once_no_listener_is_left(lab, actor_on, generator)
         assert any(hear() == "ECONNREFUSED" for _ in range(2))
 
 
+@DIRECT_PATH
 def test_a_closed_listener_of_the_kernel_generator_refuses_at_once(lab, actor_on):
     web = Service(lab, actor_on, "kernel")
     server = web.start("old")

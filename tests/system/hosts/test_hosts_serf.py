@@ -186,6 +186,7 @@ def test_a_large_cluster_is_joined(serf: Serf, hosts: Callable[..., Hosts]) -> N
 
 @pytest.mark.extended
 @encrypted
+@pytest.mark.not_in("secure", reason="compares tokens, which differ each time in a secure cluster")
 def test_serf_keys_changes_the_key_on_switches_too(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two, three, four = hosts(4)
     agent = serf.agent(three)

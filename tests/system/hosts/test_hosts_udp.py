@@ -108,7 +108,7 @@ def test_reserved_addresses_are_as_any_other(pair: Hosts, udp_on: Start) -> None
     here, _ = pair
     here.namespace.ip("addr add 240.0.0.1/32 dev lo")
     kinds = (socket.SOCK_DGRAM, socket.SOCK_STREAM)
-    by_udp, by_tcp = here.namespace.call(lambda: [socket.socket(here.family, kind) for kind in kinds])
+    by_udp, by_tcp = here.namespace.call(lambda: [socket.socket(socket.AF_INET, kind) for kind in kinds])
     with by_udp, by_tcp:
         for sock in (by_udp, by_tcp):
             sock.bind(("240.0.0.1", 0))

@@ -8,7 +8,11 @@ from support.hosts import Host, Hosts
 from support.modes import ORDINARY
 from system.service.acting import Actor
 
-pytestmark = [pytest.mark.slow, pytest.mark.security]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.security,
+    pytest.mark.not_in("user", reason="needs root beside another user"),
+]
 
 _SOCKET = "__import__('os').fstat({}.fileno()).st_ino"
 

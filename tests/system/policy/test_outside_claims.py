@@ -12,7 +12,13 @@ from support.policies import ALLOWED, SERVE, apply, for_a_shared_switch, outcome
 from support.program import wait_until
 from system.policy.fixtures import SHARED
 
-pytestmark = [pytest.mark.slow, pytest.mark.same_without_core]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.same_without_core,
+    pytest.mark.not_in(
+        "user", "owners", "restart", reason="starts root's switch in a mount namespace, with owners of its own"
+    ),
+]
 
 #: Runs a command with its own /run/systemd/resolve, so that a test can change the host's resolvers.
 WITH_OWN_RUN = 'mount -t tmpfs -o mode=755 tmpfs /run && mkdir -p /run/systemd/resolve && exec "$0" "$@"'
