@@ -98,6 +98,8 @@ Object attempt_exchange(struct attempt *attempt, int ours)
     }
     epoll_correct(attempt, ours);
     epoll_change(attempt, EPOLL_CTL_DEL, attempt->sock);
+    if (attempt->epolls_to_probe)
+        epoll_probe_and_move(attempt, ours);
     if (attempt->touched)
         discard(GET(call->program, touched), attempt->cookie);
     if (!attempt_close_last(attempt))

@@ -37,12 +37,18 @@ bool is_epoll(int directory, const char *name)
     return readlinkat(directory, name, link, sizeof link) == sizeof LINK - 1 && !memcmp(link, LINK, sizeof LINK - 1);
 }
 
-/* Return a copy of the caller's descriptor `number` if that is the epoll with this identity, and otherwise -1. */
-static int copy_if_epoll(const struct attempt *attempt, long number, uint64_t identity)
+/* Return a copy of the caller's descriptor `number` if that is an epoll, and otherwise -1. */
+int epoll_copy(const struct attempt *attempt, long number)
 {
     char path[48];
     snprintf(path, sizeof path, "/proc/%u/fd/%ld", attempt->call->raw.pid, number);
-    int copy = is_epoll(AT_FDCWD, path) ? caller_copy_if_open(attempt->call, (int)number) : -1;
+    return is_epoll(AT_FDCWD, path) ? caller_copy_if_open(attempt->call, (int)number) : -1;
+}
+
+/* Return a copy of the caller's descriptor `number` if that is the epoll with this identity, and otherwise -1. */
+static int copy_if_epoll(const struct attempt *attempt, long number, uint64_t identity)
+{
+    int copy = epoll_copy(attempt, number);
     if (copy < 0 || read_file(copy).identity == identity)
         return copy;
     close_now(copy);

@@ -10,7 +10,7 @@
 /* The limits on a search that cannot be skipped: the size of a descriptor table, and the number of epolls.
  * Each epoll takes six of the scope's objects.
  */
-enum { MAX_PROBED = 1 << 17, MAX_EPOLLS_REQUIRED = 96 };
+enum { MAX_SCANNED = 1 << 17, MAX_EPOLLS_REQUIRED = 96 };
 
 static void advance_round(Object epolls) { SET(epolls, _round, integer(GET_INT(epolls, _round) + 1)); }
 
@@ -66,10 +66,10 @@ static long table_size(const struct call *call)
 }
 
 /* Like scan(), but try kcmp(2) on every number, which costs a small fraction of a link in /proc. */
-static Object probe(const struct attempt *attempt, Object process)
+static Object scan_by_kcmp(const struct attempt *attempt, Object process)
 {
     long size = table_size(attempt->call);
-    if (!size || size > MAX_PROBED)
+    if (!size || size > MAX_SCANNED)
         return NULL;
     if (size > as_int(SUPPORT(CROWDED)))
         note_slow(attempt, SUPPORT(SLOW_EPOLL_SEARCH));
@@ -105,7 +105,7 @@ static Object scan(const struct attempt *attempt, Object process, bool is_requir
         for (ssize_t at = 0; at < size; at += ((struct dirent64 *)(entries + at))->d_reclen) {
             const char *name = entries + at + offsetof(struct dirent64, d_name);
             if ((*is_costly = !remaining--)) /* Python spreads the cost of such scans, if they can be skipped */
-                return is_required ? probe(attempt, process) : NULL;
+                return is_required ? scan_by_kcmp(attempt, process) : NULL;
             if (*name == '.' || !is_epoll(directory, name))
                 continue;
             if (length(found) == max_epolls(is_required))
@@ -208,28 +208,10 @@ static bool read_registration(struct attempt *attempt, int epoll)
     return number == attempt->number && events & EPOLLHUP; /* a fired EPOLLONESHOT lacks EPOLLHUP */
 }
 
-/* Find the epoll that has the socket. Call attempt_describe() first. A socket that is in no epoll is MOVABLE too.
- * `is_required` means that the socket must be replaced, so that a costly search cannot be skipped.
- */
-enum registered epoll_find(struct attempt *attempt, bool is_required)
+/* Search the process's epolls for the socket, and read its registration. */
+static enum registered search(struct attempt *attempt, Object epolls, Object candidates, bool crowded)
 {
-    Object epolls = GET(attempt->call->program, epolls), holder = NULL;
-    if (!GET_INT(epolls, _round))
-        return MOVABLE;
-    if (core.epoll_reader >= 0)
-        return epoll_find_by_reader(attempt, epolls, is_required);
-    bool crowded = is_crowded(attempt);
-    if (crowded && !is_required)
-        return IMMOVABLE;
-    Object process = caller_process(attempt->call);
-    refresh(attempt, epolls, process);
-    if (!is_required && should_skip_scan(epolls, process))
-        return IMMOVABLE;
-    Object candidates = candidates_of(attempt, epolls, process, is_required);
-    if (!candidates)
-        return UNKNOWN;
-    if (length(candidates) > max_epolls(is_required))
-        return IMMOVABLE;
+    Object process = caller_process(attempt->call), holder = NULL;
     if (length(candidates) > (crowded ? 0 : as_int(SUPPORT(MANY_EPOLLS))))
         note_slow(attempt, SUPPORT(SLOW_EPOLLS));
     for (Py_ssize_t at = 0; at < length(candidates); at++) {
@@ -252,6 +234,48 @@ enum registered epoll_find(struct attempt *attempt, bool is_required)
     if (attempt->epoll == attempt->number)
         attempt->epoll = own(fcntl(attempt->epoll, F_DUPFD_CLOEXEC, 0));
     return MOVABLE;
+}
+
+/* Return whether a crowded process's epolls can be probed, as Epolls.should_probe() does. */
+static bool may_probe(const struct attempt *attempt, Object epolls, Object candidates)
+{
+    if (!IS(epolls, may_probe) || !length(candidates) || length(candidates) > as_int(SUPPORT(MAX_EPOLLS_SEARCHED)))
+        return false;
+    long process = as_int(caller_process(attempt->call));
+    for (Py_ssize_t at = 0; at < length(candidates); at++)
+        if (as_int(item(item(candidates, at), 0)) != process)
+            return false;
+    return !contains(SUPPORT(never_lent), integer(attempt->number));
+}
+
+/* Find the epoll that has the socket. Call attempt_describe() first. A socket that is in no epoll is MOVABLE too.
+ * `is_required` means that the socket must be replaced, by attempt_exchange(), so that a costly search cannot be
+ * skipped.
+ */
+enum registered epoll_find(struct attempt *attempt, bool is_required)
+{
+    Object epolls = GET(attempt->call->program, epolls);
+    if (!GET_INT(epolls, _round))
+        return MOVABLE;
+    if (core.epoll_reader >= 0)
+        return epoll_find_by_reader(attempt, epolls, is_required);
+    bool crowded = is_crowded(attempt);
+    if (crowded && !is_required)
+        return IMMOVABLE;
+    Object process = caller_process(attempt->call);
+    refresh(attempt, epolls, process);
+    if (!is_required && should_skip_scan(epolls, process))
+        return IMMOVABLE;
+    Object candidates = candidates_of(attempt, epolls, process, is_required);
+    if (!candidates)
+        return UNKNOWN;
+    if (length(candidates) > max_epolls(is_required))
+        return IMMOVABLE;
+    if (crowded && may_probe(attempt, epolls, candidates)) {
+        attempt->epolls_to_probe = candidates;
+        return MOVABLE;
+    }
+    return search(attempt, epolls, candidates, crowded);
 }
 
 /* Call epoll_ctl(). Another thread of the program may have deleted the item already. */
@@ -287,4 +311,53 @@ void epoll_change(const struct attempt *attempt, int operation, int fd)
     }
     errno = error;
     checked(result);
+}
+
+/* Raises unless each epoll lacks the caller's old socket, which must be listening (trap/inspection/epoll_probe.py). */
+static void probe(void *argument)
+{
+    struct attempt trial = *(const struct attempt *)argument;
+    for (Py_ssize_t at = 0; at < length(trial.epolls_to_probe); at++) {
+        int copy = checked(epoll_copy(&trial, as_int(item(item(trial.epolls_to_probe, at), 1))));
+        trial.epoll = copy == trial.number ? own(fcntl(copy, F_DUPFD_CLOEXEC, 0)) : copy;
+        epoll_change(&trial, EPOLL_CTL_ADD, trial.sock);
+        epoll_change(&trial, EPOLL_CTL_DEL, trial.sock);
+    }
+}
+
+struct replacement {
+    struct attempt attempt;
+    int ours;
+};
+
+/* Move the old socket's registrations to a replacement that the caller already has. */
+static void search_and_move(void *argument)
+{
+    struct replacement *replacement = argument;
+    struct attempt *attempt = &replacement->attempt;
+    Object epolls = GET(attempt->call->program, epolls);
+    if (search(attempt, epolls, attempt->epolls_to_probe, true) == MOVABLE) {
+        epoll_change(attempt, EPOLL_CTL_ADD, replacement->ours);
+        epoll_change(attempt, EPOLL_CTL_DEL, attempt->sock);
+    } else {
+        METHOD(epolls, move, call_object(attempt->call), integer(attempt->number), integer(attempt->sock),
+               integer(replacement->ours));
+    }
+}
+
+/* Move the old socket's registrations unless a probe finds none, as Epolls.probe_and_move() does. Call this once the
+ * caller has `ours`.
+ */
+void epoll_probe_and_move(struct attempt *attempt, int ours)
+{
+    bool is_listening = !listen(attempt->sock, 0);
+    bool is_done = is_listening && in_scope(probe, attempt);
+    if (!is_done) {
+        PyErr_Clear();
+        is_done = in_scope(search_and_move, &(struct replacement){*attempt, ours});
+    }
+    if (is_listening) /* this wakes the epolls that have the socket, so it comes last */
+        shutdown(attempt->sock, SHUT_RDWR);
+    if (!is_done)
+        leave_scope();
 }

@@ -33,6 +33,8 @@ struct attempt {
     /* Whether the epoll reader has supplied those, and its name for that epoll. */
     bool is_read;
     uint64_t epoll_identity;
+    /* The process's epolls, if epoll_find() has left them to epoll_probe_and_move(). */
+    Object epolls_to_probe;
 };
 
 /* attempt.c */
@@ -59,9 +61,11 @@ enum registered { MOVABLE, IMMOVABLE, UNKNOWN };
 bool handle_epoll_create(struct call *);
 enum registered epoll_find(struct attempt *, bool is_required);
 void epoll_change(const struct attempt *, int operation, int fd);
+void epoll_probe_and_move(struct attempt *, int ours);
 
 /* epoll_reader.c */
 bool is_epoll(int directory, const char *name);
+int epoll_copy(const struct attempt *, long number);
 enum registered epoll_find_by_reader(struct attempt *, Object epolls, bool is_required);
 void epoll_correct(const struct attempt *, int ours);
 

@@ -16,6 +16,8 @@ NFTABLES = "nftables"
 EPOLL_READER = "epoll-reader"
 #: These are not kernel features, but optional C code: of the worker (trap/core.py) and of `run` (launch/launcher.py).
 CORE, LAUNCHER = "core", "launcher"
+#: A fast path of the worker (trap/inspection/epoll_probe.py).
+EPOLL_PROBE = "epoll-probe"
 
 
 class Feature:
@@ -90,7 +92,7 @@ FEATURES = {
     ),
 }
 #: Features that can be disabled, but are reported separately or not at all.
-_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER})
+_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE})
 _left_out: frozenset[str] = frozenset()
 
 

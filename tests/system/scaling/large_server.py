@@ -29,11 +29,11 @@ class Client:
         self.epoll, self.others = select.epoll(), []
         self.threads = ThreadPoolExecutor(2)
 
-    def grow(self):
+    def grow(self, epolls=EPOLLS):
         """Become large, but leave a low number free for the next socket, as closed connections do."""
         for _ in range(IDLE):
             self.epoll.register(os.eventfd(0), select.EPOLLIN)
-        self.others = [select.epoll() for _ in range(EPOLLS)]
+        self.others = [select.epoll() for _ in range(int(epolls))]
         os.close(self.spare)
 
     def before(self, where, epoll=None):
@@ -77,6 +77,41 @@ class Client:
             finally:
                 os._exit(1)
         assert os.waitpid(child, 0)[1] == 0
+
+    def renumbered_epoll(self, where):
+        """Use an epoll whose earlier number now belongs to another kind of file."""
+        moved = select.epoll.fromfd(os.dup(self.others[-1].fileno()))
+        os.dup2(0, self.others[-1].fileno())
+        self.others.append(moved)
+        self.before(where, moved)
+
+    def registered_duplicate(self, where):
+        with socket.socket() as sock, sock.dup() as duplicate:
+            self.epoll.register(duplicate, select.EPOLLOUT)
+            sock.connect(self.addresses[where])
+            assert self.epoll.poll(TIMEOUT) == [(duplicate.fileno(), select.EPOLLOUT)]
+
+    def shared(self, where):
+        """Connect a socket that has another reference, and check that the original is neither open nor in the epoll."""
+        sender, receiver = socket.socketpair()
+        with sender, receiver, socket.socket() as sock:
+            socket.send_fds(sender, [b"."], [sock.fileno()])
+            sock.connect(self.addresses[where])
+            with socket.socket(fileno=socket.recv_fds(receiver, 1, 1)[1][0]) as original:
+                assert not original.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+                assert self.epoll.poll(0) == []
+
+    def beside_a_waiter(self, where):
+        """Connect unregistered sockets, and check that a thread that waits in the epoll gets no event for them."""
+        done = os.eventfd(0)
+        self.epoll.register(done, select.EPOLLIN)
+        events = self.threads.submit(self.epoll.poll)
+        for _ in range(10):
+            with socket.socket() as sock:
+                sock.connect(self.addresses[where])
+        os.eventfd_write(done, 1)
+        assert events.result(TIMEOUT) == [(done, select.EPOLLIN)]
+        os.close(done)
 
     def listen(self):
         socket.create_server(("", 0)).close()

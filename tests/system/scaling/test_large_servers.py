@@ -1,6 +1,7 @@
 """Under root's switch, a connect or listen costs the same with thousands of sockets and many epolls. Work is counted.
 
-Without the epoll reader, a connect within the host still does, and `status` names the programs that pay more.
+Without the epoll reader, a connect within the host still does, and so does that of a socket that is in no epoll yet.
+`status` names the programs that pay more.
 """
 
 import contextlib
@@ -62,8 +63,9 @@ class LargeServer:
         self._control.send(command.encode())
         assert self._control.recv(1), f"{command} failed: {self.client}"
 
-    def grown(self, operations: list[str]) -> dict[str, tuple[Work, Work]]:
-        """Make the client large, and return the operations that then cost more in each of several rounds."""
+    @contextlib.contextmanager
+    def metered(self) -> Iterator[Callable[[str], Work]]:
+        """Yield a function that runs an operation, and returns the worker's work for it."""
 
         def read_meter() -> Work:
             # The worker also answers the server's calls for a connection, which may come after the client has finished.
@@ -75,11 +77,17 @@ class LargeServer:
             self(operation)
             return Work(*(after - start for after, start in zip(read_meter(), before, strict=True)))
 
+        with contextlib.ExitStack() as stack:
+            meter = Meter(self.worker, self._counts, stack)
+            yield measure
+
+    def grown(self, operations: list[str]) -> dict[str, tuple[Work, Work]]:
+        """Make the client large, and return the operations that then cost more in each of several rounds."""
+
         def is_dearer(small: Work, large: Work) -> bool:
             return large.epoll_searches > 0 or has_grown(small, large)
 
-        with contextlib.ExitStack() as stack:
-            meter = Meter(self.worker, self._counts, stack)
+        with self.metered() as measure:
             small = {operation: [measure(operation) for _ in range(2)][-1] for operation in operations}
             self("grow")
             grown = {}
@@ -155,6 +163,34 @@ def test_without_the_reader_local_connects_stay_cheap_and_status_names_the_rest(
     large.client.kill()
     wait_until(lambda: not list((large.switch.run_dir / "state").glob("slow-*")), lambda: "the report's removal")
     assert large.warnings() == []
+
+
+@pytest.mark.parametrize(
+    "without",
+    ["", "epoll-probe", *(pytest.param(names, marks=pytest.mark.extended) for names in ("core", "core,epoll-probe"))],
+)
+def test_the_probe_saves_the_search_of_a_large_epoll_and_changes_no_result(
+    start: Callable[[str], LargeServer], without: str
+) -> None:
+    large = start(f"epoll-reader,{without}")
+    large("grow 1")
+    large("repeat 2 after outside")
+    with large.metered() as measure:
+        work = measure(f"repeat {REPORT_AFTER} after outside")
+        large("beside_a_waiter outside")  # strace slows the worker, which gives a wrong event time to arrive
+    if "epoll-probe" in without:
+        assert work.epoll_searches == 2 * REPORT_AFTER
+        assert len(large.warnings()) == 1
+    else:
+        assert work.epoll_searches == 0
+        assert large.warnings() == []
+
+    for way in ("shared", "registered_duplicate", *WAYS, "renumbered_epoll"):
+        large(f"repeat 2 {way} outside")
+    for events in (0, select.EPOLLIN | select.EPOLLET):
+        large(f"begin outside {events}")
+        large(f"finish {events}")
+    assert large.switch.ask("status")["counters"]["faults"] == 0
 
 
 @pytest.mark.extended

@@ -2,23 +2,27 @@
 
 This is the only reason why epoll_create() is trapped. After one, the process's descriptors are scanned for epolls, and
 kcmp(2) then tells whether an epoll contains a given socket. An epoll is identified by (process, descriptor number).
-A process that was costly to scan gets a census (epoll_census.py), which replaces most of its later scans.
+A process that was costly to scan gets a census (epoll_census.py), which replaces most of its later scans. One with
+many descriptors is first probed (epoll_probe.py), because most programs register a socket only after connect().
 
 Root's switch avoids most of this with the subclass in epolls_by_reader.py.
 """
 
 from __future__ import annotations
 
+import _socket
 import fcntl
 import os
 from collections.abc import Callable
 
+from appswitch.linux import features
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.bpf.epoll_reader.reader import Registration
 from appswitch.linux.libc import closing_fd
 from appswitch.linux.process import epoll, namespace_processes, pidfd, procfs
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.serving.slow_paths import EPOLL_SEARCH, EPOLLS
+from appswitch.trap.inspection import epoll_probe
 from appswitch.trap.inspection.epoll_census import EpollCensus
 from appswitch.trap.slow_paths import SlowPaths
 
@@ -52,13 +56,14 @@ class Epolls:
     """
 
     __slots__ = ("_censuses", "_created", "_creators", "_fdinfo", "_group", "_known", "_large", "_round", "_scan_skips",
-                 "slow_paths")  # fmt: skip
+                 "may_probe", "slow_paths")  # fmt: skip
 
     def __init__(
         self, group: Callable[[int], int], fdinfo: Callable[[int, int], int], slow_paths: SlowPaths | None = None
     ) -> None:
         self._group, self._fdinfo = group, fdinfo
         self.slow_paths = slow_paths or SlowPaths()
+        self.may_probe = not features.left_out(features.EPOLL_PROBE)
         self._created = 0  # the number of epoll_create() calls so far
         #: The threads whose epoll_create() the kernel may not have executed yet, so that a scan would miss the epoll.
         self._creators: dict[int, None] = {}
@@ -282,6 +287,30 @@ class Epolls:
                     epoll.move(copy, number, old, new, *item)
                 finally:
                     os.close(copy)
+
+    def should_probe(self, call: Call, number: int) -> bool:
+        """Return whether the caller's epolls are known, and cost less to probe than to search."""
+        if not self.may_probe or not self._round or call.tid in self._creators or number in epoll.never_lent:
+            return False
+        group = self._group(call.tid)
+        scanned_round, candidates = self._known.get(group, (0, []))
+        return (
+            scanned_round == self._round
+            and 0 < len(candidates) <= MAX_EPOLLS_SEARCHED
+            and all(pid == group for pid, _ in candidates)
+            and _is_crowded(call.tid, number)
+        )
+
+    def probe_and_move(self, call: Call, number: int, old: _socket.socket, new: int) -> None:
+        """Call `move`, unless a probe shows that there is nothing to move. `should_probe` must have returned True.
+
+        `old` must be an unbound socket of the program's namespace, which the caller no longer has at `number`.
+        """
+        _, candidates = self._known[self._group(call.tid)]
+        with epoll_probe.listening(old) as is_listening:
+            absences = (epoll_probe.is_absent(call.tid, n, number, old.fileno()) for _, n in candidates)
+            if not (is_listening and all(absences)):
+                self.move(call, number, old.fileno(), new)
 
     def registrations(self, ours: int) -> Reading | None:
         """Return a socket's registrations for a later `correct`, or None if they cannot be read cheaply."""

@@ -35,6 +35,7 @@ class EpollsByReader(Epolls):
     ) -> None:
         super().__init__(group, fdinfo, slow_paths)
         self._reader = reader
+        self.may_probe = False  # the reader costs less
         #: The number at which each epoll was last found, by its identity. It also holds in a forked process.
         self._numbers = BoundedDict[int, int](_MAX_REMEMBERED, evict_all=True)
 

@@ -302,7 +302,11 @@ class Attempt:
             program.exchange(call, self.number, self.sock.fileno(), ours)
             return
         program.replace(call, ours, self.number, bool(self.open_flags() & os.O_CLOEXEC))
-        program.epolls.move(call, self.number, self.sock.fileno(), ours)
+        is_unused = self.previous_end is None and not self.bound_port
+        if is_unused and program.epolls.should_probe(call, self.number) and program.owns(self.sock):
+            program.epolls.probe_and_move(call, self.number, self.sock, ours)
+        else:
+            program.epolls.move(call, self.number, self.sock.fileno(), ours)
         if not self._close_last():
             dups.exchange(program, call, self._description, ours)
 
