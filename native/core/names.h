@@ -13,7 +13,8 @@
         X(counters) X(decide) X(decisions) X(ends) X(events) X(failed) X(flows) X(handshakes) X(hosts) \
         X(is_only_worker) X(last_reference) X(listeners) \
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
-        X(wake_ups) X(pending_installs) X(epoll_reader) \
+        X(wake_ups) X(pending_installs) X(epoll_reader) X(gate_dialer) \
+    CLASS(GateDialer) X(splice) \
     CLASS(PendingInstalls) X(_map) \
     CLASS(FailedCalls) X(interrupted) X(on_call) X(state) \
     CLASS(Interruptions) X(connects) X(errors) X(expected_until) X(note) \
@@ -32,7 +33,7 @@
     CLASS(EpollsByReader) X(_numbers) X(open) \
     CLASS(EpollReader) X(fd) \
     CLASS(SlowPaths) X(note) X(reported) \
-    CLASS(ProgramOptions) X(egress_allow) X(egress_audit) X(transport) X(wait_for) \
+    CLASS(ProgramOptions) X(egress) X(egress_allow) X(egress_audit) X(sandbox) X(transport) X(wait_for) \
     CLASS(Identity) X(tags) X(uid) \
     CREATED(Call) AT(Call, id, 0) AT(Call, tid, 1) AT(Call, flags, 2) AT(Call, nr, 3) AT(Call, arch, 4) \
         AT(Call, ip, 5) AT(Call, a0, 6) AT(Call, a1, 7) AT(Call, a2, 8) AT(Call, a3, 9) AT(Call, a4, 10) \
@@ -107,12 +108,12 @@
         X(wrap_socket) X(at_accept) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) X(dies_of_sigpipe) \
         X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
         X(deliver_established) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \
-        X(CROWDED) X(MANY_EPOLLS) X(SLOW_EPOLLS) X(SLOW_EPOLL_SEARCH) X(correct_registration) \
+        X(CROWDED) X(MANY_EPOLLS) X(SLOW_EPOLLS) X(SLOW_EPOLL_SEARCH) X(correct_registration) X(may_dial_gates) \
         X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue) X(queued_answers) X(take_back) X(Translate)
 
 #define SKIP(...)
 /* The strings that the core interns: attributes, and the transports of flows. A name may occur several times. */
-#define NAMES(X) LAYOUT(SKIP, SKIP, X, SKIP) X(remote) X(tcp) X(unix)
+#define NAMES(X) LAYOUT(SKIP, SKIP, X, SKIP) X(kernel) X(remote) X(tcp) X(unix)
 /* clang-format on */
 
 #define AS_POSITION(class, field, index) class##_##field = index,

@@ -49,6 +49,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     expiries of leases       0.6.0   table/cluster/lease_expiries.py
     ID of the offload token  0.6.0   table/offload_token.py
     Landlock domains         0.5.0   trap/calls/landlock.py
+    links to gates           0.7.0   features/kernel/worker/gate_links.py
     BPF maps                 0.3.0   features/kernel/layout.py
 
 Between the processes of one host:
@@ -115,7 +116,7 @@ PART_HOSTS_FILE = 1
 #: 8 (0.5.0): programs have `restart_calls`, and their filters trap ptrace(2). They may have proxies.
 #: 9 (0.6.0): stored sockets may be in wrappers (linux/sockets/wrapped.py). Programs may have `wait_in_background`.
 #: 10 (0.7.0): programs may have `health_cut`. Their filters trap landlock_create_ruleset(2), and their stored
-#: Landlock domains have ports for each right.
+#: Landlock domains have ports for each right. Ends may have the kind KERNEL.
 STATE = 10
 #: The earlier formats that this version can take over.
 EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8, 9)

@@ -111,6 +111,7 @@ bool handle_connect(struct call *call)
         .family = address.any.sa_family,
         .note.server = name_decode(&address),
         .translation = Py_None,
+        .dialed = -1,
         .epoll = -1,
         .started_at = since_boot(),
     };
@@ -122,7 +123,8 @@ bool handle_connect(struct call *call)
     Object end = lookup(core.ends_by_cookie, attempt.cookie);
     if (end) {
         long kind = GET_INT(end, kind);
-        return kind == REMOTE || kind == EGRESS ? handshake_connect_again(&attempt, end) : confirm(&attempt, end);
+        bool is_of_host = kind == REMOTE || kind == EGRESS || kind == KERNEL;
+        return is_of_host ? handshake_connect_again(&attempt, end) : confirm(&attempt, end);
     }
     if (!is_new_socket(&attempt) || memory_is_short())
         return false;

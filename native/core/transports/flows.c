@@ -27,7 +27,7 @@ void flows_attach(void)
 static Object transport_of(const struct attempt *attempt)
 {
     uint8_t kind = attempt->note.kind;
-    return kind == UNIX ? NAME_unix : kind == TCP ? NAME_tcp : NAME_remote;
+    return kind == UNIX ? NAME_unix : kind == TCP ? NAME_tcp : kind == KERNEL ? NAME_kernel : NAME_remote;
 }
 
 static const struct entry *entry_of(const struct attempt *attempt)

@@ -1,5 +1,6 @@
 /* Connects to a service on this host, by a Unix pair or by TCP inside the client's namespace. It mirrors unix.py,
- * tcp.py, acceptors.py and own_port.py in trap/transports/.
+ * tcp.py, acceptors.py and own_port.py in trap/transports/. A listener of the kernel generator is reached through its
+ * gate, as in features/kernel/worker/direct.py.
  */
 #include "transports.h"
 
@@ -18,7 +19,9 @@ static bool has_set_any(const struct attempt *attempt, Object options)
 
 static void deliver(const struct attempt *attempt, int theirs, const struct note *note)
 {
-    if (attempt->waiter)
+    if (attempt->dialed >= 0)
+        METHOD(GET(core.worker, gate_dialer), splice, integer(theirs), integer(attempt->dialed));
+    else if (attempt->waiter)
         give_to_waiter(attempt->listener, attempt->waiter, theirs, note);
     else if (!carrier_send(attempt->carrier, theirs, note)) /* the listener has just closed */
         PYTHON(put_in_queue, core.worker, attempt->call->program, attempt->row, integer(theirs), note_object(note),
@@ -161,7 +164,7 @@ static bool unix_is_wanted(const struct attempt *attempt)
         CACHED(unix_is_wanted, GET(GET(call->program, options), transport), service_transport, boolean(is_safe)));
 }
 
-/* Replace the caller's socket with our end of the pair. Return false if the caller keeps its own. */
+/* Replace the caller's socket with ours. Return false if the caller keeps its own. */
 static bool swap(struct attempt *attempt, int ours)
 {
     const struct call *call = attempt->call;
@@ -218,6 +221,52 @@ static bool over_unix(struct attempt *attempt)
     return true;
 }
 
+/* The gate */
+
+static bool gate_is_wanted(const struct attempt *attempt)
+{
+    if (!no_exception(PyObject_RichCompareBool(GET(attempt->row, transport), NAME_kernel, Py_EQ)))
+        return false;
+    if (attempt->touched && has_set_any(attempt, SUPPORT(TCP_ONLY)))
+        return false;
+    Object options = GET(attempt->call->program, options);
+    return is_true(CACHED(may_dial_gates, GET(options, transport), GET(options, egress),
+                          boolean(IS(options, egress_allow)), GET(options, sandbox)));
+}
+
+/* Connect straight to a listener of the kernel generator. Return false if the client must take the fallback. */
+static bool through_gate(struct attempt *attempt, const struct gate_link *link)
+{
+    attempt_set_addresses(attempt, KERNEL);
+    int ours = gate_connect(attempt, link);
+    if (ours < 0)
+        return false;
+    attempt_copy_carried(attempt, ours);
+    if (!attempt->nonblocking)
+        checked(fcntl(ours, F_SETFL, 0));
+    Object cookie = cookie_of(ours);
+    attempt_add_end(attempt, cookie, NULL);
+    if (!swap(attempt, ours)) {
+        METHOD(core.ends, forget, cookie);
+        epoll_change(attempt, EPOLL_CTL_DEL, ours);
+        attempt->dialed = ours;
+        over_tcp(attempt);
+        return true;
+    }
+    if (attempt->touched)
+        discard(GET(attempt->call->program, touched), attempt->cookie);
+    count(THROUGH_GATE);
+    if (attempt->nonblocking || is_connected(ours)) {
+        answer_connected(attempt, ours);
+    } else { /* the server has already reset the connection, and the first read reports that */
+        flow_record(attempt, 0);
+        call_answer(attempt->call, 0);
+    }
+    return true;
+}
+
+/* Choosing among them */
+
 /* Return whether the listener has set SO_RCVBUF, which complicates a TCP handshake
  * (trap/listeners/listener_options.py). */
 static bool has_window(const struct attempt *attempt)
@@ -237,6 +286,17 @@ bool connect_local(struct attempt *attempt)
         return false;
     if (is_to_itself(attempt) && !has_plain_own_port(attempt))
         return false;
+    struct gate_link link;
+    if (gate_is_wanted(attempt) && gate_find(attempt->row, &link)) {
+        attempt_describe(attempt);
+        enum registered found = epoll_find(attempt, false);
+        if (found == UNKNOWN)
+            return false;
+        if (found == MOVABLE && through_gate(attempt, &link)) {
+            attempt_count_turn(attempt);
+            return true;
+        }
+    }
     enum registered registered = IMMOVABLE;
     if (unix_is_wanted(attempt)) {
         attempt_describe(attempt);

@@ -19,6 +19,8 @@ struct attempt {
     /* On this host, the server's socket goes to a waiting accept(), or else into the listener's queue by a carrier. */
     Object listener, waiter;
     int carrier;
+    /* Unless this is -1, it is spliced with this connection to a listener of the kernel generator instead. */
+    int dialed;
     /* Set by attempt_describe(). */
     char description[256];
     bool nonblocking, cloexec;
@@ -80,6 +82,14 @@ bool handshake_park(const struct attempt *, Object end, int ours);
 bool handshake_settle(Object cookie, int sock);
 bool handshake_connect_again(const struct attempt *, Object end);
 void handshakes_serve(void);
+
+/* gate.c */
+struct gate_link {
+    uint32_t arrivals_map, gates_map, port;
+    uint64_t gate;
+};
+bool gate_find(Object row, struct gate_link *);
+int gate_connect(const struct attempt *, const struct gate_link *);
 
 /* header.c */
 enum { MAX_HEADER_SIZE = 2048 };

@@ -14,7 +14,7 @@
 #include <unistd.h>
 
 /* The kinds of connection end, as in table/connections/ends.py. */
-enum kind { UNIX = 1, TCP, EGRESS, REMOTE, INGRESS };
+enum kind { UNIX = 1, TCP, EGRESS, REMOTE, INGRESS, KERNEL };
 /* The worker's counters, in the order of core_support.COUNTERS. */
 enum counter {
     TRAPS,
@@ -29,6 +29,7 @@ enum counter {
     ARRIVED,
     ARRIVED_BY_CORE,
     OPTIONS_EVICTED,
+    THROUGH_GATE,
     COUNTER_COUNT
 };
 

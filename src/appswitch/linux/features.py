@@ -16,8 +16,9 @@ NFTABLES = "nftables"
 EPOLL_READER = "epoll-reader"
 #: These are not kernel features, but optional C code: of the worker (trap/core.py) and of `run` (launch/launcher.py).
 CORE, LAUNCHER = "core", "launcher"
-#: A fast path of the worker (trap/inspection/epoll_probe.py).
+#: Fast paths of the worker (trap/inspection/epoll_probe.py and features/kernel/worker/direct.py).
 EPOLL_PROBE = "epoll-probe"
+KERNEL_DIRECT = "kernel-direct"
 
 
 class Feature:
@@ -92,7 +93,7 @@ FEATURES = {
     ),
 }
 #: Features that can be disabled, but are reported separately or not at all.
-_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE})
+_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE, KERNEL_DIRECT})
 _left_out: frozenset[str] = frozenset()
 
 

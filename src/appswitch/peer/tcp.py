@@ -54,16 +54,17 @@ def is_connected(sock: _socket.socket) -> bool:
 
 def connect(sock: _socket.socket, peer: tuple[str, int]) -> None:
     """Start connecting a non-blocking socket. Raises OSError if that fails immediately."""
-    if (code := sock.connect_ex(_address_for(sock, peer))) not in (0, errno.EINPROGRESS):
+    if (code := sock.connect_ex(address_for(sock, peer))) not in (0, errno.EINPROGRESS):
         raise OSError(code, "connect")
 
 
 def fast_open(sock: _socket.socket, peer: tuple[str, int], header: bytes) -> bytes:
     """Start connecting with the header in the SYN (RFC 7413). Return the part that did not fit."""
-    return header[sock.sendto(header, _WITH_SYN, _address_for(sock, peer)) :]
+    return header[sock.sendto(header, _WITH_SYN, address_for(sock, peer)) :]
 
 
-def _address_for(sock: _socket.socket, peer: tuple[str, int]) -> tuple[str, int]:
+def address_for(sock: _socket.socket, peer: tuple[str, int]) -> tuple[str, int]:
+    """Return the address in the form that the socket's family needs."""
     host, port = peer
     return (f"::ffff:{host}", port) if sock.family == AF_INET6 and ":" not in host else peer
 
@@ -118,7 +119,7 @@ def loopback_pair(client_family: int = _INET, server_family: int = _INET) -> tup
     A program that expects a socket of AF_INET6 must get one, because any other rejects the options of IPv6. The packets
     are IPv4 in either case, because the host's loopback may have no IPv6 address.
     """
-    with _ipv4_capable_socket(server_family) as acceptor, _ipv4_capable_socket(client_family) as ours:
+    with ipv4_capable_socket(server_family) as acceptor, ipv4_capable_socket(client_family) as ours:
         acceptor.setsockopt(SOL_SOCKET, socket.SO_REUSEADDR, 1)
         acceptor.bind((_LOOPBACK[server_family], 0))
         acceptor.listen()
@@ -130,7 +131,7 @@ def loopback_pair(client_family: int = _INET, server_family: int = _INET) -> tup
             return ours.dup(), theirs.dup()
 
 
-def _ipv4_capable_socket(family: int) -> socket.socket:
+def ipv4_capable_socket(family: int) -> socket.socket:
     """Return a non-blocking TCP socket that can use IPv4, whatever the host's net.ipv6.bindv6only."""
     sock = socket.socket(family, _STREAM | socket.SOCK_NONBLOCK)
     if family == AF_INET6:

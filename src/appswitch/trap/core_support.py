@@ -81,7 +81,7 @@ from appswitch.trap.signals.interruptions import Interruptions
 from appswitch.trap.slow_paths import SlowPaths
 from appswitch.trap.transports import acceptors, dups, egress_plans, full_queue, remote, unix
 from appswitch.trap.transports.attempt import Attempt
-from appswitch.trap.worker import Worker
+from appswitch.trap.worker import GateDialer, Worker
 
 ByEngine = results.ByEngine
 Call = seccomp.Call
@@ -105,7 +105,7 @@ CLASSES = (
     OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket,
     worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp, CachedDecision,
     EgressPlan, NameDependency, Stamp, Grants, ByEngine, ProgramNetwork, RecordLog, OrderedDict, WakeUps,
-    EpollsByReader, EpollReader, SlowPaths,
+    EpollsByReader, EpollReader, SlowPaths, GateDialer,
 )  # fmt: skip
 
 #: The counters' indexes, in the order of `enum counter` in native/core/worker/worker.h.
@@ -113,7 +113,7 @@ COUNTERS = [
     counters.INDEX[name]
     for name in (
         "traps", "core_calls", "core_assisted", "python_events", "unix", "tcp", "remote", "egress", "accepted",
-        "arrived", "core_arrivals", "tcp_options_evicted",
+        "arrived", "core_arrivals", "tcp_options_evicted", "kernel",
     )
 ]  # fmt: skip
 ARRIVAL_MS = handoff.ARRIVAL_MS
@@ -145,6 +145,7 @@ inherit = accept.inherit
 is_hidden_socket = lru_cache(maxsize=1024)(connect.is_hidden_socket)
 dies_of_sigpipe = sigpipe.dies_of_sigpipe
 wait_target = wait_for.wait_target
+may_dial_gates = lru_cache(options.may_dial_gates)
 memory = worker_memory.monitor
 never_lent = epoll.never_lent
 pattern = lru_cache(maxsize=4096)(connection.pattern)
@@ -207,7 +208,10 @@ def swap_dups(program: TrappedProgram, call: Call, description: bytes, ours: int
     item = epoll.EpollItem(as_int(call.a0), 0, 0)
     registered = [(fcntl.fcntl(holder, fcntl.F_DUPFD_CLOEXEC, item.number + 1), item)] if holder >= 0 else []
     try:
-        return dups.swap(program, call, description, ours, registered)
+        if (restored := dups.swap(program, call, description, ours, registered)) >= 0:
+            for epoll_fd, added in registered:
+                epoll.take(epoll_fd, added.number, ours)
+        return restored
     finally:
         epolls.release_items(registered)
 

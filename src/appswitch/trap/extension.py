@@ -3,7 +3,7 @@
 The worker calls its extensions in the order of that list, when programs and their listeners come and go. Calls such as
 connect() and accept() never pass through them. An extension changes those for one program by giving it other
 `handlers`, or another network (`network.ProgramNetwork`). One may also take connects to loopback, as
-`Decisions.localhost_urls`.
+`Decisions.localhost_urls`, or to its own listeners, as `Worker.gate_dialer`.
 """
 
 from __future__ import annotations

@@ -35,6 +35,14 @@ def unix_is_wanted(client_transport: str, service_transport: str, auto_prefers_u
     return UNIX in requested or (auto_prefers_unix and AUTO_TCP not in requested)
 
 
+def may_dial_gates(transport: str, egress: str, has_allow_list: bool, is_sandboxed: bool) -> bool:
+    """Return whether a client with these options may connect straight to a listener of the kernel generator.
+
+    That replaces its socket with one of the host, which a restricted program must not get without need.
+    """
+    return transport != TCP and egress != DENY and not has_allow_list and not is_sandboxed
+
+
 class WaitFor(NamedTuple):
     """A service for which a program's connects wait. A `port` of 0 means any. `vip` is derived from the name."""
 

@@ -104,6 +104,19 @@ class Background(Protocol):
     def close(self) -> None: ...
 
 
+class GateDialer(Protocol):
+    """Connects trapped clients straight to this host's listeners of the kernel generator."""
+
+    def connect(self, attempt: Any, row: Service, note: handoff.Note) -> bool:
+        """Connect the client and answer its call. Return False, and change nothing, if it must take the fallback."""
+
+    def splice(self, near: int, far: int) -> None:
+        """Have the gateway process copy data for a client that has kept its socket, although the server has `far`.
+
+        `near` is connected to that socket. The caller keeps both descriptors.
+        """
+
+
 class Reactions(Protocol):
     """Callbacks into the modules that import this one, and that it therefore cannot import."""
 
@@ -179,6 +192,7 @@ class Worker:
         self.remote_connects: Final = RemoteConnects(self.events, self.handshakes)
         #: The channel that passes pairs of sockets to the gateway process, which copies data between them.
         self.splices: SupervisorLink | None = None
+        self.gate_dialer: GateDialer | None = None  # set by the extension of the kernel generator
         routes = Routes(self.table, settings.virtual_range, self.egress_gateways.all, settings.outside_addresses)
         self.decisions: Final = Decisions(self.table, routes)
         self.decide = self.decisions.decide  # returns where a program's connect() goes

@@ -10,7 +10,7 @@ from contextlib import closing
 
 import pytest
 
-from appswitch.linux.isolation import program_cgroup
+from appswitch.linux.isolation import landlock, program_cgroup
 from appswitch.linux.process import pidfd
 from support import modes
 from support.hosts import Hosts
@@ -159,7 +159,8 @@ def test_the_fallback_prefers_a_full_queue_to_a_stalled_instance(host, kernel_on
 
 def test_other_generators_and_published_ports(lab, host, kernel_on, udp_on):
     published = ["--expose", "8080:80"]
-    for make_server, make_client in ((kernel_on, udp_on), (udp_on, kernel_on)):
+    to_kernel = "kernel" if landlock.is_available(landlock.NETWORK_ABI) else "fallback"
+    for make_server, make_client, path in ((kernel_on, udp_on, to_kernel), (udp_on, kernel_on, "fallback")):
         server, client = make_server(host, "web", ip="10.9.0.1", options=published), make_client(host, ip="10.9.0.2")
         server("web = listen(80); u = udp(80); echo(u)")
         client("sock = call('web', 80); sock.sendall(b'x' * 100000); sock.shutdown(SHUT_WR)")
@@ -167,7 +168,7 @@ def test_other_generators_and_published_ports(lab, host, kernel_on, udp_on):
         assert server("story(taken)") == client("story(sock)")[::-1]
         assert server("len(read_all(taken)), taken.sendall(b'thanks'), taken.close()")[0] == 100000
         assert (client("read_all(sock)"), client("ask('web', 80)")) == ("thanks", "?")
-        assert [row["transport"] for row in flows(host) if row["protocol"] == "tcp"][-1] == "fallback"
+        assert [row["transport"] for row in flows(host) if row["protocol"] == "tcp"][-1] == path
         with connect_from(lab[1].namespace, host.address, 8080) as outsider:
             assert server("take(web)[1]") == list(outsider.getsockname())
         server.close()

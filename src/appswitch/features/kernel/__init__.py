@@ -3,8 +3,8 @@
 `objects.py` finds the compiled programs of native/bpf/, `hooks.py` loads them, and `layout.py` has the maps' formats.
 The process in `compiler/` keeps the maps current: `clients.py` and `routes.py` write each program's routes,
 `directory.py` lists the listeners that the kernel can reach directly, and `probes.py` tests the paths to other hosts.
-Such a listener has a gate, a BPF program that admits only known clients. Other connections take the fallback, through a
-worker (`worker/`). `supervisor.py` attaches the hooks to programs, and runs the compiler.
+Such a listener has a gate, a BPF program that admits only known clients. Other connections are made by a worker
+(`worker/`), and most take the fallback. `supervisor.py` attaches the hooks to programs, and runs the compiler.
 
 The program stays in the host's network namespace for TCP, in a control group below the one that it started in. Its
 other sockets are made in its private namespace. The compiler asks the same code as a worker what each program may

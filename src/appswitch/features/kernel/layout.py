@@ -2,7 +2,7 @@
 
 The *hooks* are the BPF programs that read them, and a *worker* is the process that decides what they cannot. A *real
 port* is the host's port behind a program's virtual one. Running programs keep their hooks across an upgrade, so a
-change here needs a new `formats.STATE`.
+change here needs a new `formats.STATE`. native/core/transports/gate.c repeats the formats of gates and arrivals.
 """
 
 from __future__ import annotations

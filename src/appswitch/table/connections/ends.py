@@ -25,9 +25,11 @@ from appswitch.table.connections.option_sets import Options as Options
 
 #: The kinds of ends: a Unix pair, or TCP, on this host; to the outside; to or from another host; from the outside.
 UNIX, TCP, EGRESS, REMOTE, INGRESS = 1, 2, 3, 4, 5
-KINDS = {UNIX: "unix", TCP: "tcp", EGRESS: "egress", REMOTE: "remote", INGRESS: "ingress"}
+#: A trapped client that is connected straight to a listener of the kernel generator on this host.
+KERNEL = 6
+KINDS = {UNIX: "unix", TCP: "tcp", EGRESS: "egress", REMOTE: "remote", INGRESS: "ingress", KERNEL: "kernel"}
 #: The kinds of ends that are sockets in the host's own network namespace.
-HOST_NETWORK_KINDS = (EGRESS, REMOTE, INGRESS)
+HOST_NETWORK_KINDS = (EGRESS, REMOTE, INGRESS, KERNEL)
 _SERVER, _CLOSED = 1, 2  # the bits of a record's flags
 #: The bits of `End.binding`, which are stored among those flags: the program bound the socket; to all addresses; with
 #: SO_REUSEADDR; with SO_REUSEPORT. HIDDEN_REUSE means that only the worker has set SO_REUSEADDR.

@@ -96,7 +96,7 @@ DESCRIPTIONS = {
     "dns_reused": "DNS queries answered with an earlier reply from the table",
     "core_assisted": "trapped calls that the compiled core handled with Python's help",
     "python_events": "events other than calls and timers for which the compiled core entered Python",
-    "kernel": "connections that the kernel generator made directly",
+    "kernel": "direct connections to listeners of the kernel generator",
     "fallback": "connections to or from the kernel generator that the switch passed on",
     "injected_faults": "hits of injected faults",
     "udp_evicted": "UDP conversations of open sockets lost at a limit",

@@ -43,6 +43,8 @@ def try_trapped(attempt: Attempt, reach: Reach, ordered: Sequence[Service], note
     """Try the instances for a trapped call, as `connect` describes."""
     worker = attempt.worker
     attempt.reach = reach
+    if ordered and _connect_through_gate(attempt, ordered[0], note):
+        return 0
     taken, full, untried = offer(worker, ordered, partial(_reserve, attempt), CLOSED)
     if taken is not None:
         row, slot = taken
@@ -61,6 +63,15 @@ def try_trapped(attempt: Attempt, reach: Reach, ordered: Sequence[Service], note
     attempt.row = None
     attempt.server_program = 0
     return code
+
+
+def _connect_through_gate(attempt: Attempt, row: Service, note: Note) -> bool:
+    """Connect straight to the instance if it has the kernel generator, and return whether that was possible."""
+    dialer = attempt.worker.gate_dialer
+    if row.transport != KERNEL_LISTENER or row.remote or dialer is None:
+        return False
+    _select_instance(attempt, row)
+    return dialer.connect(attempt, row, note)
 
 
 def _try_detached(client: DetachedConnect, reach: Reach, ordered: Sequence[Service], note: Note) -> int:

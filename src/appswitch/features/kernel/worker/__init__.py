@@ -7,5 +7,6 @@ listener, admits only known clients. `backstop` has the worker's socket at the l
 when that closes.
 
 In the *fallback*, the worker relays what the hooks cannot connect directly: `outbound` completes a hooked client's
-connect, and `inbound` brings clients without hooks to a hooked listener.
+connect, and `inbound` brings clients without hooks to a hooked listener. `direct` spares most of this host's clients
+that, and finds the listener by `gate_links`.
 """

@@ -3,6 +3,7 @@
 Such clients, published ports and health checks pass their connection (`near`) to its Unix listener, as for any program.
 The worker takes it there, and connects to the server's TCP listener over loopback (`far`), after registering with its
 *gate*, a BPF filter that admits only known clients. The gateway process then *splices* the two: it copies their data.
+Most clients on this host avoid that (`direct.py`).
 """
 
 from __future__ import annotations
@@ -18,8 +19,9 @@ from appswitch.channel import messages
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.hooks import Hooks
 from appswitch.features.kernel.worker.backstop import Backstop, pass_on
+from appswitch.features.kernel.worker.gate_links import GateLink
 from appswitch.linux import libc
-from appswitch.linux.bpf.maps import BpfMap
+from appswitch.linux.bpf.maps import BpfMap, map_id
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.peer import tcp
 from appswitch.peer.dialer import LAST_TIMEOUT
@@ -55,6 +57,18 @@ def splice(worker: Worker, near: _socket.socket, far: _socket.socket) -> None:
     far.close()
 
 
+def announce(arrivals: BpfMap, sock: _socket.socket, port: int, note: Note, path: int) -> bytes:
+    """Bind a new socket, and let the gate at the real port `port` admit it. Return its key in `arrivals`.
+
+    It gets a random loopback address, so that TIME_WAIT never exhausts the ports.
+    """
+    source = b"\x7f" + os.urandom(2) + b"\2"
+    sock.bind(tcp.address_for(sock, (socket.inet_ntoa(source), 0)))
+    caller = layout.CALLER.pack(source, sock.getsockname()[1], port)
+    arrivals.put(caller, layout.ARRIVAL.pack(note.client, note.client_port, note.server, note.server_port, path))
+    return caller
+
+
 class KernelListener:
     """A program's real listener at `port`, and the Unix listener that represents it. Owns `unix_listener`.
 
@@ -87,6 +101,9 @@ class KernelListener:
     def add_backstop(self, fd: int) -> None:
         """Take ownership of the worker's own listener at `port`."""
         self._backstop = Backstop(self._worker, self._hooks, self.listener, fd, self.port)
+
+    def link(self) -> GateLink:
+        return GateLink(map_id(self._hooks.arrivals.fd), map_id(self._hooks.gate_map.fd), self.port, self._gate)
 
     def is_open(self) -> bool:
         gate = None if self._closed else self._hooks.gate(self.port)
@@ -129,16 +146,13 @@ class KernelListener:
             self._acceptor.stop()
 
     def _dial(self, near: _socket.socket, note: Note) -> None:
-        """Connect to the real listener from a random loopback address, so that TIME_WAIT never exhausts the ports."""
+        """Connect to the real listener, and splice that connection with `near`."""
         worker = self._worker
         arrivals = self._hooks.arrivals
-        source = b"\x7f" + os.urandom(2) + b"\2"
         tcp.reset_on_close(near)
         far = _socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        far.bind((socket.inet_ntoa(source), 0))
-        caller = layout.CALLER.pack(source, far.getsockname()[1], self.port)
         path = layout.INGRESS if note.kind == INGRESS else layout.FALLBACK
-        arrivals.put(caller, layout.ARRIVAL.pack(note.client, note.client_port, note.server, note.server_port, path))
+        caller = announce(arrivals, far, self.port, note, path)
 
         def finish(arrivals: BpfMap) -> None:
             is_queue_full = tcp.is_connecting(far)

@@ -21,10 +21,11 @@ from appswitch.channel.messages import AttachProgram
 from appswitch.features.kernel import layout, sockets
 from appswitch.features.kernel.hooks import Hooks, new_id
 from appswitch.features.kernel.layout import Gate
-from appswitch.features.kernel.worker import inbound
+from appswitch.features.kernel.worker import gate_links, inbound
 from appswitch.features.kernel.worker.bound_sockets import BoundSockets, new_twin, requested_address, twin_address
 from appswitch.features.kernel.worker.bound_sockets import key_of as bound_sockets_key
 from appswitch.features.kernel.worker.compiled_maps import CompiledMaps
+from appswitch.features.kernel.worker.direct import DirectConnects
 from appswitch.features.kernel.worker.inbound import KernelListener
 from appswitch.features.kernel.worker.outbound import FallbackPort
 from appswitch.features.kernel.worker.tcp_tables import TcpTables
@@ -87,6 +88,7 @@ class KernelCalls(WorkerExtension):
         self._compiled_maps = CompiledMaps(worker.table, worker.pending, self._sweep)
         #: The stored Unix listeners of the program that is being recovered, by cookie.
         self._unix_listeners: dict[int, list[int]] = {}
+        worker.gate_dialer = DirectConnects(worker)
 
     def attach(self, program: TrappedProgram, message: AttachProgram) -> None:
         if message.fallback is None:
@@ -148,6 +150,7 @@ class KernelCalls(WorkerExtension):
             for fd in fds:
                 os.close(fd)
             if worker.listeners.row_of(cookie) is None:  # otherwise it has just passed to another program
+                gate_links.withdraw(cookie)
                 self._supervisor.forget(inbound.key_of(cookie))
 
     def detach(self, program: TrappedProgram) -> None:
@@ -176,6 +179,7 @@ class KernelCalls(WorkerExtension):
             self._remove(server)
 
     def _pop(self, server: KernelListener) -> KernelListener:
+        gate_links.withdraw(server.listener.cookie)
         del self._server_of[server.listener.cookie]
         return self._servers.pop(server.port)
 
@@ -183,6 +187,7 @@ class KernelCalls(WorkerExtension):
         if (previous := self._servers.get(server.port)) is not None:
             self._remove(previous)
         self._servers[server.port] = self._server_of[server.listener.cookie] = server
+        gate_links.publish(server.listener.cookie, server.link())
 
     def _remove(self, server: KernelListener) -> None:
         self._pop(server)
