@@ -10,7 +10,7 @@ import errno
 import socket
 from collections.abc import Mapping
 
-from appswitch.launch import filter_32_bits, sandbox_filter
+from appswitch.launch import filter_32_bits, listener_guard, sandbox_filter
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
 from appswitch.linux.isolation.namespace import CLONE_NEWNET
@@ -137,6 +137,7 @@ def build(
         asm.jump_equal(NUMBERS[name], yes=name)
     for name in ("io_uring_setup", "io_uring_enter", "io_uring_register"):
         asm.jump_equal(NUMBERS[name], yes="refuse")
+    listener_guard.add(asm, NUMBERS["seccomp"])
     asm.ret(ALLOW)
     asm.label("refuse")
     asm.fail(errno.ENOSYS)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 from typing import NamedTuple
 
+from appswitch.launch import listener_guard
 from appswitch.linux.arch import COMMON, MACHINE
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
 
@@ -19,15 +20,16 @@ class CallTable(NamedTuple):
     socket: int
     socketcall: int
     ioctl: int
+    seccomp: int
     #: setns, bind, connect, listen, accept, accept4, getsockname, getpeername, getsockopt, setsockopt, and each send.
     refused: tuple[int, ...]
 
 
 _TABLES = {
-    "x86_64": CallTable(0x40000003, 359, 102, 54, (346, 361, 362, 363, 364, 365, 366, 367, 368, 369, 370, 345)),
-    "aarch64": CallTable(0x40000028, 281, 0, 54, (375, *range(282, 288), 289, 290, 294, 295, 296, 366, 374)),
+    "x86_64": CallTable(0x40000003, 359, 102, 54, 354, (346, 361, 362, 363, 364, 365, 366, 367, 368, 369, 370, 345)),
+    "aarch64": CallTable(0x40000028, 281, 0, 54, 383, (375, *range(282, 288), 289, 290, 294, 295, 296, 366, 374)),
 }
-TABLE = _TABLES.get(MACHINE, CallTable(0, 0, 0, 0, ()))
+TABLE = _TABLES.get(MACHINE, CallTable(0, 0, 0, 0, 0, ()))
 #: The operations of socketcall(2): socket, and those that are allowed (socketpair, shutdown and each recv).
 _SYS_SOCKET, _ALLOWED_OPERATIONS = 1, (8, 10, 12, 13, 17, 19)
 _IO_URING = [number for name, number in COMMON.items() if name.startswith("io_uring")]
@@ -40,6 +42,7 @@ def add(asm: FilterAssembler, guarded_ioctls: range) -> None:
     asm.jump_equal(TABLE.socket, yes="32-socket")
     for number in (*TABLE.refused, *_IO_URING):
         asm.jump_equal(number, yes="32-refuse")
+    listener_guard.add(asm, TABLE.seccomp)
     asm.jump_equal(TABLE.ioctl, yes="32-ioctl", no=0 if TABLE.socketcall else "32-allow")
     if TABLE.socketcall:
         asm.jump_equal(TABLE.socketcall, no="32-allow")

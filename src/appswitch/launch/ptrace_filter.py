@@ -12,7 +12,6 @@ from collections.abc import Collection
 from appswitch.launch import filter
 from appswitch.linux.arch import AUDIT_ARCH, NUMBERS
 from appswitch.linux.bpf import classic
-from appswitch.linux.syscalls import seccomp
 
 #: This value lets the tracer distinguish our SIGSYS from one caused by the program's own filters.
 SIGNAL_DATA = 0x4153
@@ -22,7 +21,6 @@ PROCEED_MARK = 0x5AC7_41D3
 #: SIOCOUTQNSD, the only trapped ioctl that is ever passed on to the kernel.
 _PROCEEDING_IOCTL = 0x894B
 _CLONE_UNTRACED = 0x00800000
-_SET_MODE_FILTER = 1
 
 
 def build(intercepted: Collection[str], *, sandbox: bool = False) -> bytes:
@@ -31,7 +29,7 @@ def build(intercepted: Collection[str], *, sandbox: bool = False) -> bytes:
     asm.load_arch()
     asm.jump_equal(AUDIT_ARCH, no="main-filter")
     asm.load_nr()
-    for name in ("clone", "clone3", "seccomp"):
+    for name in ("clone", "clone3"):
         asm.jump_equal(NUMBERS[name], yes=name)
     for name in sorted({*intercepted} - {"listen"}):  # listen() never proceeds: it could open a port of the host
         asm.jump_equal(NUMBERS[name], yes="ioctl" if name == "ioctl" else "mark")
@@ -52,14 +50,6 @@ def build(intercepted: Collection[str], *, sandbox: bool = False) -> bytes:
     asm.fail(errno.EPERM)
     asm.label("clone3")  # a filter cannot read its flags; C libraries fall back to clone()
     asm.fail(errno.ENOSYS)
-
-    # So would a seccomp listener of the program's own. Under `--generator seccomp`, the kernel also gives EBUSY.
-    asm.label("seccomp")
-    asm.load_arg(0)
-    asm.jump_equal(_SET_MODE_FILTER, no="main-filter")
-    asm.load_arg(1)
-    asm.jump_any_bit(seccomp.FLAG_NEW_LISTENER, no="main-filter")
-    asm.fail(errno.EBUSY)
 
     asm.label("main-filter")
     exceptions = dict.fromkeys(intercepted, classic.TRAP | SIGNAL_DATA)

@@ -29,6 +29,7 @@ def test_a_foreign_call_table_is_unavailable() -> None:
 def test_a_32_bit_program_has_none_of_the_calls_that_are_trapped_or_guarded() -> None:
     header = subprocess.check_output([need("gcc"), "-E", "-dM", "-"], input="#include <asm/unistd_32.h>", text=True)
     numbers = {name: int(number) for name, number in re.findall(r"__NR_(\w+) (\d+)", header)}
+    assert numbers["seccomp"] == TABLE.seccomp
     refused = {*filter.TRAPPED, "getsockopt", "setsockopt", "sendto", "sendmsg", "sendmmsg", "setns", "socketcall"}
     for name, number in numbers.items():
         is_refused = (name in refused and not name.startswith("epoll")) or name.startswith("io_uring")

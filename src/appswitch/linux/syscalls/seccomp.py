@@ -15,7 +15,7 @@ from appswitch.linux import features
 from appswitch.linux.arch import NR
 from appswitch.linux.libc import last_error, libc
 
-_SET_MODE_FILTER = 1
+SET_MODE_FILTER = 1
 FLAG_NEW_LISTENER = 8
 _PR_SET_NO_NEW_PRIVS = 38
 
@@ -69,7 +69,7 @@ def install(program: bytes, *, listener: bool = True) -> int:
     if features.left_out(features.NOTIFY):
         raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
     request = _SockFprog(len(program) // 8, program)
-    arguments = NR.seccomp, _SET_MODE_FILTER, FLAG_NEW_LISTENER if listener else 0, ctypes.byref(request)
+    arguments = NR.seccomp, SET_MODE_FILTER, FLAG_NEW_LISTENER if listener else 0, ctypes.byref(request)
     fd: int = libc.syscall(*arguments)
     if fd < 0 and ctypes.get_errno() == errno.EACCES:
         libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)

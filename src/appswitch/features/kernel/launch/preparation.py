@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
 from appswitch.features.kernel.launch import network_files
-from appswitch.launch import confine, filter, host_files, landlock_filter, namespace_setup
+from appswitch.launch import confine, filter, host_files, landlock_filter, listener_guard, namespace_setup
 from appswitch.launch.confine import Handover, LaunchError
 from appswitch.launch.namespace_setup import NamespacePlan
 from appswitch.linux import libc
@@ -103,6 +103,7 @@ def build_filter(*, debuggers: bool) -> bytes:
         asm.jump_equal(NUMBERS[name], yes=name)
     for name in ("io_uring_setup", "io_uring_enter", "io_uring_register"):
         asm.jump_equal(NUMBERS[name], yes="refuse")
+    listener_guard.add(asm, NUMBERS["seccomp"])
     asm.ret(ALLOW)
     asm.label("refuse")
     asm.fail(errno.ENOSYS)
