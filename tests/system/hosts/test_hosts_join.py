@@ -146,6 +146,7 @@ def test_joined_hosts_compare_digests_instead_of_full_states(hosts: Callable[...
 
 
 @pytest.mark.slow
+@pytest.mark.not_in("secure", reason="sends to the gossip port, which a secure cluster has only inside its tunnel")
 def test_noise_at_the_gossip_s_port_does_no_harm(hosts: Callable[..., Hosts]) -> None:
     one, two = lab = hosts(2)
     lab.up()

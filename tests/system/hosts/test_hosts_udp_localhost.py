@@ -278,19 +278,19 @@ def test_a_hosts_address_leads_to_the_application_at_its_ports(cluster: Hosts, u
     server("known = udp(513); echo(known)")
     here.wait_service("announced", 513)
     client = udp_on(here, "announced")
-    wait_until(lambda: client(f"ask('{there.address}', 513)") == "?", lambda: "the host's addresses")
-    assert udp_on(here, "unrelated")(f"ask('{there.address}', 513)") == "ECONNREFUSED"
+    wait_until(lambda: client(f"ask('{there.ipv4}', 513)") == "?", lambda: "the host's addresses")
+    assert udp_on(here, "unrelated")(f"ask('{there.ipv4}', 513)") == "ECONNREFUSED"
     server("s = udp(0)")
     client("c = udp()")
-    exchange(client, server, there.address)
+    exchange(client, server, there.ipv4)
     with there.namespace.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as native:
         native.bind(("", 514))
         native.settimeout(DEADLINE)
-        client(f"c.sendto(b'outside', ('{there.address}', 514))")
+        client(f"c.sendto(b'outside', ('{there.ipv4}', 514))")
         assert native.recv(10) == b"outside"
     server("s = udp(514)")
     here.wait_service("announced", 514)
-    exchange(client, server, there.address)
+    exchange(client, server, there.ipv4)
 
 
 @pytest.mark.extended

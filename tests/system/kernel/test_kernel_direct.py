@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.linux.isolation import landlock
+from appswitch.trap.options import may_dial_gates
 from support import modes
 from support.hosts import Hosts
 from support.program import wait_until
@@ -96,6 +97,7 @@ def test_full_queues_deferred_accepts_and_closed_listeners(host, kernel_on, acto
 
 @pytest.mark.security
 def test_restricted_clients_get_no_socket_of_the_host(host, kernel_on, actor_on):
+    assert not may_dial_gates("auto", "allow", has_allow_list=False, is_sandboxed=True)
     kernel_on(host, "web")("web = listen(80)")
     assert transport(host, actor_on(host), "web") == "kernel"
     assert actor_on(host, tags=["group=other"])("outcome('web', 80)") == "EACCES"
