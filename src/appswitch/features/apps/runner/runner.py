@@ -277,7 +277,6 @@ class Runner:
                 where = f"port {', '.join(map(str, ports))}"
             self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
             instance.ready_at = time.monotonic()
-            self._warn_of_udp(instance, program)
             about_urls = servers.wrong_url_warning(part, instance.opened), warnings.unusable_url(part)
             for warning in filter(None, (*(program.port_warnings or ()), *about_urls)):
                 self._report(part.key, instance.name, f"warning: {warning}")
@@ -350,14 +349,6 @@ class Runner:
                 if not instance.part.has_exclusive_ports:
                     text += ": to refuse the second, set exclusive-ports = true"
                 self._report(instance.part.key, instance.name, text)
-
-    def _warn_of_udp(self, instance: PartInstance, program: ObservedProgram) -> None:
-        part = instance.part
-        is_shared = sum(other.host == part.host for other in self.plan.parts.values()) > 1
-        ports = self._ports_of(program, "udp")
-        if self.distributed and is_shared and ports and min(ports) < FIRST_EPHEMERAL_PORT:
-            text = f"warning: parts on other hosts cannot reach its UDP port {min(ports)}: give it a name of its own"
-            self._report(part.key, instance.name, text)
 
     # starting and stopping --------------------------------------------------------------------------
 
