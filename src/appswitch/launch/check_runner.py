@@ -139,7 +139,10 @@ def _find_program_process() -> int:
     for pid in procfs.processes():
         with suppress(OSError):
             if _program_key(pid) == own_key and os.getsid(pid) != os.getsid(0):
-                return os.pidfd_open(pid)
+                fd = os.pidfd_open(pid)
+                if not _poll_readable([fd], 0):
+                    return fd
+                os.close(fd)  # a zombie, which keeps its control group until its parent reaps it
     return -1
 
 
