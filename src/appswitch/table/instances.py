@@ -70,14 +70,16 @@ def listing(table: Table, name: str, vip: bytes, service: tuple[int, int] | None
     `service` is a protocol and a port that it must serve. Unhealthy instances are listed, so that they can be monitored
     or form a quorum. Those of version 0.4.0 or earlier have no address, so the virtual IP is listed for them.
     """
-    names = instance_address.dns_names(name, under(table, vip), table.claims(vip))
+    claims = table.claims(vip)
+    claimants = {(claim.host, claim.uid) for claim in claims if claim.name == name}
+    names = instance_address.dns_names(name, under(table, vip), claims)
     by_program = {(each.host, each.program): each for each in names}
     listed = {}
     for row in table.under(vip):
         if row.state not in OPEN or row.own_only or service not in (None, (row.proto, row.port)):
             continue
         if (instance := by_program.get((row.host, row.program))) is None:
-            if row.name == name:
+            if row.name == name and (row.host, row.uid) in claimants:
                 listed[name] = vip
         elif name in (instance.name, instance.hostname):
             dns_name, address = names[instance]
