@@ -8,12 +8,14 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from appswitch.gateway.context import Context
-from appswitch.model.address import is_v4
+from appswitch.model.address import is_v4, unpack
 from appswitch.model.identity import vip_behind
+from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.policy.by_name import verdict_for_any_name
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.egress import OUTSIDE, is_local
 from appswitch.model.secure.reservation import refusal_reason
+from appswitch.model.service import TCP
 from appswitch.table.routes import virtual_addresses
 
 _VIRTUAL_IP = "a virtual IP is not outside"
@@ -35,7 +37,7 @@ class EgressPolicy:
         if refusal := table.policy.owners().gateway_refusal(table.policy.host()):
             rule = refusal
         elif is_local(destination) or (
-            destination in self.own_addresses and (destination, port, proto) not in self.published
+            destination in self.own_addresses and not self._is_published(destination, port, proto)
         ):
             rule = "a gateway does not connect to its own host"  # the host's firewall trusts local traffic
         elif table.names_of(vip_behind(destination)) is not None:
@@ -49,3 +51,13 @@ class EgressPolicy:
         else:
             rule = verdict.rule
         return self._context.deny(client, OUTSIDE, destination, port, rule)
+
+    def _is_published(self, address: bytes, port: int, proto: int) -> bool:
+        """Return whether a port of this host is an ingress port, or one that a program holds for `--expose`."""
+        if (address, port, proto) in self.published:
+            return True
+        if proto != TCP:
+            return False
+        wanted = PublishedSocket(unpack(address), port, port)
+        records = self._context.table.programs().values()
+        return any(wanted.overlaps(PublishedSocket(*place)) for each in records for place in each.get("exposed", ()))

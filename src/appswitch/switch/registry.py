@@ -206,6 +206,7 @@ class ProgramEntry:
     def record(self) -> dict[str, Any]:
         """Return the program's record for the service table."""
         identity, container = self.identity, self.container
+        exposed = [list(place) for place in self.places if not place.by_host]
         return {
             "pid": self.pid,
             "uid": identity.uid,
@@ -216,6 +217,7 @@ class ProgramEntry:
             "since": self.since,
             "worker": self.worker,
             "options": self.options.message(),
+            **({"exposed": exposed} if exposed else {}),
             **(
                 {"sandbox": container.engine_namespace, "container": container.id, "pod": container.in_pod}
                 if container

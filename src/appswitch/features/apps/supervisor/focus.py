@@ -134,6 +134,7 @@ class Focus:
             self.barrier.wait(partial(self._close, fds, self._begin()))
         if not self._closing and self._ports.grant(state, members, wanted):
             self.barrier.wait(self._begin())
+        focus_ports.record_exposed(table, members)
         if (document := state.document()) != self._stored:
             table.set_focus(document)
             before, self._stored = FocusState.from_document(self._stored), document

@@ -30,6 +30,14 @@ Members = dict[CopyKey, list[ProgramEntry]]
 Listening = dict[int, list[ProgramEntry]]
 
 
+def record_exposed(table: Table, members: Members) -> None:
+    """Update which ports of `--expose` the programs hold, for an egress gateway on this host. Raises OSError."""
+    for entry in (entry for entries in members.values() for entry in entries if entry.options.expose):
+        record = entry.record()
+        if (stored := table.program(entry.number)) and stored.get("exposed") != record.get("exposed"):
+            table.put_program(entry.number, record)
+
+
 def listening(table: Table, entries: list[ProgramEntry]) -> Listening:
     """Return a copy's TCP ports. If several of its virtual hosts have a port, the outermost one gets it."""
     ports: Listening = {}
