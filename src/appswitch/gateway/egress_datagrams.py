@@ -24,7 +24,7 @@ from appswitch.gateway.context import Context, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.header.datagram import ANSWER, DENIED, NOBODY, Datagram
 from appswitch.linux.events.timers import Callback
-from appswitch.model.address import unpack
+from appswitch.model.address import pack, unpack
 from appswitch.model.cluster.gateway import RESOLVER
 from appswitch.model.service import UDP
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
@@ -48,6 +48,7 @@ class _Conversation:
 
     key: _Key
     sock: socket.socket
+    source: bytes  # the socket's own address
     reply_path: RemotePeer
     kept_as: str  # the key under which the supervisor may hold the socket for the next gateway process
     last_used: float = 0.0
@@ -93,7 +94,11 @@ class EgressDatagrams:
         if datagram.destination == RESOLVER:  # a DNS query for this gateway's own resolvers
             self._forward_dns_query(datagram, reply_path)
             return
-        if (conversation := self._conversations.get(key)) is None:
+        conversation = self._conversations.get(key)
+        if conversation is not None and self._has_moved(conversation, datagram):
+            self._close(key)
+            conversation = None
+        if conversation is None:
             if not self._is_allowed(datagram):
                 self._relays.send(reply_path, b"", kind=DENIED)
                 return
@@ -107,6 +112,19 @@ class EgressDatagrams:
         except OSError as error:
             count_send_error(self._context.counters, error)
             self._on_error(conversation, error)
+
+    def _has_moved(self, conversation: _Conversation, datagram: Datagram) -> bool:
+        """Return whether this host has lost the socket's address, and a new socket would get another.
+
+        Until there is another, the socket keeps its port, because the address may return.
+        """
+        if conversation.source in self._policy.own_addresses:
+            return False
+        try:
+            with _connect(datagram, 0) as probe:
+                return _source_of(probe) != conversation.source
+        except OSError:
+            return False
 
     def _is_allowed(self, first: Datagram) -> bool:
         return first.party is not None and not self._policy.denial(first.party, first.destination, first.port, UDP)
@@ -123,7 +141,7 @@ class EgressDatagrams:
         except OSError:
             return None
         sock.setblocking(False)
-        conversation = self._conversations[key] = _Conversation(key, sock, reply_path, kept_as)
+        conversation = self._conversations[key] = _Conversation(key, sock, _source_of(sock), reply_path, kept_as)
         self._journal.put(packed_key, (header_fields(first), address, sock.getsockname()[1]))
         watch_socket(self._context.loop, self._context.counters, sock, lambda _: self._on_readable(conversation))
         self._context.counters.add("gateway_out")
@@ -216,6 +234,10 @@ class EgressDatagrams:
 def _key_and_reply_path(datagram: Datagram, address: tuple[str, int]) -> tuple[_Key, RemotePeer]:
     endpoints = datagram.destination, datagram.port, datagram.source, datagram.source_port  # those of a reply
     return (datagram.sender, *endpoints), RemotePeer(address, datagram.sender, ANSWER, 0, *endpoints, ())
+
+
+def _source_of(sock: socket.socket) -> bytes:
+    return pack(sock.getsockname()[0].partition("%")[0])
 
 
 def _connect(first: Datagram, port: int) -> socket.socket:

@@ -61,11 +61,12 @@ class DatagramGateways:
         self._gateways.choose(program, destination, gateway)
         return gateway
 
-    def is_stale(self, program: int, destination: bytes, epoch: bytes) -> bool:
-        """Return whether the gateway is gone, or the program has failed over from it. A draining one is not stale."""
-        row = next((row for row in self._gateways.all() if row.epoch == epoch), None)
+    def is_stale(self, program: int, gateway: RemotePeer) -> bool:
+        """Return whether the gateway has left its address, or the program has failed over. A draining one stays."""
+        endpoint = gateway.address, gateway.epoch
+        row = next((row for row in self._gateways.all() if (row.real, row.epoch) == endpoint), None)
         return row is None or (
-            row.state in OPEN and self._gateways.chosen(program, destination) not in (None, row.host)
+            row.state in OPEN and self._gateways.chosen(program, gateway.destination) not in (None, row.host)
         )
 
     def ask(self, send: Send, on_answer: OnResponse) -> UpstreamAttempt:

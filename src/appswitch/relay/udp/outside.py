@@ -79,8 +79,8 @@ class Outside:
         return self._flows.add_hop(flow, program.id, key, Reason.POLICY)
 
     def drop_stale_gateways(self, program: RelayProgram) -> None:
-        """Drop a program's conversations whose egress gateway is gone or has been replaced."""
+        """Drop a program's conversations whose egress gateway is gone, has moved or has been replaced."""
         hops = self._flows.hops(program.id).values()
         for flow in {hop.flow for hop in hops if isinstance(hop.to, RemotePeer) and hop.to.is_egress_gateway}:
-            if self._gateways.is_stale(program.id, flow.peer.destination, flow.peer.epoch):
+            if self._gateways.is_stale(program.id, flow.peer):
                 self._flows.drop(flow)
