@@ -18,6 +18,7 @@ from typing import NoReturn
 
 from appswitch.channel import codec, messages, ping
 from appswitch.channel.codec import Message
+from appswitch.channel.shortage import ShortageRecovery
 from appswitch.dns import resolv_conf
 from appswitch.dns.admission import QUERIES_PER_TURN
 from appswitch.dns.answers import NameDirectory, decide
@@ -26,6 +27,7 @@ from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.network import device, vnet
 from appswitch.linux.network.vnet import FINISHED
+from appswitch.linux.process import vitals
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import show, unpack
 from appswitch.relay.container_hooks import ContainerHooks
@@ -123,6 +125,7 @@ class Relay:
         self._dns = DnsServer(loop, table, stats, self._programs, self._queries, run_dir)
 
         self._restart = Restart(self._programs, self._udp, self._dns, self._kept)
+        self._shortage = ShortageRecovery(loop, log, self._exit_for_restart)
         self._stopped = False
         self._iteration = 0
         control.setblocking(False)
@@ -166,8 +169,16 @@ class Relay:
         except EOFError:
             self._stopped = True
         except (ValueError, KeyError, TypeError, OSError) as error:
-            log.error("invalid message from the supervisor: %s", error)
+            if isinstance(error, codec.MissingDescriptors) or vitals.is_shortage(error):
+                self._shortage.schedule()
+            else:
+                log.error("invalid message from the supervisor: %s", error)
         return not self._stopped
+
+    def _exit_for_restart(self) -> None:
+        """Exit in order, because the next relay gets everything that this one has missed."""
+        log.warning("the relay restarts to get what it has missed without file descriptors")
+        self._stopped = True
 
     def _handle_message(self, message: Message) -> None:
         match message:

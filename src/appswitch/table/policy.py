@@ -38,6 +38,7 @@ _HEAD, _RULES = b"head", b"rules"
 _OWNERS, _HELD_PREFIX = b"owners", b"owners-held/"
 #: The title of the last policy that was compiled by a version that knows `domain`: 0.4.0 or later.
 _WITH_DOMAINS = b"with-domains"
+_ADOPTED_FROM = b"adopted-from"
 
 
 class PolicyTable:
@@ -79,6 +80,19 @@ class PolicyTable:
         with self._storage.begin() as txn:
             head, compiled_title = txn.get(_HEAD, db=self.database), txn.get(_WITH_DOMAINS, db=self.database)
         return head is not None and compiled_title != pack(unpack(head)[1])
+
+    def adopted_from(self) -> str | None:
+        """Return the ID of the policy that adopted programs last ran under, or "" if there was none.
+
+        The result is None once any `--cut` that they have missed since then is done.
+        """
+        with self._storage.begin() as txn:
+            value = txn.get(_ADOPTED_FROM, db=self.database)
+        return None if value is None else str(unpack(value))
+
+    def set_adopted_from(self, id_: str | None) -> None:
+        with self._storage.transaction() as txn:
+            put_or_delete(txn, self.database, _ADOPTED_FROM, None if id_ is None else pack(id_))
 
     def claimant(self, host: str, uid: int) -> Party:
         """Return the party that owners check for a user of a host ("" for this one)."""

@@ -116,9 +116,12 @@ def put_or_delete(txn: Any, database: Any, key: bytes, value: bytes | None) -> N
 
 
 def translate_error(error: lmdb.Error) -> Exception:
-    """Convert an LMDB error to OSError if a full disk or table caused it. Return any other error unchanged."""
+    """Convert an LMDB error to OSError if space or descriptors have run out. Return any other error unchanged."""
     if isinstance(error, lmdb.DiskError | lmdb.MapFullError):
         return OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     if str(error).endswith(os.strerror(errno.EIO)):  # LMDB reports a short write as EIO
         return OSError(errno.EIO, "it was only partly written: is the disk full?")
+    for code in (errno.EMFILE, errno.ENFILE):
+        if str(error).endswith(os.strerror(code)):
+            return OSError(code, os.strerror(code))
     return error

@@ -87,15 +87,9 @@ def read_programs(path: str) -> list[dict[str, Any]]:
             return [unpack(value) for _, value in txn.cursor()]
 
 
-class Table:
-    """One process's handle on the table; after fork(), open another. In arguments, the host "" is this host."""
-
-    def __init__(self, path: str, *, readonly: bool = False) -> None:
-        self.directory = os.path.abspath(path)
-        if not readonly and not os.path.isdir(path):
-            with suppress(OSError):  # lmdb reports a failure; it would create the directory with the files' mode
-                os.mkdir(path, 0o700)
-        self._env: Final = lmdb.open(
+def _open_environment(path: str, *, readonly: bool) -> Any:
+    try:
+        return lmdb.open(
             path,
             map_size=MAP_SIZE,
             max_dbs=32,
@@ -108,6 +102,19 @@ class Table:
             max_spare_txns=4,
             mode=0o600,
         )
+    except lmdb.Error as error:
+        raise translate_error(error) from None
+
+
+class Table:
+    """One process's handle on the table; after fork(), open another. In arguments, the host "" is this host."""
+
+    def __init__(self, path: str, *, readonly: bool = False) -> None:
+        self.directory = os.path.abspath(path)
+        if not readonly and not os.path.isdir(path):
+            with suppress(OSError):  # lmdb reports a failure; it would create the directory with the files' mode
+                os.mkdir(path, 0o700)
+        self._env: Final = _open_environment(path, readonly=readonly)
         self._env.reader_check()  # frees the slots of readers that were killed
         # The table is full at half of its pages, because LMDB writes changed pages before it frees the old ones.
         self._max_pages = self._env.info()["map_size"] // self._env.stat()["psize"] // 2
@@ -474,6 +481,10 @@ class Table:
         with self._env.begin() as txn:
             value = txn.get(_ID.pack(number), db=self._programs)
             return None if value is None else unpack(value)
+
+    def grantees(self) -> set[int]:
+        """Return the numbers under which the programs have grants. Those of one container share a number."""
+        return {record.get("grantee", number) for number, record in self.programs().items()}
 
     def program_count(self) -> int:
         with self._env.begin() as txn:

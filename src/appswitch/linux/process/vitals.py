@@ -13,6 +13,11 @@ def is_stopped(pid: int) -> bool:
     return "\nState:\tT" in procfs.read_text(f"/proc/{pid}/status")
 
 
+def is_shortage(error: BaseException | None) -> bool:
+    """Return whether an error means that the process or the host has run out of descriptors."""
+    return isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE)
+
+
 def can_open(count: int) -> bool:
     """Return whether this process can open `count` more descriptors, by trying it."""
     opened = []
@@ -20,7 +25,7 @@ def can_open(count: int) -> bool:
         for _ in range(count):
             opened.append(os.eventfd(0))
     except OSError as error:
-        return error.errno not in (errno.EMFILE, errno.ENFILE)
+        return not is_shortage(error)
     finally:
         for fd in opened:
             os.close(fd)

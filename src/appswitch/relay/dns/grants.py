@@ -99,8 +99,8 @@ class DnsGrants:
         self._log_limiter = LogLimiter()
         self._writer: GrantWriter | None = None
         if grants.exist(table.directory):
-            grantees = {record.get("grantee", number) for number, record in table.programs().items()}
-            self._try(lambda: self._open().keep_only(grantees))
+            # This writer is not kept, because the supervisor may still restore the grants of adopted programs.
+            self._try(lambda: GrantWriter(table.grants).keep_only(table.grantees()))
 
     def _open(self) -> GrantWriter:
         self._writer = self._writer or GrantWriter(self._table.grants, partial(self._stats.add, "grants_evicted"))
@@ -148,8 +148,8 @@ class DnsGrants:
             then()
 
     def forget(self, grantee: int) -> None:
-        if (writer := self._writer) is not None:
-            self._try(lambda: writer.forget(grantee))
+        if grants.exist(self._table.directory):
+            self._try(lambda: self._open().forget(grantee))
 
     def _try(self, write: Callable[[], None]) -> bool:
         try:

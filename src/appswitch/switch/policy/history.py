@@ -17,7 +17,7 @@ from typing import NamedTuple
 from appswitch import formats
 from appswitch.control.errors import SwitchError
 from appswitch.linux.storage import write_atomically
-from appswitch.model.policy.versions import MAX_ANCESTORS, Version, conflicts, id_of, newest, overruled
+from appswitch.model.policy.versions import MAX_ANCESTORS, Version, conflicts, id_of, is_behind, newest, overruled
 
 
 class History(NamedTuple):
@@ -52,6 +52,12 @@ class History(NamedTuple):
         """Return the ids of the overruled versions that must be reported to the user."""
         losers = {id_: self.version(id_) for id_ in self.overruled(self.packed)}
         return conflicts(losers, self.version(self.current)) if losers and self.current else []
+
+    def has_cut_after(self, previous: str | None) -> bool:
+        """Return whether a host must cut when it changes from the version `previous` to the current one."""
+        if previous == self.current:
+            return False
+        return any(self.version(id_).cut for id_ in self.packed if id_ == self.current or is_behind(previous, id_))
 
     def lineage(self) -> list[str]:
         """Return the ids to record as the ancestors of the next version."""

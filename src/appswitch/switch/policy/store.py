@@ -20,7 +20,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.model.policy.document.reader import Invalid, PolicyDocument, needs_toml_1_1, read, read_stored
 from appswitch.model.policy.document.review import failed_tests
 from appswitch.model.policy.owners import Owners
-from appswitch.model.policy.versions import MAX_PACKED_SIZE, Version, id_of, is_behind, number_of
+from appswitch.model.policy.versions import MAX_PACKED_SIZE, Version, id_of, number_of
 from appswitch.model.telemetry import event
 from appswitch.switch.policy import exchange, health, history, owners, users
 from appswitch.switch.policy.extension import PolicySecurity
@@ -75,28 +75,34 @@ class Store:
     def restore(self) -> None:
         """Enforce the saved policy in a newly created table. Raises SwitchError if it cannot be read."""
         stored = history.load(self.path)
+        if os.path.isdir(self.view.run_dir.standby):  # a standby of 0.6.0 or earlier does not say which policy it had
+            self.table.policy.set_adopted_from(stored.current or "")
         if stored.current is not None:
             history.save(self._runtime_path, stored)
             self._enforce(stored.version(stored.current), _parse_version(stored, stored.current))
             self._publish(stored, {})
 
-    def catch_up(self, *, adopted: bool = False) -> bool:
+    def catch_up(self, *, has_adopted: bool = True) -> bool:
         """Adopt other hosts' versions, and offer those that they may lack. Return whether the result is on disk.
 
-        `adopted` means that the switch has taken over running programs, which the last `--cut` has not checked. Raises
-        SwitchError if the newest version cannot be read, and OSError if the run directory is full.
+        `has_adopted` is False while the view may still lack the programs of a previous switch. Raises SwitchError if
+        the newest version cannot be read, and OSError if the run directory is full.
         """
         self.security.check_supported(self.table)
         with self._locked():
             stored = self._catch_up()
-            if (
-                adopted
-                and stored.current
-                and (policy_heads.head_of(self.table).cut or stored.version(stored.current).cut)
-            ):
-                report = self._cut_denied(stored.current).truncated()
-                policy_heads.put_head(self.table, policy_heads.head_of(self.table)._replace(cut=report))
+            if has_adopted:
+                self._run_missed_cut(stored)
             return policy_heads.head_of(self.table).failure is None
+
+    def _run_missed_cut(self, stored: History) -> None:
+        """Cut once for adopted programs, if a version with `--cut` was applied while they had no switch."""
+        if (previous := self.table.policy.adopted_from()) is None:
+            return
+        if stored.current and stored.has_cut_after(previous or None):
+            report = self._cut_denied(stored.current).truncated()
+            policy_heads.put_head(self.table, policy_heads.head_of(self.table)._replace(cut=report))
+        self.table.policy.set_adopted_from(None)
 
     def apply(
         self, text: str, *, after: str | None, cutting: bool, user: str, note: str, allow_unknown_keys: bool = False
@@ -213,8 +219,7 @@ class Store:
         if current != previous.current:
             version = updated.version(current)
             self._enforce(version, _parse_version(updated, current))
-            missed = (updated.version(id_) for id_ in updated.packed if is_behind(previous.current, id_))
-            if version.cut or any(skipped.cut for skipped in missed):
+            if updated.has_cut_after(previous.current):
                 report = self._cut_denied(current)
         elif self.table.policy.is_outdated():
             self._enforce(updated.version(current), _parse_version(updated, current))

@@ -1,6 +1,6 @@
 """The state of running programs, which a stopping switch passes to the standby process, and that to the next switch.
 
-It contains none of the switch's settings, policy or cluster state, and no sockets on ports of the host.
+It contains none of the switch's settings, rules or cluster state, and no sockets on ports of the host.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from appswitch.model.service import TCP
 from appswitch.switch import published_ports
 from appswitch.switch.fd_store import FdStore, StoredItem, descriptors, with_prefix
 from appswitch.switch.registry import ProgramEntry, entries_of
+from appswitch.switch.standby import access
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import read_ends
 from appswitch.table.store import Table
@@ -39,6 +40,7 @@ class Snapshot:
 
     numbers              the next program number, as in the fd store
     pids                 {"pids"} of the workers, whose connections may still wait in listeners' queues
+    access               the ID of the policy, and the grants (access.py)
     program/NUMBER       the program's entry, as in the fd store
     state/NUMBER         {"rows": services, "marks": health, "ends": connections, "threads": with unanswered calls}
     socket/NUMBER/KEY    the descriptor that the program's worker had stored under KEY
@@ -52,6 +54,7 @@ class Snapshot:
         items = {"numbers": fd_store["numbers"], "pids": StoredItem({"pids": []})}
         ends, threads = defaultdict(list), defaultdict(list)
         if table is not None:
+            items[access.KEY] = fd_store.get(access.KEY) or StoredItem(access.capture(table))
             pids = memoryview(Path(run_dir.pids).read_bytes()).cast("Q")
             items["pids"] = StoredItem({"pids": [pid for pid in pids if pid]})
             for path in Path(run_dir.state).glob("ends-*"):

@@ -26,7 +26,7 @@ from appswitch.switch.fd_store import descriptors, with_prefix
 from appswitch.switch.features import Features
 from appswitch.switch.registry import entries_of
 from appswitch.switch.settings.effective import Settings
-from appswitch.switch.standby import process
+from appswitch.switch.standby import access, process
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot, running
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -143,6 +143,15 @@ def _fetch(run_dir: RunDir) -> Snapshot | None:
     return snapshot
 
 
+def _restore_access(run_dir: RunDir, snapshot: Snapshot) -> None:
+    item = snapshot.items.get(access.KEY)
+    try:
+        with closing(Table(run_dir.table)) as table:
+            access.restore(item.document if item else None, table)
+    except OSError as error:
+        log.error("adopted programs must look up outside names again: %s", error)
+
+
 def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot, settings: Settings) -> set[int]:
     """Store the programs in the keeper, and resume them as after a supervisor's crash. Return their namespaces."""
     keeper, workers = context.keeper, context.roles.workers
@@ -167,6 +176,7 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
             keeper.put(f"worker/{entry.worker}/{key}", {"number": entry.number}, fds)
     programs.resume()
     programs.sync_table()
+    _restore_access(context.run_dir, snapshot)
     programs.on_relay_start()
     for worker in workers:
         programs.on_worker_start(worker)

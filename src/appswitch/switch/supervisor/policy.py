@@ -49,7 +49,7 @@ class PolicyUpdates:
         self._path = sibling_path(cluster.membership_path, "policy")
         self._security = security(cluster.membership_path)
         self._is_requested = False
-        self._adopted = False
+        self._has_adopted = False
         #: The pidfd of the running update.
         self._running: int | None = None
         self._not_before = 0.0
@@ -85,10 +85,12 @@ class PolicyUpdates:
         with closing(Table(self._run_dir.table)) as table:
             return requests.answer(self._store(view, table), view.caller_uid, request)
 
-    def programs_adopted(self) -> None:
-        """Make the next update check the connections of programs that were taken over from a previous switch."""
-        self._adopted = True
-        self._request()
+    def on_programs_known(self) -> None:
+        """Run any cut that the programs of a previous switch have missed. Call this once they are adopted."""
+        self._has_adopted = True
+        with closing(Table(self._run_dir.table)) as table:
+            if table.policy.adopted_from() is not None:
+                self._request()
 
     def _request(self) -> None:
         self._is_requested = True
@@ -102,14 +104,13 @@ class PolicyUpdates:
         keep = [entry.diags.queries for entry in view.entries]  # sockets in the programs' network namespaces
         process = self._forks.spawn("appswitch-policy", partial(self._run, view), keep, signal.SIGTERM, self._on_exit)
         self._is_requested = False
-        self._adopted = False
         self._running = process.pidfd
         self._timer.cancel()
 
     def _run(self, view: View) -> None:
         with closing(Table(self._run_dir.table)) as table:
             try:
-                if not self._store(view, table).catch_up(adopted=self._adopted):
+                if not self._store(view, table).catch_up(has_adopted=self._has_adopted):
                     raise SystemExit(1)  # the policy is not on disk yet, so retry
             except (SwitchError, OSError) as error:
                 log.error("cannot update the policy of this host: %s", error)

@@ -187,7 +187,8 @@ class Supervisor:
             Component(create=self._create_control_socket, start=self._accept_clients),
             # Before the programs' rows, or pods would leave their network for a moment.
             *(Component(resume=each.resume) for each in self._extensions),
-            Component(create=self._adopt_programs, resume=programs.sync_table),
+            Component(create=partial(adoption.adopt_programs, context, programs, settings), resume=programs.sync_table),
+            Component(start=self._policy.on_programs_known),
             *(
                 Component(create=partial(each.start, is_takeover=False), resume=partial(each.start, is_takeover=True))
                 for each in self._extensions
@@ -270,11 +271,6 @@ class Supervisor:
 
     def _accept_clients(self) -> None:
         self._context.control.open(socket.socket(fileno=self._keeper.stored["control"].fds[0]))
-
-    def _adopt_programs(self) -> None:
-        adoption.adopt_programs(self._context, self._programs, self._settings)
-        if self._context.registry.entries:
-            self._policy.programs_adopted()
 
     def fail(self, reason: str) -> None:
         """Report to the command that started the switch why it cannot come up."""

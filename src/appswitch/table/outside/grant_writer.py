@@ -68,6 +68,14 @@ class GrantWriter:
                     if txn.get(key) is None:
                         self._insert(txn, key)
 
+    def restore(self, grants: Iterable[tuple[int, bytes, str]], evicted: Iterable[int]) -> None:
+        """Add what `Grants.all` returned in a previous switch. The programs in `evicted` have lost other grants."""
+        with self._transaction() as txn:
+            for program, address, name in grants:
+                self._insert(txn, program_prefix(program) + address + name.encode())
+            for program in evicted:
+                txn.put(EVICTED + program_prefix(program), b"")
+
     def _insert(self, txn: Any, key: bytes) -> None:
         program, address = key[:PROGRAM_SIZE], key[:PREFIX_SIZE]
         if self._counts[program] >= MAX_PER_ADDRESS and not self._has_room(txn, address):

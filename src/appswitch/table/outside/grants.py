@@ -3,7 +3,8 @@
 They have an LMDB environment of their own, because a write to the service table makes every cache check its entries.
 A key is the program's number, the address and the name. Its value is the number of a *slot* in a shared file, which
 holds the time of the grant's last use. That file also has *stamps*: counters by which a cache sees that the names of a
-program's address have changed. Only the relay adds and removes grants (`grant_writer.py`).
+program's address have changed. Only the relay adds and removes grants (`grant_writer.py`), once the supervisor has
+restored those of adopted programs.
 """
 
 from __future__ import annotations
@@ -75,6 +76,14 @@ class Grants:
         with self.env.begin() as txn:
             grants = self.by_last_use(txn, prefix)
         return Granted({key[PREFIX_SIZE:].decode(): slot for key, slot in reversed(grants)}, changes, removals)
+
+    def all(self) -> list[tuple[int, bytes, str]]:
+        """Return the program, address and name of each grant, the least recently used first."""
+        with self.env.begin() as txn:
+            return [
+                (int.from_bytes(key[:PROGRAM_SIZE]), key[PROGRAM_SIZE:PREFIX_SIZE], key[PREFIX_SIZE:].decode())
+                for key, _ in self.by_last_use(txn, GRANTS)
+            ]
 
     def has_evicted(self, program: int) -> bool:
         """Return whether the program has lost any grant."""

@@ -21,6 +21,7 @@ from appswitch.channel.codec import Message
 from appswitch.cluster import policy_heads
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AttachDescriptors, RegisterProgram
+from appswitch.linux.events.timers import Timer
 from appswitch.linux.host import systemd_units
 from appswitch.linux.sockets import wrapped
 from appswitch.model.address import unpack
@@ -68,6 +69,8 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Exited programs are removed in batches of this size, which take about 10 ms.
 _REMOVAL_BATCH = 16
+#: Seconds until rows that could not be deleted are tried again.
+_DELETION_RETRY_DELAY = 1.0
 _PATH_MAX = 4096
 
 
@@ -117,6 +120,7 @@ class Programs:
         self._exited: deque[ProgramEntry] = deque()
         #: Exited programs whose rows are still in the table.
         self._undeleted: list[ProgramEntry] = []
+        self._deletion_retry = Timer(self._loop, self._retry_deletion)
         self._worker_fds = WorkerFds(context)
         self.takeovers = Takeovers(context, self._worker_fds, orphanage, features.kernel_listeners, shutdown)
 
@@ -401,7 +405,7 @@ class Programs:
 
     def _remove(self, entries: list[ProgramEntry]) -> None:
         ended = [entry for entry in entries if self._registry.release(entry.number) is not None]
-        with suppress(lmdb.Error):  # these programs must be removed in any case
+        with suppress(OSError, lmdb.Error):  # these programs must be removed in any case
             self.takeovers.on_exit(ended)
         for entry in ended:
             self._detach(entry)
@@ -434,24 +438,32 @@ class Programs:
         log.debug("program %d (%s) has exited", entry.number, entry.identity.label)
         self._undeleted.append(entry)
 
-    def _delete_rows(self) -> None:
-        """Delete the rows of exited programs. On a full disk, this is retried when the next program exits."""
-        ended = self._undeleted
-        self._undeleted = []
-        with closing(Table(self._run_dir.table)) as table:
-            self._remove_sockets(table, {entry.number for entry in ended})
-            for entry in ended:
-                try:
+    def _delete_rows(self, *, is_retry: bool = False) -> None:
+        """Delete the rows of exited programs. Without disk space or descriptors, try again later."""
+        try:
+            with closing(Table(self._run_dir.table)) as table:
+                self._remove_sockets(table, {entry.number for entry in self._undeleted})
+                while self._undeleted:
+                    entry = self._undeleted[0]
                     table.delete_program(entry.number)
                     table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
                     instance_addresses.withdraw(table, entry)
                     for extension in self.extensions:
                         extension.update_table(table, entry)
-                except OSError as error:
-                    log.error(
-                        "the rows of program %d, which has exited, cannot be removed yet: %s", entry.number, error
-                    )
-                    self._undeleted.append(entry)
+                    del self._undeleted[0]
+        except OSError as error:
+            if not is_retry:
+                log.error("the rows of programs that have exited cannot be removed yet: %s", error)
+            self._deletion_retry.start(_DELETION_RETRY_DELAY)
+
+    def _retry_deletion(self) -> None:
+        ended = list(self._undeleted)
+        if not ended or self._shutdown.is_run_dir_lost:
+            return
+        self._delete_rows(is_retry=True)
+        if not self._undeleted:
+            for extension in self.extensions:
+                extension.on_programs_changed(ended)
 
     def _remove_sockets(self, table: Table, programs: set[int]) -> None:
         """Remove the socket files of these programs' listeners, in case their worker has died."""
