@@ -19,6 +19,6 @@ case $1 in
     ;;
   removing)
     if has_systemd; then systemctl stop appswitch.service || true; fi
-    if is_up; then appswitch down --force || true; fi
+    if is_up; then appswitch down --abandon || true; fi
     ;;
 esac

@@ -31,6 +31,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
 
     the keeper's documents   0.1.0   switch/fd_store.py, switch/registry.py
     the standby's snapshot   0.3.0   switch/standby/snapshot.py
+    its policy ID and grants 0.7.0   switch/standby/access.py
     service table            0.1.0   table/store.py, table/codec.py
     grants                   0.4.0   table/outside/grants.py
     injected faults          0.5.0   table/faults.py

@@ -10,17 +10,18 @@ from __future__ import annotations
 import json
 import os
 import socket
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, dataclass_transform
 
 from appswitch.linux.libc import closing_fd
-from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
+from appswitch.linux.sockets.fd_passing import receive_message, send_with_fds
 from appswitch.text.annotated import fields_of, map_values
 
 #: A file descriptor in a message. The sender keeps its own; the receiver owns a duplicate.
 Fd = Annotated[int, "descriptor"]
 
-#: What `receive_with_fds` reads at once.
+#: What `receive_message` reads at once.
 _MAX_PACKET_SIZE = 1 << 16
 _IN_FILE = b"@"
 
@@ -33,6 +34,9 @@ class InvalidMessage(ValueError):
 
 class MissingDescriptors(InvalidMessage):
     """Raised when descriptors are missing, because the kernel drops those that would exceed the receiver's limit."""
+
+    #: The message with an empty `fds`, if it can be decoded without descriptors.
+    remainder: Message | None = None
 
 
 @dataclass_transform(eq_default=False)
@@ -116,14 +120,26 @@ def send_encoded(sock: socket.socket, data: bytes, fds: list[int], flags: int = 
 def receive(sock: socket.socket, flags: int = 0) -> Message:
     """Receive one message. Raises BlockingIOError, InvalidMessage, or EOFError if the other process has hung up."""
     try:
-        data, fds = receive_with_fds(sock, flags)
+        data, fds, is_truncated = receive_message(sock, flags)
     except BlockingIOError:
         raise
     except OSError as error:
         raise EOFError from error
     if not data:
         raise EOFError
+    if is_truncated:
+        raise _truncation_error(data, fds)
     return decode(_read_file(data, fds) if data.startswith(_IN_FILE) else data, fds)
+
+
+def _truncation_error(data: bytes, fds: list[int]) -> MissingDescriptors:
+    """Close the descriptors of an incomplete message, and return the error for it."""
+    for fd in fds:
+        os.close(fd)
+    error = MissingDescriptors(f"only {len(fds)} descriptors arrived")
+    with suppress(InvalidMessage):
+        error.remainder = decode(data, [])
+    return error
 
 
 def _read_file(packet: bytes, fds: list[int]) -> bytes:

@@ -356,6 +356,8 @@ class ServeMetrics(ControlRequest, op="metrics"):
 
 class StopSwitch(ControlRequest, op="down"):
     force: bool = False
+    #: Refuse if the next switch could not adopt the running programs. Releases up to 0.6.0 ignore this.
+    require_standby: bool = False
 
 
 class UpgradeSwitch(ControlRequest, op="upgrade"):

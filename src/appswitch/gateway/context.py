@@ -17,7 +17,7 @@ from appswitch.header.refused import HeaderRefused
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Callback
-from appswitch.linux.process import credentials
+from appswitch.linux.process import credentials, vitals
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.cluster.gateway import GatewaySettings
 from appswitch.model.policy.party import Party, outsider
@@ -39,13 +39,18 @@ class GatewayLoop(EventLoop):
     def __init__(self, counters: Counters) -> None:
         super().__init__()
         self._counters = counters
+        #: Called when a callback has failed for lack of descriptors.
+        self.on_shortage: Callback = lambda: None
 
     def call(self, function: Callable[..., object], *args: int) -> None:
         try:
             function(*args)
-        except Exception:
-            self._counters.add(INTERNAL_ERRORS)
+        except Exception as error:
             log.exception("error in the gateway; continuing")
+            if vitals.is_shortage(error):
+                self.on_shortage()
+            else:
+                self._counters.add(INTERNAL_ERRORS)
 
 
 class Context:

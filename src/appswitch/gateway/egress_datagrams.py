@@ -27,6 +27,7 @@ from appswitch.linux.events.timers import Callback
 from appswitch.model.address import pack, unpack
 from appswitch.model.cluster.gateway import RESOLVER
 from appswitch.model.service import UDP
+from appswitch.relay.other_hosts.moved_clients import MovedClients
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.other_hosts.socket_queries import SocketQueries
 from appswitch.relay.recovery.journal import Journal, first_datagram, header_fields
@@ -63,6 +64,7 @@ class EgressDatagrams:
         self, context: Context, relays: PeerRelays, kept: KeptSockets, policy: EgressPolicy, upstreams: list[str] | None
     ) -> None:
         self._context, self._relays, self._kept, self._policy = context, relays, kept, policy
+        self._moved_clients = MovedClients(context.table)
         self._journal = Journal("state/gateway-conversations")
         self._forwarder = Forwarder(context.loop, context.counters, upstreams)
         self._admission = FairQueue(context.loop, context.egress.limits.queries, MAX_QUEUED)
@@ -87,6 +89,9 @@ class EgressDatagrams:
         self._journal.close()
         while self._conversations:
             self._close_socket(self._conversations.popitem()[1])
+
+    def on_relays_change(self) -> None:
+        self._moved_clients.follow(each.reply_path for each in self._conversations.values())
 
     def on_datagram(self, datagram: Datagram, address: tuple[str, int]) -> None:
         """Forward a datagram from the relay at `address`. The first one of a conversation is checked against policy."""

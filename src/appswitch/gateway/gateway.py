@@ -16,8 +16,9 @@ from contextlib import suppress
 from typing import NoReturn
 
 from appswitch.channel import codec, messages, ping
+from appswitch.channel.shortage import ShortageRecovery
 from appswitch.gateway import ports
-from appswitch.gateway.context import Context
+from appswitch.gateway.context import Context, log
 from appswitch.gateway.egress import Egress
 from appswitch.gateway.egress_datagrams import EgressDatagrams
 from appswitch.gateway.egress_policy import EgressPolicy
@@ -28,7 +29,7 @@ from appswitch.header.datagram import DATA, TELL, Datagram
 from appswitch.linux.events import signalfd
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.network import addresses
-from appswitch.linux.process import priority
+from appswitch.linux.process import priority, vitals
 from appswitch.model.address import pack
 from appswitch.model.cluster.gateway import Gateway
 from appswitch.model.options import publication
@@ -60,12 +61,14 @@ class GatewayProcess:
         self._ports = ports.Ports(context, self._stored, self._ingress.admit, self._datagrams_in.serve)
         self._publications = context.table.records.watch(gateways.PUBLICATION)
         self._services = changes.Watcher(context.table.directory, changes.SERVICES)
+        self._relay_changes = changes.Watcher(context.table.directory, changes.RELAYS)
         self._cuts = context.table.records.watch(CUT)  # requests of `policy apply --cut`
         self._address_watch = addresses.watch()
         self._started = self._draining = False
         self._splice_queue: socket.socket | None = None
         self._owners = context.table.policy.owners()
         self._retry = Timer(self._loop, self._reconcile)
+        self._loop.on_shortage = ShortageRecovery(self._loop.call_later, log, self._recover_from_shortage).schedule
 
     def run(self, handover_signal: signal.Signals) -> NoReturn:
         """Run the event loop until the process exits. `handover_signal` starts a graceful exit."""
@@ -77,7 +80,9 @@ class GatewayProcess:
             self._loop.watch(fd, select.EPOLLIN, self._on_publications_or_addresses)
         self._loop.watch(self._services.fd, select.EPOLLIN, self._on_services)
         self._loop.watch(self._cuts.fd, select.EPOLLIN, self._on_cut)
+        self._loop.watch(self._relay_changes.fd, select.EPOLLIN, self._on_relays)
         priority.reset_priority()  # outside clients control its load, so it gets no raised priority
+        changes.retry_wakes_with(self._loop.call_later)
         gc.freeze()
         ingress, egress, gauges = self._context.ingress, self._context.egress, Gauges("state")
         while not (self._draining and ingress.is_idle and egress.is_idle):
@@ -92,6 +97,9 @@ class GatewayProcess:
             message = codec.receive(self._control)
         except EOFError:
             raise SystemExit(0) from None
+        except codec.MissingDescriptors:  # only the first messages have any, so no connection is lost
+            log.error("the gateway has too few file descriptors to start: raise the switch's limit of open files")
+            raise SystemExit(1) from None
         match message:
             case messages.Keep(key, fds) if key.startswith(kept_sockets.PREFIX):
                 self._kept.inherit(key, fds)
@@ -100,7 +108,7 @@ class GatewayProcess:
             case messages.SetNode(node):
                 self._context.hosts.join(node)
                 if self._started:
-                    self._relays.join(self._context.hosts.node)
+                    self._loop.call(lambda: self._relays.join(self._context.hosts.node))  # confirm even if it fails
                 self._stored.send(messages.NodeApplied())
             case messages.HealthPing():
                 self._stored.send(ping.answer())
@@ -127,9 +135,13 @@ class GatewayProcess:
     def _on_splice(self, _events: int) -> None:
         """Forward data between two sockets that a worker sent for a program of this host. This counts as egress."""
         assert self._splice_queue is not None
+        if not vitals.can_open(2):  # the kernel would close the sockets, so they wait in the queue
+            self._loop.forget(self._splice_queue.fileno())
+            self._loop.on_shortage()
+            return
         try:
             message = codec.receive(self._splice_queue)
-        except BlockingIOError:
+        except (BlockingIOError, codec.MissingDescriptors):
             return
         except EOFError:  # the rest of the switch has been killed
             self._loop.forget(self._splice_queue.fileno())
@@ -141,6 +153,17 @@ class GatewayProcess:
             else:
                 reset(near)
                 reset(far)
+
+    def _recover_from_shortage(self) -> None:
+        """Do what has failed for lack of descriptors. A restart would reset the open connections."""
+        if self._draining:
+            return
+        if self._splice_queue is not None:
+            self._loop.forget(self._splice_queue.fileno())
+            self._loop.watch(self._splice_queue.fileno(), select.EPOLLIN, self._on_splice)
+        if self._started:
+            self._relays.join(self._context.hosts.node)
+        self._reconcile()
 
     def _on_publications_or_addresses(self, _events: int) -> None:
         self._publications.clear()
@@ -154,6 +177,10 @@ class GatewayProcess:
         self._ports.update()
         if self._context.table.policy.owners() is not self._owners:
             self._reconcile()
+
+    def _on_relays(self, _events: int) -> None:
+        self._relay_changes.clear()
+        self._datagrams_out.on_relays_change()
 
     def _on_cut(self, _events: int) -> None:
         """End the ingress connections and conversations that policy no longer allows."""

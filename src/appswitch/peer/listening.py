@@ -12,6 +12,7 @@ from functools import partial
 
 from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import MEMORY_SIZE, Windows
+from appswitch.linux.process import vitals
 from appswitch.linux.sockets.ports import bind_in
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.secure import tunnel
@@ -38,7 +39,8 @@ def listen(
 
     It is bound to the node's address, if possible in the `family` of the program's listener, so that accepted sockets
     look like the program's own. Outside a cluster it is bound to loopback, and its connections are rejected.
-    While no port is left, `free_port` is called to close one, and returns whether it has.
+    While no port is left, `free_port` is called to close one, and returns whether it has. Raises OSError if no
+    descriptor is left.
     """
     if not node.host:
         return _bind_and_listen(socket.AF_INET, "127.0.0.1", None, expects_headers=False), "127.0.0.1"
@@ -52,6 +54,8 @@ def listen(
             return _bind_and_listen(socket.AF_INET6, f"::ffff:{local_address}", node.port_range), node.address
         return _bind_and_listen(socket.AF_INET, local_address, node.port_range), node.address
     except OSError as error:
+        if vitals.is_shortage(error):
+            raise
         if error.errno == errno.EADDRINUSE and free_port():
             return listen(node, family, free_port)
         log.error("no port on %s for incoming connections from other hosts: %s", local_address, error.strerror)

@@ -44,6 +44,7 @@ from appswitch.relay.recovery.restart import Restart
 from appswitch.relay.shared_devices import SharedDevices
 from appswitch.relay.udp.fast_path import NEW_CONVERSATION_COST
 from appswitch.relay.udp.stack import UdpStack
+from appswitch.table import changes
 from appswitch.table.store import Table
 
 PACKET_BUDGET = 64  # per device and iteration of the loop, so that no program can starve the others
@@ -125,7 +126,7 @@ class Relay:
         self._dns = DnsServer(loop, table, stats, self._programs, self._queries, run_dir)
 
         self._restart = Restart(self._programs, self._udp, self._dns, self._kept)
-        self._shortage = ShortageRecovery(loop, log, self._exit_for_restart)
+        self._shortage = ShortageRecovery(loop.call_later, log, self._exit_for_restart)
         self._stopped = False
         self._iteration = 0
         control.setblocking(False)
@@ -135,6 +136,7 @@ class Relay:
         """Serve until the supervisor closes the control socket, then exit with status 0."""
         _, max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (max_fds, max_fds))
+        changes.retry_wakes_with(self._loop.call_later)
         try:
             self.serve()
         finally:

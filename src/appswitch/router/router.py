@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import logging
 import os
 import random
@@ -26,6 +25,7 @@ from typing import Any, NoReturn
 from appswitch import __version__
 from appswitch.channel import codec, messages, ping
 from appswitch.channel.codec import Message
+from appswitch.channel.shortage import ShortageRecovery
 from appswitch.cluster.member_list import SERF, VERSION
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import Ring
@@ -35,6 +35,7 @@ from appswitch.gossip import queries, sync_messages, tags
 from appswitch.gossip.member import Member, MemberEvent, MemberState
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
+from appswitch.linux.process import vitals
 from appswitch.router import membership, native_ports
 from appswitch.router.cluster_keys import ClusterKeys
 from appswitch.router.extension import ClusterSecurity, SecurityContext
@@ -49,6 +50,7 @@ from appswitch.router.replication import Replication
 from appswitch.router.retries import Retries
 from appswitch.router.serf import PORT_TAG, SerfMember
 from appswitch.router.supervisor_channel import SupervisorChannel
+from appswitch.table import changes
 from appswitch.table.cluster import poke
 from appswitch.table.cluster.records import UPGRADING
 from appswitch.table.connections.inventory import KernelSocketInventory
@@ -127,11 +129,14 @@ class Router:
         self._is_encrypting = False
         #: Whether a write of the member list is scheduled. One write covers all members that a join reports.
         self._is_write_scheduled = False
+        self._shortage = ShortageRecovery(asyncio.get_running_loop().call_later, log, self._request_restart)
 
     # Starting and stopping
 
     async def run(self, run_dir: RunDir) -> None:
         """Join the cluster and run until asked to stop, then leave it."""
+        asyncio.get_running_loop().set_exception_handler(self._on_loop_error)
+        changes.retry_wakes_with(asyncio.get_running_loop().call_later)
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, self._stopping.set)
         try:
@@ -307,9 +312,25 @@ class Router:
     async def _log_exceptions(self, work: Coroutine[Any, Any, object]) -> None:
         try:
             await work
-        except Exception:
-            self._counters.add(INTERNAL_ERRORS)
+        except Exception as error:
             log.exception("error in the router; continuing")
+            if vitals.is_shortage(error):
+                self._shortage.schedule()
+            else:
+                self._counters.add(INTERNAL_ERRORS)
+
+    def _on_loop_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        if not vitals.is_shortage(error := context.get("exception")):
+            loop.default_exception_handler(context)
+        elif "socket" in context:  # asyncio accepts connections again by itself
+            log.warning("%s: %s", context["message"], error)
+        else:
+            self._shortage.schedule()
+
+    def _request_restart(self) -> None:
+        """Have this process replaced, because a task that has failed does not run again."""
+        log.warning("the router restarts to do what it has missed without file descriptors")
+        self._supervisor.send(messages.RestartRouter())
 
     # Messages to and from the supervisor
 
@@ -453,15 +474,6 @@ class Router:
         self._members.write(self._serf.node.members() if self._serf is not None else ())
 
 
-def _on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Log a lack of descriptors without a traceback. asyncio accepts connections again by itself."""
-    error = context.get("exception")
-    if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
-        log.warning("%s: %s", context["message"], error.strerror)
-    else:
-        loop.default_exception_handler(context)
-
-
 def run(
     control: socket.socket,
     run_dir: str,
@@ -479,7 +491,6 @@ def run(
     control.setblocking(False)
 
     async def main() -> None:
-        asyncio.get_running_loop().set_exception_handler(_on_loop_error)
         await Router(control, run_dir, counters, message, security_class, sockets).run(RunDir(run_dir))
 
     asyncio.run(main())

@@ -28,6 +28,7 @@ from appswitch.control.paths import RunDir
 from appswitch.installation import contents, pinning
 from appswitch.linux.host import allocator
 from appswitch.linux.isolation import apparmor_label, control_groups
+from appswitch.linux.libc import closing_fd
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
 from appswitch.switch.fd_store import (
     LAST_EXIT_KEY,
@@ -100,7 +101,7 @@ class Keeper:
     def _loop(self) -> None:
         while not self._is_down:
             if self._link is None:
-                self._fork_supervisor()
+                self._start_supervisor()
             else:
                 self._watch(self._link)
         if "settings" in self._store:
@@ -108,21 +109,26 @@ class Keeper:
         if self._has_failed:
             raise SystemExit(1)
 
-    def _fork_supervisor(self) -> None:
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
-        own_pidfd = os.pidfd_open(os.getpid())
-        body = partial(self._supervise, self._store, ProcessLink(theirs, os.getpid(), own_pidfd))
+    def _start_supervisor(self) -> None:
         try:
-            with theirs:
-                pid = fork("appswitch-sup", body, [*descriptors(self._store), theirs.fileno(), own_pidfd], self._detach)
+            sock, pid = self._fork_supervisor()
         except OSError as error:
-            ours.close()
             log.error("the supervisor cannot be started: %s", error)
             time.sleep(FORK_RETRY)
-            return
-        finally:
-            os.close(own_pidfd)
-        self._link = ProcessLink(ours, pid, os.pidfd_open(pid))
+        else:
+            self._link = ProcessLink(sock, pid, os.pidfd_open(pid))
+
+    def _fork_supervisor(self) -> tuple[socket.socket, int]:
+        """Return the socket to a new supervisor, and its process ID. Raises OSError."""
+        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
+        try:
+            with theirs, closing_fd(os.pidfd_open(os.getpid())) as own_pidfd:
+                body = partial(self._supervise, self._store, ProcessLink(theirs, os.getpid(), own_pidfd))
+                keep = [*descriptors(self._store), theirs.fileno(), own_pidfd]
+                return ours, fork("appswitch-sup", body, keep, self._detach)
+        except OSError:
+            ours.close()
+            raise
 
     def _detach(self) -> None:
         """Keep a forked process from closing these descriptors later, when their numbers have been reused."""
@@ -162,11 +168,21 @@ class Keeper:
                 return True
             except EOFError:
                 return False
+            except codec.MissingDescriptors:
+                self._on_missing_descriptors(link)
             except codec.InvalidMessage as error:
                 log.error("invalid message from the supervisor: %s", error)
             else:
                 self._handle(link, message)
         return True
+
+    def _on_missing_descriptors(self, link: ProcessLink) -> None:
+        """Exit if the supervisor can start another keeper, which inherits the complete state from it."""
+        log.error("the keeper has run out of file descriptors: raise the switch's limit of open files")
+        supervisor_exit = select.poll()
+        supervisor_exit.register(link.pidfd, select.POLLIN)
+        if self._on_up is None and not supervisor_exit.poll(0):
+            os._exit(1)
 
     def _handle(self, link: ProcessLink, message: Message) -> None:
         match message:

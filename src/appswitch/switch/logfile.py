@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from appswitch.linux.host import journal
+from appswitch.linux.process import vitals
 
 #: The size in bytes at which the log is rotated to `switch.log.old`.
 MAX_SIZE = 1 << 20
@@ -89,6 +90,9 @@ class LogHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         if self._pid != os.getpid():  # the parent reports what was counted before the fork
             self._repeats, self._pid = RepeatLimiter(), os.getpid()
+        if record.exc_info and vitals.is_shortage(record.exc_info[1]):  # not a bug, so it needs no traceback
+            record.msg = f"{record.msg} (no file descriptor was left: raise the limit of open files)"
+            record.exc_info = None
         failure = record.exc_info[0] if record.exc_info else None
         kind = record.name, record.levelno, record.msg, failure
         try:

@@ -7,6 +7,7 @@ import os
 from collections.abc import Callable, Iterable
 
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.process import vitals
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -17,6 +18,8 @@ class SupervisorLoop(EventLoop):
     def __init__(self) -> None:
         super().__init__()
         self._closing: list[int] = []
+        #: Called when a callback has failed for lack of descriptors.
+        self.on_shortage: Callable[[], None] = lambda: None
 
     def close_later(self, fds: Iterable[int]) -> None:
         """Close descriptors at the end of this iteration. A number reused within it would get the old file's events."""
@@ -34,5 +37,7 @@ class SupervisorLoop(EventLoop):
     def call(self, function: Callable[..., object], *args: int) -> None:
         try:
             function(*args)
-        except Exception:
+        except Exception as error:
             log.exception("error in the supervisor; continuing")
+            if vitals.is_shortage(error):
+                self.on_shortage()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import gc
 import logging
 import os
@@ -14,7 +13,7 @@ from typing import NamedTuple
 from appswitch.installation import pinning
 from appswitch.linux import libc
 from appswitch.linux.host import allocator
-from appswitch.linux.process import procfs
+from appswitch.linux.process import procfs, vitals
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -94,7 +93,7 @@ def fork(
     except SystemExit as end:
         code = end.code if isinstance(end.code, int) else 0 if end.code is None else 1
     except BaseException as error:
-        if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
+        if vitals.is_shortage(error):
             log.error("%s has run out of file descriptors: raise the switch's limit of open files", name)
         else:
             log.exception("%s failed", name)

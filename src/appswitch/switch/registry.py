@@ -86,6 +86,8 @@ class ProgramEntry:
     sandbox_folder: str = ""
     #: The running programs that its variables named at its start. They only guide placement, and are not saved.
     peers: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
+    #: Whether this supervisor had no room for descriptors that the program's worker wanted to store. It is not saved.
+    lacks_copies: bool = field(default=False, compare=False, repr=False)
     _namespace: int = field(default=0, compare=False, repr=False)
 
     @property

@@ -10,7 +10,10 @@ import fcntl
 import os
 import termios
 import time
+from collections.abc import Callable
 from contextlib import suppress
+
+from appswitch.linux.process import vitals
 
 #: A service or a claim of any host has changed, or the policy has.
 SERVICES = "services"
@@ -20,6 +23,41 @@ ACCESS = "access"
 SHARED_CLAIMS = "shared-claims"
 #: A fault was injected that applies to open UDP conversations.
 FAULTS = "faults"
+#: The relay of another host has a new endpoint.
+RELAYS = "relays"
+
+#: Seconds until a process that is out of descriptors tries again to wake the watchers.
+_RETRY_DELAY = 0.1
+
+_CallLater = Callable[[float, Callable[[], None]], object]
+
+
+class _Retries:
+    """Repeats the calls of `wake` for which a process had no descriptor."""
+
+    def __init__(self, call_later: _CallLater) -> None:
+        self._call_later = call_later
+        self._missed: set[tuple[str, str]] = set()
+
+    def add(self, directory: str, kind: str) -> None:
+        if not self._missed:
+            self._call_later(_RETRY_DELAY, self._run)
+        self._missed.add((directory, kind))
+
+    def _run(self) -> None:
+        missed = self._missed
+        self._missed = set()
+        for directory, kind in missed:
+            wake(directory, kind)
+
+
+#: By process ID, because a forked process does not run its parent's event loop.
+_retries: dict[int, _Retries] = {}
+
+
+def retry_wakes_with(call_later: _CallLater) -> None:
+    """Make `wake` try again from this process's event loop, instead of raising, when descriptors have run out."""
+    _retries[os.getpid()] = _Retries(call_later)
 
 
 class Watcher:
@@ -45,7 +83,12 @@ class Watcher:
 
 def wake(directory: str, kind: str) -> None:
     """Wake all watchers of a kind. This never blocks."""
-    _write_to_all(directory, kind, b"\0")
+    try:
+        _write_to_all(directory, kind, b"\0")
+    except OSError as error:
+        if not vitals.is_shortage(error) or os.getpid() not in _retries:
+            raise
+        _retries[os.getpid()].add(directory, kind)
 
 
 def _write_to_all(directory: str, kind: str, data: bytes) -> None:
@@ -55,6 +98,8 @@ def _write_to_all(directory: str, kind: str, data: bytes) -> None:
             with open(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as fifo:
                 fifo.write(data)
         except OSError as error:
+            if vitals.is_shortage(error):
+                raise
             if error.errno == errno.ENXIO:  # its process has died
                 with suppress(FileNotFoundError):
                     os.unlink(path)

@@ -391,6 +391,14 @@ class Table:
             put_or_delete(txn, self._relays, host_id(host), value)
         if not host:
             self._notify_router([])  # without keys, it compares everything
+        elif endpoint is not None:
+            watchers.wake(self.directory, watchers.RELAYS)
+
+    def relay_addresses(self) -> dict[bytes, tuple[str, int]]:
+        """Return the address of each host's relay, by its incarnation."""
+        with self._env.begin() as txn:
+            relays = map(unpack, txn.cursor(self._relays).iternext(keys=False))
+            return {incarnation: (address, port) for _, address, port, incarnation in relays}
 
     def hosts(self) -> set[str]:
         """Return the other hosts that have anything in the table."""

@@ -15,7 +15,7 @@ from typing import Final
 
 from appswitch.linux.events import timerfd
 from appswitch.linux.events.timers import Callback, Timers
-from appswitch.linux.process import epoll
+from appswitch.linux.process import epoll, vitals
 from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
 from appswitch.trap.answering import answers
 
@@ -43,6 +43,8 @@ class Events(Timers):
         self._first_reserved_number = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2
         #: The watchdog's timerfd. It expires if an iteration takes too long, and is reset while there is work.
         self.alarm = timerfd.create()
+        #: Called when work has been left undone for lack of descriptors.
+        self.on_shortage: Callable[[], None] = lambda: None
         self._idle, self._watchdog_running = True, False
 
     def add_listener(self, fd: int) -> None:
@@ -149,5 +151,8 @@ class Events(Timers):
             self.report(error)
 
     def report(self, error: Exception) -> None:
-        self._counters.add(INTERNAL_ERRORS)
         log.error("error in the trap worker; continuing", exc_info=error)
+        if vitals.is_shortage(error):
+            self.on_shortage()
+        else:
+            self._counters.add(INTERNAL_ERRORS)

@@ -23,6 +23,7 @@ from functools import partial
 from typing import NoReturn
 
 from appswitch.channel import codec, messages, ping
+from appswitch.channel.shortage import ShortageRecovery
 from appswitch.linux.events import signalfd
 from appswitch.linux.host import allocator
 from appswitch.linux.process import priority
@@ -33,6 +34,7 @@ from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.serving.wait_budget import WaitBudget
+from appswitch.table import changes
 from appswitch.table.connections import end_index
 from appswitch.table.connections.ends import INITIAL_SIZE
 from appswitch.table.telemetry.counters import Counters
@@ -118,8 +120,14 @@ class WorkerLoop:
         self._recovery.save()
         os._exit(0)
 
+    def _exit_for_restart(self) -> NoReturn:
+        log.warning("the worker restarts to get what it has missed without file descriptors")
+        self._exit()
+
     def run(self, terminated: int) -> NoReturn:
         """Serve until the descriptor `terminated` is readable, or the supervisor is gone."""
+        self._events.on_shortage = ShortageRecovery(self._events.call_later, log, self._exit_for_restart).schedule
+        changes.retry_wakes_with(self._events.call_later)
         self._events.watch(terminated, lambda _: self._exit())
         self._events.watch(self._supervisor.fileno(), self._on_message)
         self._supervisor.send(messages.Alarm([self._events.alarm]))
@@ -176,6 +184,7 @@ class WorkerLoop:
             os._exit(0)
         except codec.MissingDescriptors:
             self._worker.handle_fd_shortage(OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
+            self._events.on_shortage()
             return
         match message:
             case messages.Keep(key, fds, number):
@@ -331,7 +340,8 @@ class WorkerLoop:
             try:
                 ports[endpoint] = wrapped.unwrap(wrapper)
             except OSError as error:
-                self._worker.handle_fd_shortage(error)
+                if self._worker.handle_fd_shortage(error):
+                    self._events.on_shortage()
                 log.error("the published port %s cannot be opened: %s", endpoint, error.strerror)
         for extension in self._extensions:
             extension.open_ports(program, ports)

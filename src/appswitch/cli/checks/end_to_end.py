@@ -64,7 +64,7 @@ def _with_temporary_switch() -> str:
             return error or _run_test_program(environ, run_dir, ["--name", _PROGRAM_NAME], "0.0.0.0", _PROGRAM_NAME)
         finally:
             if os.path.exists(run_dir):
-                _run_appswitch(environ, "down", run_dir, "--force")
+                _run_appswitch(environ, "down", run_dir, "--abandon")
 
 
 def _run_test_program(environ: Mapping[str, str], run_dir: str, options: list[str], listen: str, host: str) -> str:

@@ -63,7 +63,7 @@ def main(values: Values) -> int:
         if run_dir_remains:
             raise SwitchError(f"the switch was killed: see {run_dir.log}, and restart its programs")
         return 0
-    return 0 if signum == _RESTART_SIGNAL else _run_appswitch(run_dir, "down", "--force")
+    return 0 if signum == _RESTART_SIGNAL else _run_appswitch(run_dir, "down", "--abandon")
 
 
 def _start(values: Values, run_dir: RunDir) -> str:

@@ -12,8 +12,11 @@ from appswitch.control.requests import StopSwitch
 
 
 def main(values: Values) -> int:
+    may_abandon = values.flag("--abandon")
     with connect_switch(values, own=True) as connection:
-        reply = connection.request(StopSwitch(force=values.flag("--force")))
+        reply = connection.request(
+            StopSwitch(force=values.flag("--force") or may_abandon, require_standby=not may_abandon)
+        )
         try:
             connection.wait_closed()
         except TimeoutError:
@@ -34,13 +37,18 @@ COMMAND = Command(
     "down",
     "[OPTIONS]",
     "Stop the switch: your own, or the one in --run-dir. Fails while programs are running under it.",
-    (Option("--force", "", "stop it even while programs are running"), RUN_DIR),
+    (
+        Option("--force", "", "stop it even while programs are running"),
+        Option("--abandon", "", "like --force, even if the next switch cannot adopt the programs"),
+        RUN_DIR,
+    ),
     main,
     """
 --force does not stop any program. Running programs lose their network: open connections stay open, servers wait for
 clients, new connections are refused, and published ports are closed.
 One standby process remains until the last program exits, or until the next switch in this run directory adopts the
 programs, with its own policy and any --egress given. This needs a few MiB of free space beside the run directory.
+Without it, --force fails and stops nothing.
 An older version may be unable to adopt them, so stop all programs before you downgrade.
 The switch's log is kept as RUN_DIR.log.""",
     common_options="--force --run-dir",

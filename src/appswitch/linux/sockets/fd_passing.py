@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 #: The maximum number of descriptors in one message (SCM_MAX_FD).
 MAX_FDS = 253
+_TRUNCATED = int(socket.MSG_CTRUNC)
 
 # socket.send_fds and recv_fds are not used, because they ignore their flags before CPython 3.12.
 
@@ -20,16 +21,22 @@ def send_with_fds(sock: socket.socket, data: bytes | memoryview, fds: Sequence[i
 
 def receive_with_fds(sock: socket.socket, flags: int = 0, max_fds: int = MAX_FDS) -> tuple[bytes, list[int]]:
     """Call recvmsg(2) once. Return the data and up to `max_fds` close-on-exec descriptors, which the caller owns."""
+    data, fds, _ = receive_message(sock, flags, max_fds)
+    return data, fds
+
+
+def receive_message(sock: socket.socket, flags: int = 0, max_fds: int = MAX_FDS) -> tuple[bytes, list[int], bool]:
+    """Do `receive_with_fds`, and also return whether the kernel has dropped any descriptors."""
     ancillary_size, flags = socket.CMSG_SPACE(max_fds * 4), flags | socket.MSG_CMSG_CLOEXEC
     try:
-        data, ancillary, _, _ = sock.recvmsg(1 << 16, ancillary_size, flags)
+        data, ancillary, result_flags, _ = sock.recvmsg(1 << 16, ancillary_size, flags)
     except ConnectionResetError:  # see `skip`
-        data, ancillary, _, _ = sock.recvmsg(1 << 16, ancillary_size, flags)
+        data, ancillary, result_flags, _ = sock.recvmsg(1 << 16, ancillary_size, flags)
     fds = array("i")
     for level, kind, content in ancillary:
         if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
             fds.frombytes(content[: len(content) // fds.itemsize * fds.itemsize])
-    return data, list(fds)
+    return data, list(fds), bool(result_flags & _TRUNCATED)
 
 
 def skip(sock: socket.socket) -> None:

@@ -24,7 +24,13 @@ from appswitch.table.store import Table
 
 class DatagramFaults:
     def __init__(
-        self, table: Table, names: OutsideNames, flows: FlowTable, recorder: ConversationRecorder, stats: Stats
+        self,
+        table: Table,
+        names: OutsideNames,
+        flows: FlowTable,
+        recorder: ConversationRecorder,
+        stats: Stats,
+        last_applied: int,
     ) -> None:
         self._table = table
         self._matcher = FaultMatcher(table, names)
@@ -32,7 +38,7 @@ class DatagramFaults:
         self._recorder = recorder
         self._stats = stats
         #: The highest ID of a fault whose open conversations were ended.
-        self._last_applied = 0
+        self._last_applied = last_applied
 
     def matching(self, program: RelayProgram, packet: Packet) -> list[InjectedFault]:
         return self._matcher.matching(_client(program), table_form(packet.destination), packet.port, UDP)

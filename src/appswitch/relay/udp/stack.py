@@ -31,6 +31,7 @@ from appswitch.relay.offload.offload import Offload
 from appswitch.relay.other_hosts import socket_queries
 from appswitch.relay.other_hosts.host_queries import RelayQueries
 from appswitch.relay.other_hosts.listener_queries import ListenerQueries
+from appswitch.relay.other_hosts.moved_clients import MovedClients
 from appswitch.relay.other_hosts.peer_relays import PeerRelays
 from appswitch.relay.other_hosts.refusal_leases import RefusalLeases
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
@@ -59,7 +60,7 @@ from appswitch.relay.udp.route_cache import RouteCache
 from appswitch.relay.udp.routing import Routing
 from appswitch.relay.udp.stale_routes import StaleRoutes
 from appswitch.relay.udp.unlisted_receivers import UnlistedReceivers
-from appswitch.table.changes import FAULTS, SHARED_CLAIMS
+from appswitch.table.changes import FAULTS, RELAYS, SHARED_CLAIMS
 from appswitch.table.cluster import gateways, records
 from appswitch.table.policy import CUT
 from appswitch.table.routes import Routes
@@ -92,10 +93,14 @@ class UdpStack:
         self.fast_paths: dict[int, FastPath] = {}
         self._random = random.Random()
         self._watchers = ExitStack()
+        #: The highest ID of the faults from before this process, whose cuts must not be repeated.
+        self._last_old_fault = max((each.id for each in table.faults.all()), default=0) if table.has_faults() else 0
         self._watch(CUT, lambda: policy_changes.drop_forbidden(table, self.flows, self._routes.names))
         self._watch(FAULTS, lambda: self._faults.end_conversations(self._programs.by_id.get))
         self._watch(CHECK, lambda: self._update_health(*self._programs.by_id.values()))
         self._watch(SHARED_CLAIMS, lambda: self._loopback.on_claims_change())
+        moved_clients = MovedClients(table)
+        self._watch(RELAYS, lambda: moved_clients.follow(flow.peer for flow in self.flows.all()))
         for kind in (gateways.GATEWAY, gateways.FAILOVER, records.DRAINED):
             self._watch(kind, self._on_gateways_change)
         self._create_flow_table(run_dir)
@@ -266,7 +271,9 @@ class UdpStack:
     def _faults(self) -> DatagramFaults:
         from appswitch.relay.udp.faults import DatagramFaults  # imported late, because most switches have no faults
 
-        return DatagramFaults(self._table, self._routes.names, self.flows, self._recorder, self._stats)
+        return DatagramFaults(
+            self._table, self._routes.names, self.flows, self._recorder, self._stats, self._last_old_fault
+        )
 
     def _begin_direct(self, program: RelayProgram, packet: Packet, now: float, to: bytes) -> Hop | None:
         if program.dont_fragment:

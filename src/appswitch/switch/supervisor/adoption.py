@@ -7,6 +7,7 @@ switch/fd_store.py lists its keys.
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
 import socket
@@ -20,6 +21,8 @@ from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.isolation import namespace
+from appswitch.linux.process import vitals
+from appswitch.linux.storage import reserve
 from appswitch.model.identity import Refusal
 from appswitch.switch import published_ports, unserved_programs
 from appswitch.switch.fd_store import descriptors, with_prefix
@@ -36,11 +39,43 @@ from appswitch.table import store
 from appswitch.table.store import Table
 from appswitch.trap import loop as trap_loop
 from appswitch.trap.inbound import real_port
+from appswitch.trap.options import WorkerSettings
 
 log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds that the standby process may take to answer.
 _TIMEOUT = 30.0
+#: Bytes that must be free besides the standby's files, for what is written while the switch stops.
+_SPARE_SPACE = 256 << 10
+
+
+def check_standby(context: SupervisorContext) -> None:
+    """Create the standby's files and remove them again. Raises SwitchError if they cannot be created."""
+    run_dir = context.run_dir
+    try:
+        with closing(Table(run_dir.table, readonly=True)) as table:
+            snapshot = Snapshot.capture(context.keeper.stored, run_dir, table)
+        with closing(StandbyDirectory.create(run_dir)) as directory, ExitStack() as cleanup:
+            cleanup.callback(directory.remove)
+            cleanup.enter_context(directory.set_up())
+            _create_files(context, snapshot, directory)
+            reserve(f"{directory.run_dir.state}/spare", _SPARE_SPACE)
+    except (OSError, lmdb.Error) as error:
+        raise SwitchError(
+            f"the switch stays up, because it cannot save its programs for the next one in {run_dir.standby} "
+            f"({getattr(error, 'strerror', None) or error}): {_remedy(error)}, or use `appswitch down --abandon`, "
+            "after which they have no network until you restart them"
+        ) from None
+
+
+def _remedy(error: Exception) -> str:
+    if vitals.is_shortage(error):
+        return "raise the switch's limit of open files"
+    if isinstance(error, FileExistsError):
+        return "move that path away"
+    if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EIO):
+        return "free a few MiB there"
+    return "stop the programs first"
 
 
 def leave_programs(context: SupervisorContext, features: Features) -> None:
@@ -79,15 +114,21 @@ def _close_host_ports(context: SupervisorContext) -> None:
             real_port.close(os.dup(item.fds[1]))
 
 
+def _create_files(context: SupervisorContext, snapshot: Snapshot, directory: StandbyDirectory) -> WorkerSettings:
+    """Create the standby's table and other files, and return its settings. Raises OSError."""
+    settings = replace(context.roles.worker_settings(0), run_dir=directory.run_dir.path, workers=1)
+    store.make(settings.table)
+    trap_loop.reserve_files(settings)
+    with closing(Table(settings.table)) as table:
+        snapshot.restore_listeners(context.run_dir, directory.run_dir, table)
+    return settings
+
+
 def _start_standby(context: SupervisorContext, features: Features, snapshot: Snapshot, run_dir: RunDir | None) -> int:
     with closing(StandbyDirectory.create(run_dir)) as directory, ExitStack() as on_failure:
         on_failure.callback(directory.remove)
         with directory.set_up() as listener:
-            settings = replace(context.roles.worker_settings(0), run_dir=directory.run_dir.path, workers=1)
-            store.make(settings.table)
-            trap_loop.reserve_files(settings)
-            with closing(Table(settings.table)) as table:
-                snapshot.restore_listeners(context.run_dir, directory.run_dir, table)
+            settings = _create_files(context, snapshot, directory)
             if run_dir is not None:
                 directory.take_mounted(run_dir)
             body = partial(process.run, snapshot, directory, listener, context.run_dir, settings, features)

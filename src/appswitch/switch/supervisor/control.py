@@ -13,6 +13,7 @@ from functools import partial
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.process import vitals
 from appswitch.model.identity import Refusal
 from appswitch.router import other_hosts
 from appswitch.switch.loop import SupervisorLoop
@@ -233,9 +234,13 @@ class ControlServer:
             on_request(client, message)
         except (SwitchError, Refusal) as error:
             self.refuse(client, str(error))
-        except Exception:
+        except Exception as error:
             log.exception("a request of user %d failed", client.uid)
-            self.refuse(client, "the switch failed on this request: see its log")
+            if vitals.is_shortage(error):
+                self._loop.on_shortage()
+                self.refuse(client, "the switch is out of file descriptors: stop some programs, or raise its limit")
+            else:
+                self.refuse(client, "the switch failed on this request: see its log")
         finally:
             while client.fds:
                 os.close(client.fds.pop())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 
@@ -28,7 +29,9 @@ EXIT_TIMEOUT = 3.0
 class Shutdown:
     """The state of the shutdown. The keeper is the process that holds copies of the supervisor's descriptors."""
 
-    def __init__(self, context: SupervisorContext) -> None:
+    def __init__(self, context: SupervisorContext, check_standby: Callable[[], None]) -> None:
+        """`check_standby` raises SwitchError if running programs could not be kept for the next switch."""
+        self._check_standby = check_standby
         self._run_dir, self._registry, self._control = context.run_dir, context.registry, context.control
         self._keeper, self._children = context.keeper, context.children
         self.in_progress = False
@@ -102,6 +105,8 @@ class Shutdown:
                 f"{count} under this switch ({which}): stop {them} first, or use --force, which leaves {them} "
                 "running but without network"
             )
+        if live and request.require_standby:
+            self._check_standby()
         self._control.reply(client, {"ok": True, "programs": len(live)})
         # The connection stays open until the supervisor exits, which is how the client knows.
         self._control.release(client)

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from appswitch import __version__
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
+from appswitch.channel.shortage import ShortageRecovery
 from appswitch.control import validation, wire
 from appswitch.control.errors import SwitchError
 from appswitch.installation import pinning
@@ -59,6 +60,7 @@ from appswitch.switch.supervisor.upgrade import announce_upgrade
 from appswitch.switch.supervisor.workers.isolation import Isolation
 from appswitch.switch.supervisor.workers.watchdog import Watchdog
 from appswitch.switch.supervisor.workers.worker_pool import WorkerPool
+from appswitch.table import changes
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -96,6 +98,8 @@ class Supervisor:
             settings.outside_addresses,
         )
         loop = SupervisorLoop()
+        loop.on_shortage = ShortageRecovery(loop.call_later, log, self._recover_from_shortage).schedule
+        changes.retry_wakes_with(loop.call_later)
         forks = Forks(loop, self._detach_after_fork)
         self._keeper = KeeperLink(loop, fd_store, link, run_keeper, forks)
         self._children = Children(
@@ -114,7 +118,7 @@ class Supervisor:
             settings.run_dir, registry, loop, forks, self._keeper, self._children, self._roles, clients
         )
         self._context = context
-        self._shutdown = Shutdown(context)
+        self._shutdown = Shutdown(context, partial(adoption.check_standby, context))
         self._api = ApiSockets(context)
         membership_path = settings.membership_path or f"{settings.run_dir}.cluster"
         self._cluster = Cluster(context, membership_path, settings.failover_grace, features.certificate_hooks)
@@ -299,6 +303,13 @@ class Supervisor:
         remove_run_dir(self._context.run_dir, self._keeper.stored["lock"].fds[0])
         self._keeper.send(messages.Down())
 
+    def _recover_from_shortage(self) -> None:
+        """Complete any change that a lack of descriptors has interrupted."""
+        if self._shutdown.in_progress or self._shutdown.is_run_dir_lost:
+            return
+        self._programs.sync_table()
+        self._draining.start_stopping()
+
     def _on_signal(self, _: int) -> None:
         try:
             self._signal_pair[0].recv(64)
@@ -418,6 +429,7 @@ class Supervisor:
         others += [("former gateway", pid) for pid in self._gateway.former_pids()]
         if self._keeper.pid:
             others.append(("keeper", self._keeper.pid))
+        advice = [sentence for worker in self._roles.workers for sentence in self._port_advice(worker)]
         return View(
             self._context.run_dir,
             self._children.started_at,
@@ -429,7 +441,7 @@ class Supervisor:
             self._settings.network,
             self._settings.missing,
             problems=(*self._cluster.problems(), *pinning.problems()),
-            warnings=tuple(sentence for worker in self._roles.workers for sentence in self._port_advice(worker)),
+            warnings=(*advice, *self._programs.warnings()),
             health=self._health.result,
             stopped=tuple(self._draining.stopped),
             why_no_epoll_reader=self._roles.epoll_reader.reason,

@@ -207,13 +207,20 @@ class Child:
 def receive(channel: socket.socket, role: str) -> Iterator[Message]:
     """Yield a child's pending messages. Raises EOFError if it has closed its channel.
 
-    A message is only dequeued after it was handled, so a crash can repeat it but not lose it.
+    A message is only dequeued after it was handled, so a crash can repeat it but not lose it. Its `fds` are empty if
+    there was no room for all of them.
     """
     for _ in range(_BATCH):
         try:
             message = codec.receive(channel, socket.MSG_DONTWAIT | socket.MSG_PEEK)
         except BlockingIOError:
             return
+        except codec.MissingDescriptors as error:
+            log.error("no file descriptor is left for a socket of %s: raise the limit of open files", role)
+            if error.remainder is None:
+                skip(channel)
+                continue
+            message = error.remainder
         except codec.InvalidMessage as error:
             log.error("invalid message from %s: %s", role, error)
             skip(channel)

@@ -17,6 +17,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import Drain
 from appswitch.control.validation import malformed
 from appswitch.linux.isolation import namespace, program_cgroup
+from appswitch.linux.process import vitals
 from appswitch.model.marks import DRAIN, HOST, most_severe
 from appswitch.model.serving import draining
 from appswitch.model.serving.draining import DrainRequest
@@ -115,6 +116,8 @@ class Draining:
             context.forks.spawn("appswitch-stop", work, view.fds, signal.SIGTERM, partial(self._on_exit, numbers))
         except OSError as error:  # retried when `stop` polls for progress
             log.error("no process can be started to stop programs: %s", error)
+            if vitals.is_shortage(error):
+                context.loop.on_shortage()
             return
         self._stopping |= numbers
 

@@ -144,7 +144,7 @@ class Programs:
 
     def sync_table(self) -> None:
         """Make the table list exactly these programs. A crash may have left it in the middle of a change."""
-        entries = self._registry.entries
+        entries = {entry.number: entry for entry in self._registry.attached()}
         with closing(Table(self._run_dir.table)) as table:
             users.publish_local(table, {entry.identity.uid for entry in entries.values()})
             self.ownership.refresh(table)
@@ -158,6 +158,15 @@ class Programs:
                 extension.sync_table(table)
             for entry in instance_addresses.restore(table, self._registry):
                 self._save(entry)
+
+    def warnings(self) -> list[str]:
+        """Return a warning for each program whose worker could not store all that its replacement needs."""
+        return [
+            f"{entry.identity.label} (program {entry.number}) may get errors when the switch restarts or is upgraded, "
+            "because the supervisor had no file descriptors for copies of its sockets: restart the program"
+            for entry in self._registry.attached()
+            if entry.lacks_copies
+        ]
 
     # Requests
 
@@ -266,7 +275,7 @@ class Programs:
             owners.check_program(table, entry)
             instance_addresses.assign_to_new(table, self._registry, entry)
             return warnings
-        except Refusal:
+        except (Refusal, OSError):
             self._registry.release(entry.number)
             raise
 
@@ -282,7 +291,7 @@ class Programs:
             published_ports.reserve(entry, self._registry.entries.values(), uid, without=withheld)
             # An application's runner reports them itself, even if it does not show the program's output.
             return [] if app_tags.MANAGED in dict(entry.identity.tags) else list(withheld.values())
-        except Refusal:
+        except (Refusal, OSError):
             self._registry.release(entry.number)
             raise
 
@@ -525,6 +534,8 @@ class Programs:
                 self.takeovers.on_claim(entry)
             case messages.CallInterrupted(number, tid, call) if entry := self._registry.entries.get(number):
                 self._signal_tracers.on_interrupted(entry, tid, call)
+            case messages.Keep(_, [], number) if entry := self._registry.entries.get(number):
+                entry.lacks_copies = True
             case messages.Keep(key, fds, number) if entry := self._registry.entries.get(number):
                 self._worker_fds.store(entry.worker, key, number, fds)
             case messages.Forget(key) if child.channel is not None:
