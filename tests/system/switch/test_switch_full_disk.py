@@ -1,6 +1,7 @@
 """A run directory without room: a switch does not begin, or goes on, and recovers."""
 
 import sys
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -26,3 +27,17 @@ def test_a_full_disk(tmp_path: Path, appswitch_command: Callable[[Person], Path]
         assert program.wait(300) == 0, program
     finally:
         program.stop()
+
+
+@pytest.mark.skipif(MYSELF.uid != 0, reason="only root can mount a disk of its own")
+def test_down_stops_nothing_if_it_cannot_save_the_programs(
+    tmp_path: Path, appswitch_command: Callable[[Person], Path]
+) -> None:
+    script = Path(__file__).parent / "src" / "down_on_a_full_disk.sh"
+    with tempfile.TemporaryDirectory(prefix="as-", dir="/tmp") as disk:
+        argv = [need("unshare"), "--mount", "sh", str(script), str(appswitch_command(MYSELF)), disk]
+        program = Program(argv, directory=tmp_path, label="down", person=MYSELF, env={"PATH": PATH, "LANG": "C.UTF-8"})
+        try:
+            assert program.wait() == 0, program
+        finally:
+            program.stop()

@@ -198,5 +198,5 @@ try:
 finally:
     for one in started:
         one.kill()
-    appswitch("down", "--force")
+    appswitch("down", "--abandon")
 assert not RUN_DIR.exists()
