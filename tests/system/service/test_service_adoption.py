@@ -141,3 +141,18 @@ def test_only_a_switch_that_commits_takes_the_programs(switch: Switch, own_actor
     wait_until(lambda: not left_behind(switch), lambda: "the end of the standby process")
     assert "run without network (1)" in switch.cli("up")
     assert not standby_directory(switch).exists()
+
+
+@one_mode
+@pytest.mark.slow
+def test_options_of_unconnected_sockets_survive(switch: Switch, own_actor: Start) -> None:
+    server, client = own_actor("web"), own_actor()
+    server("web = socket(); web.setsockopt(IPPROTO_TCP, TCP_KEEPIDLE, 66); web.bind(('', 80))")
+    client("sock = socket(); sock.setsockopt(IPPROTO_TCP, TCP_KEEPIDLE, 77)")
+    switch.cli("down", "--force")
+    client("sock.setsockopt(IPPROTO_TCP, TCP_KEEPCNT, 3)")
+    switch.up()
+    server("web.listen()")
+    client("sock.connect(('web', 80))")
+    assert client("[sock.getsockopt(IPPROTO_TCP, name) for name in (TCP_KEEPIDLE, TCP_KEEPCNT)]") == [77, 3]
+    assert server("take(web)[0].getsockopt(IPPROTO_TCP, TCP_KEEPIDLE)") == 66

@@ -28,7 +28,7 @@ from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import read_ends
 from appswitch.table.store import Table
 from appswitch.trap.answering import waiting_calls
-from appswitch.trap.recovery import inheritance
+from appswitch.trap.recovery import inheritance, touched_log
 
 #: Of the states (*marks*) that the service table has for a program, these are kept: health, drain and egress gateways.
 _KEPT_MARKS = CHECK, DRAIN, GATEWAY4, GATEWAY6
@@ -42,7 +42,8 @@ class Snapshot:
     pids                 {"pids"} of the workers, whose connections may still wait in listeners' queues
     access               the ID of the policy, and the grants (access.py)
     program/NUMBER       the program's entry, as in the fd store
-    state/NUMBER         {"rows": services, "marks": health, "ends": connections, "threads": with unanswered calls}
+    state/NUMBER         {"rows": services, "marks": health, "ends": connections, "threads": with unanswered calls,
+                         "touched": the options that were set on unconnected sockets}
     socket/NUMBER/KEY    the descriptor that the program's worker had stored under KEY
     """
 
@@ -53,6 +54,7 @@ class Snapshot:
         """Capture the running programs in `fd_store`, borrowing their descriptors. `table` is None if removed."""
         items = {"numbers": fd_store["numbers"], "pids": StoredItem({"pids": []})}
         ends, threads = defaultdict(list), defaultdict(list)
+        touched = defaultdict(list)
         if table is not None:
             items[access.KEY] = fd_store.get(access.KEY) or StoredItem(access.capture(table))
             pids = memoryview(Path(run_dir.pids).read_bytes()).cast("Q")
@@ -63,6 +65,9 @@ class Snapshot:
             for path in Path(run_dir.state).glob("pending-*[0-9]"):
                 for thread, number in waiting_calls.unanswered(str(path)).items():
                     threads[number].append(thread)
+            for path in Path(run_dir.state).glob("touched-*[0-9]"):
+                for number, *option in touched_log.read(str(path)):
+                    touched[number].append(option)
         for entry in running(fd_store):
             number = entry.number
             entry.places, entry.fds["ports"] = [], []
@@ -74,6 +79,7 @@ class Snapshot:
                 "marks": {cause: mark for cause, mark in marks.items() if cause in _KEPT_MARKS},
                 "ends": ends[number],
                 "threads": threads[number],
+                "touched": touched[number],
             }
             items[f"state/{number}"] = StoredItem(state)
         for key, item in with_prefix(fd_store, "worker/").items():
@@ -104,7 +110,7 @@ class Snapshot:
         key = inheritance.key_of(number)
         if key not in fds_by_key:  # it exists if the last worker exited before reading it
             state = self.items[f"state/{number}"].document
-            fds_by_key[key] = [inheritance.write(state["ends"], state["threads"])]
+            fds_by_key[key] = [inheritance.write(state["ends"], state["threads"], state.get("touched", []))]
         return fds_by_key
 
     def send(self, sock: socket.socket) -> None:

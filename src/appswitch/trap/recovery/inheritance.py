@@ -23,19 +23,20 @@ def encode(end: End) -> list[Any]:
     return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed, options, end.binding]
 
 
-def write(ends: list[list[Any]], threads: list[int]) -> int:
-    """Return a memfd with these encoded ends, and the threads that wait for an answer."""
+def write(ends: list[list[Any]], threads: list[int], touched: list[list[int]]) -> int:
+    """Return a memfd with encoded ends, the threads that wait for an answer, and the records of `touched_log`."""
     fd = os.memfd_create("appswitch-inherited")
     with open(fd, "w", encoding="ascii", closefd=False) as file:
-        json.dump([ends, threads], file)
+        json.dump([ends, threads, touched], file)
     return fd
 
 
-def read(fd: int) -> tuple[list[End], list[int]]:
-    """Return the ends and threads in a file from `write`, and close it."""
+def read(fd: int) -> tuple[list[End], list[int], list[list[int]]]:
+    """Return the ends, threads and touched options in a file from `write`, and close it."""
     with open(fd, encoding="ascii") as file:
         file.seek(0)
-        encoded, threads = json.load(file)
+        encoded, threads, *added = json.load(file)
+    touched = added[0] if added else []  # releases up to 0.6.0 pass none
     ends = []
     for cookie, program, kind, family, server, names, closed, *rest in encoded:
         local, peer = ((bytes.fromhex(address), port) for address, port in names)
@@ -43,4 +44,4 @@ def read(fd: int) -> tuple[list[End], list[int]]:
         options, ends[-1].binding = rest or ((), 0)  # releases up to 0.3.0 pass neither
         for level, name, value in options:
             ends[-1].options[level, name] = bytes.fromhex(value)
-    return ends, threads
+    return ends, threads, touched

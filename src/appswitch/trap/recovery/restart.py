@@ -121,7 +121,9 @@ class Recovery:
             worker.accepted.untracked.update(self._accepted_before.get(program.number, ()))
         self._accepted_before.pop(program.number, None)
         if fds := stored.pop(inheritance.key_of(program.number), None):
-            ends, threads = inheritance.read(*fds)
+            ends, threads, touched = inheritance.read(*fds)
+            for cookie, level, name in touched:
+                program.touch(cookie, level, name)
             for end in ends:
                 if end.server and end.kind == TCP and program.accepted < 0:
                     worker.accepted.untracked.add(end.cookie)

@@ -17,6 +17,11 @@ from appswitch.trap.program import TrappedProgram
 _RECORD = struct.Struct("=IQii")
 
 
+def read(path: str) -> Iterator[tuple[int, ...]]:
+    """Yield the program, cookie, level and name of each record in a worker's log."""
+    return map(_RECORD.unpack_from, read_records(path))
+
+
 class TouchedLog:
     """Mirrors `touched` of the worker's `programs`. `is_running` returns whether a program's number is in use."""
 
