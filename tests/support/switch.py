@@ -70,7 +70,7 @@ class Switch:
             self._up_again = partial(self.up, *options, env=env)
         self.control("up", *self.mode.up_options, *options, status=0, env=env)
         for setting in settings.active:
-            setting.after_up(self, options)
+            setting.after_up(self)
 
     def can_restart(self) -> bool:
         """Return whether `up` has started it, so that `restart` knows its options."""

@@ -36,8 +36,8 @@ class Setting:
         """Return the environment that a command gets in place of this one."""
         return variables
 
-    def after_up(self, switch: Switch, options: Sequence[str]) -> None:
-        """Prepare a switch that has started with these options."""
+    def after_up(self, switch: Switch) -> None:
+        """Prepare a switch that has started."""
 
     def before_checks(self) -> None:
         """Act between a test's set-up and its checks."""

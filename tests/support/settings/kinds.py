@@ -94,8 +94,9 @@ class Owners(Setting):
             policy.writelines(policies.owner(claim, self._USERS) for claim in self._CLAIMS)
             policy.write(policies.owner("gateway = true", "host = '*'"))
 
-    def after_up(self, switch: Switch, options: Sequence[str]) -> None:
-        if "--join" not in options and not self.affects(switch) and not _is_released(switch.command_line([])):
+    def after_up(self, switch: Switch) -> None:
+        is_alone = len(switch.ask("members")) <= 1 and switch.ask("status").get("policy", {}).get("synced")
+        if is_alone and not self.affects(switch) and not _is_released(switch.command_line([])):
             policies.apply(switch, "")
 
     def affects(self, switch: Switch) -> bool:

@@ -159,6 +159,7 @@ def test_a_second_deploy_waits_for_the_first(site):
 
 
 @pytest.mark.parametrize("victim", ["command", "supervisor", "upgrade", "down", "switch"])
+@pytest.mark.not_in("secure", reason="has one host")
 def test_no_instance_stays_drained(hosts, site_on, victim):
     [host] = hosts(1)
     host.up()
@@ -229,6 +230,7 @@ def test_a_sandboxed_copy_rolls_from_outside_and_inside(site, own_host):
     assert "a.example" not in own_host.cli("allow", "confined/api")
 
 
+@pytest.mark.not_in("secure", reason="has one host")
 def test_a_released_runner_and_a_released_command_still_work(hosts, site_on, appswitch_command, public):
     versions = Versions(appswitch_command, public, "0.5.0")
     [host] = hosts(1)

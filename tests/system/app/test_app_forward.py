@@ -18,7 +18,7 @@ from system.service.sharing import actor_file
 
 __all__ = ["actor_file", "folder_on"]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.not_in("secure", reason="has one host")]
 
 FORWARD = "--forward"
 USER, OTHER = modes.ORDINARY, modes.Person(65534, 65534)

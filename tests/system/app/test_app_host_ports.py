@@ -18,7 +18,7 @@ from system.kernel.using import KERNEL, need_hooks
 
 __all__ = ["folder_on", "own_host", "roots_host"]
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.not_in("secure", reason="has one host")]
 REFUSED = "ConnectionRefusedError"
 #: A refused socket stays usable, both families show loopback addresses, and a bound port is kept without listen().
 SOCKETS = """

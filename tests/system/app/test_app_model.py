@@ -13,7 +13,7 @@ import pytest
 from support.program import wait_until
 from system.app.workstation import SHELLS, workstation
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.not_in("secure", reason="has one host")]
 
 __all__ = ["workstation"]
 

@@ -14,6 +14,8 @@ from support.modes import ORDINARY
 from support.switch import PATH
 from system.app.fixtures import folder_on, own_host
 
+pytestmark = pytest.mark.not_in("secure", reason="has one host")
+
 __all__ = ["folder_on", "own_host"]
 
 ERRORS = {

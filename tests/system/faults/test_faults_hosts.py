@@ -14,7 +14,7 @@ from system.faults.injecting import REFUSED, add, await_hits, check_health_comma
 from system.grants.world import GIT4, world
 from system.kernel.using import KERNEL, need_hooks
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.not_in("user", reason="tests root's switch, with eBPF and other users")]
 
 RESET = {"ECONNRESET", "EPIPE"}
 

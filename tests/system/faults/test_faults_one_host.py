@@ -17,6 +17,8 @@ from system.grants.sandboxes import start_sandbox
 from system.grants.world import CDN, GIT4, GIT6, world
 from system.service.acting import start_actor
 
+pytestmark = pytest.mark.not_in("secure", reason="has one host")
+
 
 @pytest.fixture(scope="module")
 def shared_host(appswitch_command):

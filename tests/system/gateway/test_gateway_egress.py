@@ -68,6 +68,7 @@ def real_port(host):
 
 
 @pytest.mark.security
+@pytest.mark.not_in("user", reason="needs root beside another user")
 def test_the_gateways_socket_belongs_to_the_programs_user(edge, actor_on):
     program = actor_on(edge.a, options=["--user", "2345:2345"])
     with edge.outside.call(lambda: socket.create_server((OUTSIDE4, 8123))):

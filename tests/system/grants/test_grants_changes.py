@@ -14,7 +14,7 @@ from appswitch.launch.denial_reporter import MAX_REPORTS
 from support.program import DEADLINE, wait_until
 from system.grants.world import DENIED, EVIL, GIT4, GIT6, LISTED, OPEN, UNKNOWN
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.not_in("secure", reason="has one host")]
 
 
 def test_a_change_is_enforced_at_once_and_outlives_restarts(internet, client_on):

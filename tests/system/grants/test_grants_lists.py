@@ -18,7 +18,7 @@ from system.grants.world import (
     denials,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.not_in("secure", reason="has one host")]
 
 NXDOMAIN = 3
 

@@ -10,7 +10,7 @@ from support import modes
 from support.needs import need
 from system.grants.world import DENIED, EVIL, UNKNOWN
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.not_in("secure", reason="has one host")]
 
 SOCKET = f"""
 def dial():

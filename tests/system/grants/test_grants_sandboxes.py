@@ -9,7 +9,7 @@ from support.program import wait_until
 from system.grants.sandboxes import ECHO
 from system.grants.world import DENIED, GIT4, OPEN, UNKNOWN, denials, world
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.not_in("secure", reason="has one host")]
 
 
 def serve(client_on, host, name, *ports, options=()):

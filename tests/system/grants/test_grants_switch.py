@@ -11,7 +11,7 @@ from support.policies import apply, rule
 from support.program import wait_until
 from system.grants.world import CDN, DENIED, EVIL, GIT4, OPEN, PRIVATE, UNKNOWN, denials, world
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.not_in("secure", reason="has one host")]
 
 BOTH = "[connected({0!r}, 7, kind) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)]"
 

@@ -301,7 +301,7 @@ def test_one_bound_port_connects_to_other_hosts_and_outside(a: Host, b: Host, ac
     server("ports = [listen(80), listen(81)]")
     await_rows(b, a)
     client("def shared(): s = socket(); s.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1); s.bind(('', 20)); return s")
-    vip, (first, second) = "10.20.30.50", b.namespace.call(lambda: [create_server((b.address, 0)) for _ in range(2)])
+    vip, (first, second) = "10.20.30.50", b.namespace.call(lambda: [create_server((b.ipv4, 0)) for _ in range(2)])
     with first, second:
         targets = [(vip, 80), (vip, 81), first.getsockname(), second.getsockname()]
         client("kept = []")

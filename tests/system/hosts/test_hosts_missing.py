@@ -63,6 +63,7 @@ def test_a_partition_heals_after_gossip_has_forgotten_the_other_side(hosts, shor
     await_missing(one)
 
 
+@pytest.mark.not_in("secure", reason="checks how an unencrypted cluster removes and finds members")
 def test_all_members_forget_a_host_that_is_removed_or_leaves(hosts, short_day):
     one, two, three = lab = hosts(3, env=short_day)
     start(lab)
@@ -82,6 +83,7 @@ def test_all_members_forget_a_host_that_is_removed_or_leaves(hosts, short_day):
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("secure", reason="checks how an unencrypted cluster removes and finds members")
 def test_a_removal_reaches_a_returning_host_although_its_author_has_gone(hosts, short_day):
     one, two, three, four = lab = hosts(4, env=short_day)
     start(lab)
@@ -117,6 +119,7 @@ def test_a_host_finds_a_released_member_although_all_its_seeds_stay_off(hosts, a
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("secure", reason="checks how an unencrypted cluster removes and finds members")
 def test_a_removal_during_a_partition_makes_the_other_side_drop_no_neighbour(hosts):
     one, two, three = lab = hosts(3)
     start(lab)

@@ -47,6 +47,7 @@ def failing_writes(host: Host) -> Iterator[None]:
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("secure", reason="checks how an unencrypted cluster removes and finds members")
 def test_a_cluster_restarts_without_its_founder_and_with_an_outdated_token(hosts: Make) -> None:
     one, two, three = lab = hosts(3)
     one.up(*NODE)

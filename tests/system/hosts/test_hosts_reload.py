@@ -108,6 +108,7 @@ def test_stale_clients_reach_the_new_listener(lab, actor_on, generator, new_run)
         assert [hear() for hear in clients] == ["new"] * len(clients)
 
 
+@pytest.mark.not_in("user", reason="the kernel generator needs root")
 def test_clients_of_this_host_reach_the_new_listener_before_the_switch_notices(lab, actor_on):
     """Under the other generators, they find the old listener closed by themselves."""
     web, host = Service(lab, actor_on, "kernel"), lab[1]

@@ -52,6 +52,7 @@ def inode(actor: Actor, sock: str) -> int:
     return os.stat(f"/proc/{actor.pid}/fd/{actor(f'{sock}.fileno()')}").st_ino
 
 
+@pytest.mark.not_in("ipv6", reason="reads the kernel's table of IPv4 sockets")
 def test_a_connection_is_the_program_s_own_socket(pair: Hosts, actor_on: Start) -> None:
     one, two = pair
     server, client = actor_on(two, "web", ip="10.9.8.7"), actor_on(one, ip="10.9.8.8")

@@ -18,6 +18,7 @@ pytestmark = [
     pytest.mark.not_in(
         "user", "owners", "restart", reason="starts root's switch in a mount namespace, with owners of its own"
     ),
+    pytest.mark.not_in("secure", reason="has one host"),
 ]
 
 #: Runs a command with its own /run/systemd/resolve, so that a test can change the host's resolvers.

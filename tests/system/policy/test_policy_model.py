@@ -21,7 +21,11 @@ from support.program import wait_until
 from system.policy.slow_load import slow_policy_load
 from system.service.acting import Actor
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.starts_first,
+    pytest.mark.not_in("owners", reason="counts the versions of the policy"),
+]
 
 TIERS, OUTSIDE_PORTS = "ab", range(1001, 1009)
 NO_POLICY = (0, "")
