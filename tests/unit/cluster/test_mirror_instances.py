@@ -171,6 +171,7 @@ def test_malformed_host_addresses_are_ignored(addresses):
 
 def test_a_cached_listing_follows_every_change_that_concerns_it(filled):
     table = filled[1].table
+    table.set_claims(VIP, [Claim("web", VIP, row(2).uid)])
     cache = instances.ListingCache(table)
     first = cache.get("web", VIP, None)
     table.set_claims(OTHER, [Claim("rival", OTHER, 0)])

@@ -30,7 +30,7 @@ from unit.header.datagrams import GOOD
 
 PROGRAM = Party("client", pack("100.64.0.2"), (), os.geteuid(), "ann", "a")
 #: The real policy would deny the tests' servers, because they are on the gateway's own host.
-ALLOW_ALL = Mock(denial=lambda *_: None)
+ALLOW_ALL = Mock(own_addresses=(), denial=lambda *_: None)
 RELAY = ("127.0.0.1", 1)
 LIMIT = 2
 
@@ -124,7 +124,7 @@ def test_unused_and_reserved_virtual_ips_are_not_outside(context):
 
 
 def test_the_gateway_outlives_an_internal_error(context):
-    context.loop.call_later(0, no_descriptor)
+    context.loop.call_later(0, Mock(side_effect=KeyError))
     context.loop.turn(DEADLINE)
     assert counted() == {counters.INTERNAL_ERRORS: 1}
 
