@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.cluster import keys, token
+from appswitch.cluster import keys
 from appswitch.gateway import egress_datagrams
 from appswitch.header import egress
 from appswitch.header.connection import Sender
@@ -22,6 +22,7 @@ from support.hosts import GOSSIP
 from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY, exposed
 from system.gateway.ports import real_port
+from system.secure import using
 
 pytestmark = pytest.mark.slow
 
@@ -53,14 +54,15 @@ def test_a_first_datagram_reaches_the_next_instance_if_one_has_closed(edge, publ
 @pytest.mark.security
 def test_the_real_port_gets_a_new_epoch_when_its_replay_memory_is_full(edge):
     place = real_port(edge.g1)
-    ring = KeyRing([keys.derive(token.decode(edge.token).secret, keys.HEADER)])
+    ring = KeyRing([keys.derive(using.ring(edge.a).secret, keys.HEADER)])
     denied = pack("127.0.0.1")  # so the gateway connects nowhere
+    party = Party("x", denied, uid=0, user="root", host="a")
 
     def ask_as_new_senders():
         row = egress.row(place, denied, 9)
         for _ in range(MAX_SENDERS):
             with socket.create_connection(place.address, DEADLINE) as sock:
-                header = Sender(os.urandom).write(ring, row, denied, 1, denied, 9, (), Party("x", denied))
+                header = Sender(os.urandom).write(ring, row, denied, 1, denied, 9, (), party)
                 sock.sendall(header + egress.BLOCKING)
                 assert sock.recv(1)
 

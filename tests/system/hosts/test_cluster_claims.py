@@ -164,12 +164,12 @@ def test_a_terminated_switch_leaves_the_cluster_immediately(hosts: Make, actor_o
 @pytest.mark.extended
 def test_real_ports_come_from_the_range_and_addresses_as_advertised(hosts: Make, actor_on: Start) -> None:
     one, two = hosts(2)
-    one.up("--node-interface", "eth0", "--port-range", "20100-20101")
+    one.up("--node-interface", "eth0", "--port-range", "20100-20102")  # a secure cluster needs one for its probes
     two.up("--join", str(one.cli("token")).strip())
     await_members([one, two])
     server = actor_on(one, "web")
     server("greet(listen(80), 'eighty'); greet(listen(81), 'eighty-one')")
     rows = wait_until(lambda: len(found := two.services("web")) == 2 and found, lambda: f"{two.services()}")
-    assert set(map(real_address, rows)) == {(one.member_address(), port) for port in (20100, 20101)}
+    assert set(map(real_address, rows)) < {(one.member_address(), port) for port in range(20100, 20103)}
     client = actor_on(two)
     assert [client(f"hear('web', {port})") for port in (80, 81)] == ["eighty", "eighty-one"]

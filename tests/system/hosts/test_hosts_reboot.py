@@ -92,7 +92,8 @@ def test_options_and_the_drain_survive_until_they_are_turned_off(hosts: Make, py
     assert host.ask("settings")["values"] == before
     assert is_drained(host)
     wait_until(lambda: host.ask("status")["gateway"], lambda: "the gateway role")
-    connect = [python, "-c", f"import socket; socket.create_connection(('{host.address}', 7942))"]
+    port = 7943 if host.tunnels() else 7942
+    connect = [python, "-c", f"import socket; socket.create_connection(('{host.address}', {port}))"]
     host.check(connect, status=1)
 
     host.cli("undrain", "--host", ".")

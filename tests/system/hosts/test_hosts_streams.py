@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.peer.hosts import MAX_LOST_SYNS
+from support import settings
 from support.hosts import Host, Hosts
 from support.needs import compile_c, need
 from support.program import DEADLINE, wait_until
@@ -18,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 Start = Callable[..., Actor]
 
-SYN_WITH_DATA = "tcp flags & (syn | ack) == syn meta length > 60"
+SYN_WITH_DATA = "tcp flags & (syn | ack) == syn meta length > " + ("80" if settings.is_active("ipv6") else "60")
 """A SYN without data has 60 bytes at most with IPv4, 40 of them TCP's header with its options."""
 
 BOTH_WAYS = """
