@@ -83,8 +83,10 @@ def test_only_silent_conversations_are_closed(monkeypatch, tmp_path):
     monkeypatch.setattr(egress_datagrams, "Forwarder", lambda *_, **__: None)
     limits = SimpleNamespace(limits=SimpleNamespace(queries=1, connections=9))
     context = SimpleNamespace(loop=loop, counters=SimpleNamespace(add=lambda *_: None), egress=limits)
+    context.table = SimpleNamespace(relay_addresses=dict)
+    policy = SimpleNamespace(denial=lambda *_: None, own_addresses=())
     kept = KeptSockets(timers, None)
-    datagrams = egress_datagrams.EgressDatagrams(context, None, kept, SimpleNamespace(denial=lambda *_: None), None)
+    datagrams = egress_datagrams.EgressDatagrams(context, None, kept, policy, None)
 
     def open_after(silences):
         now[0] += silences * egress_datagrams.IDLE_TIMEOUT
