@@ -4,6 +4,7 @@ import json
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -115,6 +116,7 @@ def test_a_failed_save_is_not_reported_as_success(hosts: Make) -> None:
     with failing_writes(two):
         assert "has not joined" in two.control("up", "--join", token, status=1).stderr
         assert not two.run_dir.exists()
+        assert "leaving the cluster" in Path(f"{two.run_dir}.log").read_text()
         two.up()
         assert "has not joined" in two.control("join", token, status=1).stderr
         assert two.ask("status")["cluster"] is None

@@ -194,6 +194,8 @@ class Children:
             try:
                 for message in receive(child.channel, child.role):
                     self._on_message(child, message)
+                    if child.channel is None:  # the handler has dismissed it, and it may still have work to finish
+                        return
             except EOFError:  # the child closed its channel, so it is either exiting or useless
                 self._disconnect(child)
                 child.kill()
