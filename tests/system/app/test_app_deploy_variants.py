@@ -144,6 +144,7 @@ def test_ctrl_c_halts_after_the_current_instance(site):
     assert progress(shop.app("restart").stderr) == rolled("api.2", "api.1")
 
 
+@pytest.mark.not_in("restart", reason="its set-up begins a deploy")
 def test_a_second_deploy_waits_for_the_first(site):
     shop = site("turns", API.replace("exec", "while test -e pause; do sleep 0.1; done; exec"))
     shop.app("up", "-d")

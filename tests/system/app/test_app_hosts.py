@@ -56,7 +56,7 @@ def test_the_same_file_runs_on_two_hosts(hosts, folder_on, python):
         assert front.ask("5000>6379", "80>6379") == ["shop/db#1", "PermissionError"]
         front.app("run", "--", python, "-c", SEND)
         wait_until(lambda: "| counted" in back.app("logs", "stats").stdout, lambda: "the datagram")
-    assert [line.split()[0] for line in migrating.errors().splitlines() if "its UDP port" in line] == ["syslog"]
+    assert "its UDP port" not in migrating.errors()
     assert "only this host's parts start: api, web" in front.app("up", "-d").stderr
     assert "db does not run on this host" in front.app("restart", "db", status=1).stderr
     lab[1].cli("stop", "migrate.ready.shop")

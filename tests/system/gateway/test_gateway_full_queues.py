@@ -126,6 +126,7 @@ def test_a_new_policy_applies_to_waiting_clients(edge, waiting):
     assert client("greetings(socks)") == {"hello": 2, "ECONNRESET": CROWD - 2}
 
 
+@pytest.mark.not_in("restart", reason="its set-up leaves clients waiting at a port that `down` closes")
 def test_waiting_clients_pass_to_a_successor_that_is_slow_too(edge, waiting, server):
     old, client = waiting("reloaded")
     port = row_of(edge.a, "reloaded").real[1]
@@ -137,6 +138,7 @@ def test_waiting_clients_pass_to_a_successor_that_is_slow_too(edge, waiting, ser
     assert client("greetings(socks)")["hello"] == CROWD - 1  # one was in the old listener's own queue
 
 
+@pytest.mark.not_in("restart", reason="its set-up leaves clients waiting at a port that `down` closes")
 def test_clients_of_a_gateway_wait_for_its_own_host(edge, server, crowd):
     full = server(edge.g1, "near", "--expose", "8001:80", "--at", "gateways")
     socks = crowd(edge.g1.namespace, ("10.78.0.1", 8001), 50)
@@ -163,6 +165,7 @@ def test_the_waiting_clients_of_a_gateway_go_to_a_new_instance(edge, server, cro
     assert {sock.recv(100) for sock in socks} == {b"hello"}
 
 
+@pytest.mark.not_in("restart", reason="its set-up leaves clients waiting at a port that `down` closes")
 def test_clients_of_an_opened_port_wait_and_do_not_block_other_names(edge, server, crowd):
     full = server(edge.a, "opened", "--open", "8004:80")
     oldest, *socks = crowd(edge.a.namespace, ("127.0.0.1", 8004), CROWD + 1)
@@ -176,6 +179,7 @@ def test_clients_of_an_opened_port_wait_and_do_not_block_other_names(edge, serve
     assert_served_after_timeouts(full, socks)
 
 
+@pytest.mark.not_in("restart", reason="its set-up leaves clients waiting at a port that `down` closes")
 def test_clients_that_expect_a_greeting_wait_at_a_forwarded_port(edge, program, crowd):
     full = program(edge.a, "forwarded", "--forward")
     full("l = listen(8005, backlog=0)")

@@ -133,6 +133,7 @@ def test_a_client_may_half_close_before_the_instance_has_answered(edge, publish)
         assert answer.read().endswith(b" request")
 
 
+@pytest.mark.not_in("restart", reason="its set-up uses a real port, which a restart changes")
 def test_egress_at_its_limit_neither_evicts_nor_refuses_clients_from_outside(edge, publish, actor_on, dial):
     quiet = actor_on(edge.a, "quiet", options=["--expose", "446:80", "--at", "gateways"])
     quiet("listener = listen(80)")

@@ -141,7 +141,7 @@ def test_streams_outlast_upgrades_and_killed_processes(edge, program, outside):
         Stream("published", outside(OUTSIDE4), listed, ("10.78.0.1", 5004)),
         local := Stream("local", InProgram(inner), listed, (vip, 5004)),
     ]
-    if kernel_has_tcx():
+    if kernel_has_tcx() and edge.a.mode.switch_owner.uid == 0:
         wait_until(lambda: local.check("more") or edge.a.counters()["offloaded"], edge.a.describe)
     for host in (edge.g1, edge.a):
         host.cli("up", "--upgrade")
@@ -157,6 +157,7 @@ def test_streams_outlast_upgrades_and_killed_processes(edge, program, outside):
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("host", "role"), [("g1", "relay"), ("a", "gateway")])
+@pytest.mark.not_in("restart", reason="its set-up begins conversations that `down` ends")
 def test_a_streams_port_stays_open_and_a_new_conversation_gets_its_port_back(edge, program, outside, host, role):
     actor = program(getattr(edge, host))
     stream, young = from_outside("stream", actor, outside), from_outside("young", actor, outside, length=1)
@@ -227,6 +228,7 @@ def test_a_new_process_applies_the_current_policy(edge, program, outside, host, 
 
 
 @pytest.mark.security
+@pytest.mark.not_in("restart", reason="its set-up begins conversations that `down` ends")
 def test_only_earlier_peers_of_open_sockets_get_in(edge, program, outside):
     direct = program(edge.g1)
     stream, closed = (from_outside(label, direct, outside) for label in ("open", "closed"))
@@ -273,7 +275,7 @@ def test_an_ordinary_users_switch_keeps_a_stream(appswitch_command, program):
     with closing(Hosts(2, appswitch_command, mode=MODES[1])) as hosts:
         hosts[0].up()
         with hosts[1].namespace.call(lambda: socket.socket(type=SOCK_DGRAM)) as sock:
-            server = Outside(sock, hosts[1].address)
+            server = Outside(sock, hosts[1].ipv4)
             stream = Stream("own", InProgram(actor := program(hosts[0])), server, server.address)
             hosts[0].cli("up", "--upgrade")
             stream.check("upgraded")

@@ -33,6 +33,7 @@ def test_unhealthy_instances_are_skipped_unless_all_are_unhealthy(shared: Switch
 
 
 @pytest.mark.slow
+@pytest.mark.not_in("restart", reason="checks what a worker has learned during the set-up")
 def test_a_server_that_refuses_its_name_is_asked_for_localhost(shared: Switch, actor: Start) -> None:
     server = taught(actor("picky", options=["--health", "http:/", *QUICK]))
     server("site = Site('a'); site.status = 503")

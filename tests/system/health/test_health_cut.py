@@ -23,7 +23,11 @@ def await_checks(server, count):
         pytest.param(0, ["--transport=tcp"], marks=pytest.mark.extended),
         pytest.param(0, ["--generator=kernel"], marks=pytest.mark.extended),
         pytest.param(1, ["--generator=kernel"], marks=pytest.mark.extended),
-        pytest.param(0, ["--generator=ptrace", "--user=64123:64123"], marks=pytest.mark.extended),
+        pytest.param(
+            0,
+            ["--generator=ptrace", "--user=64123:64123"],
+            marks=[pytest.mark.extended, pytest.mark.not_in("user", reason="needs root beside another user")],
+        ),
     ],
     ids=["local", "remote", "tcp", "kernel", "kernel-remote", "ptrace-user"],
 )

@@ -89,6 +89,7 @@ def trouble(trio: Hosts) -> Iterator[Callable[[Host, int, str], None]]:
 
 
 @pytest.mark.parametrize("verdict", ["reject with tcp reset", "drop"])
+@pytest.mark.not_in("restart", reason="its set-up uses a real port, which a restart changes")
 def test_an_instance_that_cannot_be_reached_is_passed_over(
     trio: Hosts, actor_on: Start, trouble: Callable[[Host, int, str], None], verdict: str
 ) -> None:

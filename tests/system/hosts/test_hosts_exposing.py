@@ -15,6 +15,7 @@ Start = Callable[..., Actor]
 
 
 @pytest.mark.security
+@pytest.mark.not_in("secure", reason="connects to real ports, which a secure cluster has only inside its tunnel")
 def test_an_outside_client_reaches_only_published_ports(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     lab = hosts(2)
     gateway, outside = lab

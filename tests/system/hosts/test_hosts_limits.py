@@ -130,6 +130,7 @@ def test_only_the_oldest_silent_connection_to_a_link_is_given_up(hosts, actor_on
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("user", reason="a secure cluster needs root")
 def test_silent_tls_connections_do_not_keep_a_host_from_joining(hosts, tmp_path):
     need_wireguard()
     admin, member = lab = hosts(2)

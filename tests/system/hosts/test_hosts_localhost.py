@@ -54,7 +54,7 @@ def native_server(host, address, port):
 def test_a_port_is_reached_as_soon_as_it_listens(pair, actor_on, bound, target):
     name = "new-" + "".join(filter(str.isalnum, target))
     server, client = spread(actor_on, pair, name)
-    target = {"name": name, "host": pair[0].address}.get(target, target)
+    target = {"name": name, "host": pair[0].ipv4}.get(target, target)
     connect = f"outcome('{target}', 81)"
     assert client(connect) == "ECONNREFUSED"  # which must not be remembered
     assert connect_before_the_row(pair[1], server, f"greet(listen(81, '{bound}'), 'new')", client, connect) == "new"
@@ -114,24 +114,24 @@ def test_a_hosts_address_leads_to_the_application_unless_a_native_server_has_the
     server("greet(listen(81, '127.0.0.1'), 'private'); greet(listen(83, '::'), 'six')")
     confined = actor_on(two, "mongo", options=["--egress=deny"])
     hooked = kernel_on(two, "mongo")
-    at_host = f"outcome('{one.address}', 80)"
+    at_host = f"outcome('{one.ipv4}', 80)"
     for each in (client, confined, hooked):
         await_value(each, at_host, "known")
-        assert each(f"[story(call('{one.address}', 80))[1][0] for _ in range(3)]") == [one.address] * 3
+        assert each(f"[story(call('{one.ipv4}', 80))[1][0] for _ in range(3)]") == [one.ipv4] * 3
     assert client("outcome('fd77::1', 83)") == "six"
-    assert client(f"outcome('{one.address}', 81), outcome('{one.address}', 82)") == ["ECONNREFUSED"] * 2
-    assert confined(f"outcome('{one.address}', 82)") == "EACCES"
-    assert client(f"outcome('{two.address}', 80)") == "ECONNREFUSED"
+    assert client(f"outcome('{one.ipv4}', 81), outcome('{one.ipv4}', 82)") == ["ECONNREFUSED"] * 2
+    assert confined(f"outcome('{one.ipv4}', 82)") == "EACCES"
+    assert client(f"outcome('{two.ipv4}', 80)") == "ECONNREFUSED"
     assert actor_on(two, "other")(at_host) == "ECONNREFUSED"
 
     with native_server(one, "0.0.0.0", 80) as native:
         await_value(confined, at_host, "EACCES")
-        client(f"call('{one.address}', 80).send(b'native')")
+        client(f"call('{one.ipv4}', 80).send(b'native')")
         with native.accept()[0] as connection:
             assert connection.recv(9) == b"native"
     await_value(client, at_host, "known")
 
-    apply(one, owner(f"ip = '{one.address}'", "user = 12345"))
+    apply(one, owner(f"ip = '{one.ipv4}'", "user = 12345"))
     for each in (client, hooked):
         await_value(each, at_host, "ECONNREFUSED")
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from support.hosts import PATIENCE, Host, Hosts
+from support.hosts import PATIENCE, Host, Hosts, network_address
 from support.program import wait_until
 from system.service.acting import Actor
 
@@ -52,7 +52,9 @@ def renumber(host: Host, old: str, new: str) -> None:
 
 
 def moved(host: Host, name: str, number: int) -> None:
-    """Wait until a host knows a service at its new address."""
+    """Wait until a host knows a service at its new address. In a secure cluster, it keeps the tunnel's."""
+    if host.tunnels():
+        return
     wait_until(
         lambda: [row for row in host.services(name) if row["address"].startswith(f"10.77.0.{number}:")],
         lambda: f"the new address of {name}: {host.services()}",
@@ -78,7 +80,7 @@ def test_a_host_gets_another_address(hosts: Callable[..., Hosts], actor_on: Star
         reaches(client, name, name)
         reaches(caller, f"back-{moving.number}", "back")
     wait_until(
-        lambda: {row["address"] for row in one.members("alive")} == {"10.77.0.21", "10.77.0.22"},
+        lambda: {network_address(row) for row in one.members("alive")} == {"10.77.0.21", "10.77.0.22"},
         lambda: f"new addresses: {one.members()}",
         PATIENCE,
     )

@@ -17,6 +17,7 @@ def lines_with(text, part):
     return [line for line in text.splitlines() if part in line]
 
 
+@pytest.mark.not_in("secure", reason="simulates members of an unencrypted cluster")
 def test_the_log_and_the_commands_after_many_hosts_have_joined_and_failed(hosts):
     host, other = hosts(2)
     host.up("--node-interface", "eth0", "--timings", "local")

@@ -220,6 +220,7 @@ def test_the_kernel_generator_in_a_narrow_port_range(hosts, actor_on):
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("user", reason="the kernel generator needs root")
 def test_hooks_of_a_released_version(hosts, actor_on, appswitch_command, public):
     """They have no backstops, so only the clients that pass the worker reach the new listener."""
     need_hooks()

@@ -45,6 +45,7 @@ def name_of(host: Host) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.not_in("ipv6", reason="gives Serf IPv4 addresses; another test has IPv6")
 def test_agents_and_switches_see_each_other_live_die_and_leave(
     serf: Serf, hosts: Callable[..., Hosts], actor_on: Start
 ) -> None:
@@ -138,6 +139,7 @@ def test_agents_and_switches_probe_indirectly_for_each_other(serf: Serf, hosts: 
 
 @pytest.mark.extended
 @encrypted
+@pytest.mark.not_in("ipv6", reason="gives Serf IPv4 addresses; another test has IPv6")
 def test_agents_see_a_host_at_its_new_address_at_once(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two, three = hosts(3)
     one.up("--node-interface", "eth0", "--serf", serf.setting)
@@ -163,6 +165,7 @@ def test_agents_see_a_host_at_its_new_address_at_once(serf: Serf, hosts: Callabl
 
 @pytest.mark.extended
 @encrypted
+@pytest.mark.not_in("ipv6", reason="gives Serf IPv4 addresses; another test has IPv6")
 def test_a_large_cluster_is_joined(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two = hosts(2)
     agent, count = serf.agent(two), 5000
@@ -187,6 +190,7 @@ def test_a_large_cluster_is_joined(serf: Serf, hosts: Callable[..., Hosts]) -> N
 @pytest.mark.extended
 @encrypted
 @pytest.mark.not_in("secure", reason="compares tokens, which differ each time in a secure cluster")
+@pytest.mark.not_in("ipv6", reason="gives Serf IPv4 addresses; another test has IPv6")
 def test_serf_keys_changes_the_key_on_switches_too(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two, three, four = hosts(4)
     agent = serf.agent(three)
@@ -215,6 +219,7 @@ def test_serf_keys_changes_the_key_on_switches_too(serf: Serf, hosts: Callable[.
 
 @pytest.mark.slow
 @plain
+@pytest.mark.not_in("restart", reason="has no --serf-join, so a new switch does not find Serf's agents")
 def test_serf_messages_do_not_affect_the_cluster(serf: Serf, hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two, three, four = hosts(4)
     one.up("--node-interface", "eth0", "--serf", "plain")
@@ -265,6 +270,7 @@ def test_over_ipv6(serf: Serf, hosts: Callable[..., Hosts]) -> None:
 
 @pytest.mark.extended
 @encrypted
+@pytest.mark.not_in("ipv6", reason="gives Serf IPv4 addresses; another test has IPv6")
 def test_settings_and_their_error_messages(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two = hosts(2)
     shown = json.loads(one.control("config", "show", "--serf", serf.setting, "-o", "json", status=0).stdout)

@@ -221,6 +221,7 @@ def test_a_host_without_fast_open(served: tuple[Host, Host, Actor, Actor], side:
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("ipv6", reason="sets an MTU below IPv6's minimum")
 def test_a_network_with_small_segments(served: tuple[Host, Host, Actor, Actor]) -> None:
     one, two, server, client = served
     for host in (one, two):

@@ -40,7 +40,7 @@ def assert_echoed(lab, udp_on, sizes, *, filtering=None):
     [
         (4, (), 1472),
         pytest.param(6, (), 1452, marks=pytest.mark.extended),
-        pytest.param(4, ("--secure",), 1472, marks=pytest.mark.extended),
+        pytest.param(4, ("--secure",), 1472, marks=pytest.mark.extended, id="secure"),
     ],
 )
 def test_datagrams_pass_where_fragments_are_dropped(hosts, udp_on, family, options, longest):

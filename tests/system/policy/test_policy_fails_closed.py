@@ -120,6 +120,7 @@ def test_a_join_that_cannot_load_the_policy_fails_and_is_undone(hosts):
 
 
 @pytest.mark.not_in("owners", reason="counts the versions of the policy")
+@pytest.mark.not_in("secure", reason="needs an admin while the founder is down")
 def test_a_failed_write_is_not_counted_is_shown_and_is_retried(hosts):
     one, two = lab = hosts(2)
     lab.up()

@@ -14,6 +14,7 @@ from system.policy.fixtures import DENY, OWN, ROOT, SHARED, only
 
 
 @only(OWN)
+@pytest.mark.not_in("owners", reason="counts the versions of the policy")
 def test_from_apply_to_rollback(switch, udp_on):
     db, web = udp_on(switch, "db", tags=["tier=db"]), udp_on(switch, "web")
     sidecar = udp_on(switch, "db", tags=["tier=log"])
