@@ -138,6 +138,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--exchanges", type=int, default=500_000, help="over each protocol in the ageing test")
     parser.addoption("--release", help="that the ageing test runs in place of today's code, such as 0.5.0")
     parser.addoption("--seed", type=int, help="of the random choices in the soak tests")
+    parser.addoption("--histories", type=int, help="that the test of mixed features draws")
+    parser.addoption("--replay", type=Path, help="a file with a history that the test of mixed features has printed")
     parser.addoption("--requests", type=int, default=1, help="at least so many, in whole rounds (test_gateway_soak)")
     parser.addoption("--within", type=float, help="seconds that a call may take then, beyond the machine's own stalls")
 
