@@ -27,7 +27,7 @@ from system.mixed.model import (
 )
 from system.mixed.operation import Operation
 
-_HEALTH_TIMING = ("--health-interval=2", "--health-timeout=20", "--health-failures=1", "--health-successes=1")
+_HEALTH_TIMING = ("--health-interval=2", "--health-failures=1", "--health-successes=1")
 
 
 def _takes_commands(model: Model, target: str) -> bool:

@@ -1,4 +1,4 @@
-"""Compares the cluster with the model: its listings, new connections, and the connections that earlier checks have kept.
+"""Compares the cluster with the model: its listings, new connections, and those that earlier checks have kept.
 
 A forbidden answer, a lost setting and a broken TCP connection are violations at once. Any other difference is one if it
 lasts for DEADLINE, so that a busy machine causes none.
@@ -17,7 +17,7 @@ from support.program import DEADLINE
 from system.mixed import expectations, listings
 from system.mixed.cluster import Cluster
 from system.mixed.expectations import Expectation
-from system.mixed.model import ADMIN, HOSTS, SITES, VISITOR, Connection, Model, Probe, State
+from system.mixed.model import ADMIN, HOSTS, IPV6_NAME, SITES, VISITOR, Connection, Model, Probe, State
 from system.mixed.operation import Operation
 
 T = TypeVar("T")
@@ -58,7 +58,6 @@ def _settle(attempt: Callable[[Sequence[T], float], Iterator[tuple[T, str]]], it
     timeout = _FIRST_TIMEOUT
     while differences := {item: text for item, text in attempt(items, timeout) if text}:
         assert time.monotonic() < deadline, f"after {DEADLINE:g} s: " + "\n".join(differences.values())
-        print("#DBG", len(differences), next(iter(differences.values()))[:250], flush=True)
         items = list(differences)
         time.sleep(timeout / 3)
         timeout = min(2 * timeout, _LAST_TIMEOUT)
@@ -131,6 +130,9 @@ def _judge_source(model: Model, probe: Probe, outcome: Outcome, exit_host: str) 
     if exit_host:
         hosts = expectations.exit_hosts(model, model.programs[probe.client])
         return "" if exit_host in hosts else f"{probe}: left from {exit_host}, not from {sorted(hosts)}"
+    client = model.programs.get(probe.client)
+    if client and (client.name == IPV6_NAME) != (probe.name == IPV6_NAME):
+        return ""  # the client has no address of the server's family, so the server sees a substitute
     assert outcome["peer"] == outcome["source"], f"{probe}: the server has seen another address: {outcome}"
     return ""
 

@@ -1,7 +1,7 @@
 """Draws a history from a seed, without a cluster. Odd seeds give secure clusters.
 
-A history is a shuffled list of episodes, each of which ends with a check. Most make changes on one host and then disturb
-that host, because that is how unsaved state shows.
+A history is a shuffled list of episodes, each of which ends with a check. Most make changes on one host and then
+disturb that host, because that is how unsaved state shows.
 """
 
 from __future__ import annotations

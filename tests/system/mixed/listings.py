@@ -83,7 +83,7 @@ def _expected_problems(model: Model, host: str) -> Iterator[str]:
     if states - {"up"}:
         yield "not up"
     if "denied" in states:
-        yield "owner"
+        yield "the policy reserves"
     if host in model.drained_hosts:
         yield "host is drained"
     if any(program.published_at and not program.is_listening for program in model.programs_on(host)):
