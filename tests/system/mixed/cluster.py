@@ -67,7 +67,7 @@ class Cluster:
     def command(self, host: str, *words: str, statuses: Collection[int] = (0,)) -> None:
         self.changed.add(host)
         done = self.hosts[host].control(*words)
-        report = f"`appswitch {' '.join(words)}` on {host} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
+        report = f"`appswitch {' '.join(words)}` on {host} exited with {done.returncode}:\n{done.stderr}{done.stdout}"
         assert done.returncode in statuses, report
         assert "Traceback" not in done.stderr, report
 
