@@ -60,7 +60,7 @@
     CLASS(EndIndex) X(first_location) X(words) \
     CLASS(OptionSets) X(number_of) X(numbers) \
     CREATED(End) X(closed) X(cookie) X(family) X(in_progress) X(kind) X(local) X(options) X(peer) X(program) X(server) \
-        X(slot) X(to) X(binding) \
+        X(slot) X(to) X(binding) X(leads_outside) \
     CLASS(Listeners) X(_by_cookie) X(_guests) X(_sweeping) X(accepting) X(sweep_soon) \
     CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) X(is_shared) \
         X(inherited) X(name) X(native) X(number) X(options) X(program) X(real_port_fd) X(row) X(waiting) X(windows) \

@@ -70,6 +70,7 @@ Object end_add(Object program, Object cookie, int family, bool server, const str
     SET(end, options, options ? options : keep(PyDict_New()));
     SET(end, to, integer(0)); /* only Python's traces use it */
     SET(end, binding, integer(0));
+    SET(end, leads_outside, Py_False);
     if (!length(free)) {
         SET(end, slot, integer(-1));
         METHOD(core.ends, add, end, boolean(connected)); /* grows the file */

@@ -56,6 +56,40 @@ def test_the_kernel_generator_follows_domain_rules(appswitch_command, client_on)
         assert "ok" not in api("reach('evil.test') + reach('git.test', 8)")
 
 
+def test_cut_judges_the_kernel_generators_fallback_by_its_outside_destination(appswitch_command, client_on):
+    need_hooks()
+    with world(appswitch_command) as internet:
+        host = internet[0]
+        host.up("--node-interface", "eth0", "--egress-gateway")
+        only_one_site = "default = 'allow'\n" + rule("allow", "", "domain = 'shared.test'")
+        outside_denied = rule("deny", "", "outside = true")
+        apply(host, only_one_site + rule("allow", "", "domain = 'six.test'") + outside_denied)
+        clients = [client_on(host, options=["--generator=kernel", f"--egress={way}"]) for way in ("allow", "gateway")]
+        for client in clients:
+            client("kept = [connected('shared.test', 7), connected('six.test', 7)]")
+            assert client("list(map(echoes, kept))") == ["ok", "ok"]
+        apply(host, only_one_site + outside_denied, "--cut")
+        for client in clients:
+            assert client("[echoes(sock) == 'ok' for sock in kept]") == [True, False]
+
+
+def test_cut_knows_a_connection_through_a_gateway_that_is_away(appswitch_command, client_on):
+    with world(appswitch_command, 2) as internet:
+        host, gateway = internet
+        host.up("--node-interface", "eth0")
+        gateway.up("--join", host.token(), "--egress-gateway")
+        client = client_on(host, options=["--egress=gateway"])
+        wait_until(lambda: client(f"reach({GIT4!r})") == OPEN, host.describe)
+        client(f"kept = [connected({GIT4!r}, port) for port in (7, 8)]")
+        host.cli("down", "--force")  # the next switch inherits the connections, and never learns of the gateway
+        internet.split([host], [gateway])
+        host.up()
+        text = "default = 'allow'\n" + rule("deny", "", "outside = true, port = 8")
+        assert "--cut" not in apply(host, text, "--cut", status=3).stderr
+        internet.heal()
+        assert client("[echoes(sock) == 'ok' for sock in kept]") == [True, False]
+
+
 def test_the_hosts_rules_by_owner_hold_under_roots_switch(appswitch_command, client_on):
     with world(appswitch_command, mode=modes.MODES[2]) as internet:
         host = internet[0]

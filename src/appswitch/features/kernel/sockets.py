@@ -31,13 +31,21 @@ _PATHS = {
 class KernelSockets(KernelSocketInventory):
     def connections(self, table_directory: str) -> list[KernelConnection]:
         result = []
-        for sock, state in _sockets(table_directory):
+        sockets = list(_sockets(table_directory))
+        # On the fallback, only the switch's side of a connection tells whether it leads outside.
+        to_outside = {
+            ((state.peer, state.peer_port), (state.local, state.local_port))
+            for _, state in sockets
+            if state.role == layout.SERVER and state.path == layout.EGRESS
+        }
+        for sock, state in sockets:
             server = state.role == layout.SERVER
             if state.program and state.path in _PATHS and (sock.inode or (server and sock.is_unfinished)):
                 kind, transport = _PATHS[state.path]
                 local = state.local, state.local_port
                 peer = state.peer, state.peer_port
                 end = End(sock.cookie, state.program, kind, sock.family, server, local, peer)
+                end.leads_outside = (local, peer) in to_outside
                 result.append(KernelConnection(end, transport, not sock.inode and sock.has_unread_data))
         return result
 

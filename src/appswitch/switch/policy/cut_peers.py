@@ -102,10 +102,16 @@ class PeerResolver:
 
     def _peer_of(self, end: End) -> Address:
         """Return the peer's address as the peer itself sees it, which differs if the client was redirected."""
-        if end.server or end.kind == EGRESS or self._open_sockets.get(end.cookie) in self._egress_gateways:
+        if end.server or end.kind == EGRESS or self._leads_outside(end):
             return end.peer
         address, port = end.peer
         return redirects.server_address(self._table, self._entries[end.program].identity, address), port
+
+    def _leads_outside(self, end: End) -> bool:
+        """Return whether a client reaches an outside address through a gateway or this host's gateway process."""
+        if end.leads_outside:
+            return not self._table.engine_namespaces.under(end.peer[0])  # which would be a detour to a virtual IP
+        return self._open_sockets.get(end.cookie) in self._egress_gateways  # releases up to 0.6.0 set no flag
 
     def _vip_for(self, end: End, address: bytes) -> bytes:
         """Return the virtual IP that `address` means to the end's program. Loopback means its own."""
@@ -134,13 +140,14 @@ class PeerResolver:
         """Return the possible peers of a connection that does not use a container engine's address."""
         vip = self._vip_for(end, self._peer_of(end)[0])
         is_remote_client = end.kind == REMOTE and not end.server
-        if end.kind in (INGRESS, EGRESS) or (is_remote_client and real_peer in self._egress_gateways):
+        if end.kind in (INGRESS, EGRESS) or (is_remote_client and self._leads_outside(end)):
             return self._outside(end)
         hosts = self._possible_hosts(vip, real_peer) if end.kind == REMOTE else [_THIS_HOST]
         if thorough and len(hosts) > 1:
             hosts = [host for host in hosts if self._has_other_end(host, end, vip)] or hosts
         peers = [peer for host in hosts for peer in self._on_host(host, end, vip, real_peer, thorough)]
         peers = peers or [PeerCandidate(Party(address=_unambiguous(vip)), EXITED)]
+        # A connection that a release up to 0.6.0 has made may lead outside although it lacks the flag.
         may_use_gateway = is_remote_client and self._entries[end.program].options.egress == GATEWAY
         if may_use_gateway and not self._table.claims(vip) and ip_address(unpack(vip)) not in self._view.network:
             if real_peer is not None and is_loopback(real_peer[0]):

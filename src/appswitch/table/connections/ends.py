@@ -30,7 +30,7 @@ KERNEL = 6
 KINDS = {UNIX: "unix", TCP: "tcp", EGRESS: "egress", REMOTE: "remote", INGRESS: "ingress", KERNEL: "kernel"}
 #: The kinds of ends that are sockets in the host's own network namespace.
 HOST_NETWORK_KINDS = (EGRESS, REMOTE, INGRESS, KERNEL)
-_SERVER, _CLOSED = 1, 2  # the bits of a record's flags
+_SERVER, _CLOSED, _OUTSIDE = 1, 2, 128  # the bits of a record's flags
 #: The bits of `End.binding`, which are stored among those flags: the program bound the socket; to all addresses; with
 #: SO_REUSEADDR; with SO_REUSEPORT. HIDDEN_REUSE means that only the worker has set SO_REUSEADDR.
 BOUND, WILDCARD, REUSES_ADDRESS, REUSES_PORT, HIDDEN_REUSE = 4, 8, 16, 32, 64
@@ -53,7 +53,8 @@ class End:
     connect() got EINPROGRESS and has not been repeated. `closed` means disconnected by connect(AF_UNSPEC). `options`
     has the socket options that a Unix socket does not support. `to` is the local program that a client is connected to,
     or 0; it is lost when the worker restarts. `slot` is the end's index in the file, or -1. `binding` says how the
-    socket holds its port (`trap.addresses.bound_ports`).
+    socket holds its port (`trap.addresses.bound_ports`). `leads_outside` marks a client of an outside address whose
+    kind may not say so, because its socket is connected to a gateway or to this host's gateway process.
     """
 
     cookie: int
@@ -69,6 +70,7 @@ class End:
     to: int = 0
     slot: int = -1
     binding: int = 0
+    leads_outside: bool = False
 
 
 class Ends:
@@ -106,6 +108,7 @@ class Ends:
         if not self._free:
             return  # the disk is full, so a restarted worker will not know this end
         end.slot = self._free.pop()
+        flags = _SERVER if end.server else 0 if connected else _CLOSED
         _RECORD.pack_into(
             self._map,
             end.slot * _RECORD.size,
@@ -113,7 +116,7 @@ class Ends:
             end.program,
             end.kind,
             end.family,
-            end.binding | (_SERVER if end.server else 0 if connected else _CLOSED),
+            flags | end.binding | (_OUTSIDE if end.leads_outside else 0),
             end.local[1],
             end.peer[1],
             end.local[0],
@@ -168,6 +171,13 @@ class Ends:
         if end is not None and end.slot >= 0:
             offset = end.slot * _RECORD.size + _FLAGS_OFFSET
             self._map[offset] = self._map[offset] | _CLOSED if closed else self._map[offset] & ~_CLOSED
+
+    def mark_as_outside(self, cookie: int) -> None:
+        """Set an end's `leads_outside`, also in the file."""
+        if (end := self._by_cookie.get(cookie)) is not None:
+            end.leads_outside = True
+            if end.slot >= 0:
+                self._map[end.slot * _RECORD.size + _FLAGS_OFFSET] |= _OUTSIDE
 
     def forget(self, *cookies: int) -> None:
         pop, size = self._by_cookie.pop, _RECORD.size
@@ -238,7 +248,9 @@ def _unpack(data: bytes | mmap.mmap, offset: int, sets: Mapping[int, OptionItems
     cookie, program, kind, family, flags, lport, pport, laddr, paddr, number = _RECORD.unpack_from(data, offset)
     if not cookie:
         return None
-    server, closed, binding = bool(flags & _SERVER), bool(flags & _CLOSED), flags & ~(_SERVER | _CLOSED)
+    server, closed, binding = bool(flags & _SERVER), bool(flags & _CLOSED), flags & ~(_SERVER | _CLOSED | _OUTSIDE)
     local, peer, options = (laddr, lport), (paddr, pport), dict(sets.get(number, ()))
     # A client counts as in progress, because a connect() that was not answered yet will be repeated.
-    return End(cookie, program, kind, family, server, local, peer, not server, closed, options, binding=binding)
+    end = End(cookie, program, kind, family, server, local, peer, not server, closed, options, binding=binding)
+    end.leads_outside = bool(flags & _OUTSIDE)
+    return end

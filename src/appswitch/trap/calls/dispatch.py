@@ -148,6 +148,8 @@ def _start(connect: Connect, address: bytes, port: int, decision: Decision) -> i
             flow = connect.flow(address, port).decided(decision)
             ProxyConnect(_detach_for_tunnel(connect, address, port), decision, flow).start()
         case GoOutside():
+            if isinstance(connect, DetachedConnect):
+                connect.mark_as_outside()
             _to_outside(connect, address, port, connect.flow(address, port).decided(decision))
         case Refuse(error=errno.ECONNREFUSED, cluster_ip="") if not connect.is_established:
             _to_unlisted_listener(connect, address, port, decision)
@@ -219,6 +221,7 @@ def _detach_for_tunnel(connect: Connect, address: bytes, port: int) -> DetachedC
         connect.cluster_ip = None
     detached = detach(connect, address, port)
     detached.end.peer = address, port
+    detached.mark_as_outside()
     return detached
 
 

@@ -20,7 +20,8 @@ def key_of(program: int) -> str:
 def encode(end: End) -> list[Any]:
     names = [(address.hex(), port) for address, port in (end.local, end.peer)]
     options = [(*key, value.hex()) for key, value in end.options.items()]
-    return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed, options, end.binding]
+    later_fields = [options, end.binding, end.leads_outside]
+    return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed, *later_fields]
 
 
 def write(ends: list[list[Any]], threads: list[int], touched: list[list[int]]) -> int:
@@ -41,7 +42,8 @@ def read(fd: int) -> tuple[list[End], list[int], list[list[int]]]:
     for cookie, program, kind, family, server, names, closed, *rest in encoded:
         local, peer = ((bytes.fromhex(address), port) for address, port in names)
         ends.append(End(cookie, program, kind, family, server, local, peer, in_progress=not server, closed=closed))
-        options, ends[-1].binding = rest or ((), 0)  # releases up to 0.3.0 pass neither
+        options, ends[-1].binding = rest[:2] or ((), 0)  # releases up to 0.3.0 pass neither
+        ends[-1].leads_outside = any(rest[2:3])  # and those up to 0.6.0 do not pass this
         for level, name, value in options:
             ends[-1].options[level, name] = bytes.fromhex(value)
     return ends, threads, touched

@@ -267,6 +267,8 @@ class BackgroundConnect(DetachedConnect):
         end = attempt.register_end(
             cookie_of(real), self.kind, Note(self.kind, *old.local, *old.peer), {}, in_progress=False
         )
+        if old.leads_outside:
+            self.worker.ends.mark_as_outside(end.cookie)
         attempt.exchange(real)
         self.close(reset=False)
         return end

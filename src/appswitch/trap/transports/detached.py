@@ -106,6 +106,10 @@ class DetachedConnect(ABC):
             on_failure.pop_all()
         return sock
 
+    def mark_as_outside(self) -> None:
+        """Record for `policy apply --cut` that the destination is outside, which the program's socket may not show."""
+        self.worker.ends.mark_as_outside(self.end.cookie)
+
     def is_still_wanted(self) -> bool:
         """Return whether the program still waits for the connection. If not, the connect is over."""
         return True

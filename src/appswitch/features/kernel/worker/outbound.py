@@ -36,6 +36,7 @@ class FallbackPort:
         self._worker = worker
         self._program = program
         self._hooks = hooks
+        self._is_closed = False
         #: The accepted sockets that have no server yet. None of their data has been read.
         self.pending: set[_socket.socket] = set()
         self._acceptor = Acceptor(worker.events, fd, self._on_accept, worker.handle_fd_shortage)
@@ -48,6 +49,12 @@ class FallbackPort:
             pass
         self._acceptor.stop()
         os.close(self._acceptor.fd)
+        self._is_closed = True
+
+    def mark_as_outside(self, near: _socket.socket) -> None:
+        """Store in an accepted socket that it leads outside. `KernelSockets` reads that, also after a restart."""
+        if not self._is_closed:  # the hooks' descriptors are closed with the port
+            self._hooks.set_state(near, self._hooks.state(near)._replace(path=layout.EGRESS))
 
     def _on_accept(self, fd: int, _address: object) -> None:
         self._dispatch(tcp.socket_of(fd), dispatch.ConnectStage.NEW)
@@ -60,12 +67,12 @@ class FallbackPort:
 
     def _dispatch(self, near: _socket.socket, stage: dispatch.ConnectStage) -> None:
         state = self._hooks.state(near)
-        if state.path == layout.FALLBACK:
+        if state.path in (layout.FALLBACK, layout.EGRESS):
             # `state` describes the accepted socket, so its peer is the program.
             local = (state.peer, state.peer_port)
             peer = (state.local, state.local_port)
             end = End(0, self._program.number, REMOTE, socket.AF_INET, server=False, local=local, peer=peer)
-            dispatch.resume(_FallbackConnect(self._worker, self._program, end, near, self.pending), *peer, stage)
+            dispatch.resume(_FallbackConnect(self._worker, self._program, end, near, self), *peer, stage)
         else:
             tcp.reset(near)
 
@@ -73,23 +80,26 @@ class FallbackPort:
 class _FallbackConnect(DetachedConnect):
     """One redirected connect. `near` is the worker's side of the program's connection; `end` has its addresses.
 
-    `near` is in the set `pending` until the connect ends.
+    `near` is in `port.pending` until the connect ends.
     """
 
     is_established = True
     flow_transport = FALLBACK
 
     def __init__(
-        self, worker: Worker, program: TrappedProgram, end: End, near: _socket.socket, pending: set[_socket.socket]
+        self, worker: Worker, program: TrappedProgram, end: End, near: _socket.socket, port: FallbackPort
     ) -> None:
         super().__init__(worker, program, end, clock.now())
         self.cookie = cookie_of(near)
         self._near = near
-        self._pending = pending
-        pending.add(near)
+        self._port = port
+        port.pending.add(near)
+
+    def mark_as_outside(self) -> None:
+        self._port.mark_as_outside(self._near)
 
     def succeed(self, real: _socket.socket) -> None:
-        self._pending.discard(self._near)
+        self._port.pending.discard(self._near)
         if self.veto():
             tcp.reset(real)
             tcp.reset(self._near)
@@ -97,7 +107,7 @@ class _FallbackConnect(DetachedConnect):
             splice(self.worker, self._near, real)
 
     def fail(self, code: int) -> None:
-        self._pending.discard(self._near)
+        self._port.pending.discard(self._near)
         tcp.reset(self._near)
 
     @contextmanager
@@ -110,7 +120,7 @@ class _FallbackConnect(DetachedConnect):
             yield self._near, self._on_delivered
 
     def _on_delivered(self) -> None:
-        self._pending.discard(self._near)
+        self._port.pending.discard(self._near)
         self._near.close()
 
     def watch_client(self, *, allow_shutdown: bool) -> Callable[[], object]:
