@@ -329,6 +329,7 @@ SOAK_TESTS ?= \
   tests/system/secure/long_secure_tunnel.py \
   tests/system/secure/long_secure_model.py \
   tests/system/secure/long_secure_health.py \
+  tests/system/mixed/long_mixed_features.py \
   tests/system/hosts/long_hosts_upgrade.py \
   tests/system/hosts/test_hosts_placement.py \
   tests/system/app/test_app_model.py \

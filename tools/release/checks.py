@@ -14,6 +14,7 @@ _LIGHT_SOAK_TESTS = (
     "app-model",
     "app-reconcile",
     "hosts-placement",
+    "mixed-features",
     "secure-health",
     "secure-model",
     "secure-tunnel",

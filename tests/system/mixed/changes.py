@@ -316,7 +316,8 @@ class ApplyPolicy(Operation):
         file = cluster.folder / "policy.toml"
         file.write_text(text)
         options = ["--cut"] if self.cut else []
-        cluster.command(ADMIN, "policy", "apply", str(file), *options, statuses=(0, 3) if model.outage else (0,))
+        may_be_partial = model.outage or (self.cut and model.has_half_open_connections)
+        cluster.command(ADMIN, "policy", "apply", str(file), *options, statuses=(0, 3) if may_be_partial else (0,))
 
     def apply(self, model: Model) -> None:
         def may_stay(connection: Connection) -> Verdict:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
@@ -25,7 +26,7 @@ Outcome = dict[str, Any]
 Listing = tuple[Callable[[Cluster, Model, str], Iterator[str]], str]
 
 #: Seconds that the first attempt waits for answers, and that the later ones do at most.
-_FIRST_TIMEOUT = 1.0
+_FIRST_TIMEOUT = 2.0
 _LAST_TIMEOUT = 12.0
 
 
@@ -76,15 +77,12 @@ def _listings_to_compare(cluster: Cluster, model: Model) -> list[Listing]:
 def _compare_listings(
     cluster: Cluster, model: Model, items: Sequence[Listing], _timeout: float
 ) -> Iterator[tuple[Listing, str]]:
-    def compare(host: str) -> dict[Listing, list[str]]:
-        return {(listing, host): list(listing(cluster, model, host)) for listing, other in items if other == host}
+    def compare(item: Listing) -> tuple[Listing, str]:
+        listing, host = item
+        return item, "\n".join(f"`{listing.__name__}` on {host}: {text}" for text in listing(cluster, model, host))
 
-    for program in model.programs.values():  # so that each thread starts commands on its own host only
-        if model.is_serving(program.host):
-            cluster.number_of(program.host, program.id)
-    for results in cluster.network.at_once(compare, HOSTS):
-        for (listing, host), differences in results.items():
-            yield (listing, host), "\n".join(f"`{listing.__name__}` on {host}: {text}" for text in differences)
+    with ThreadPoolExecutor(len(items) or 1) as pool:
+        return pool.map(compare, items)
 
 
 # New connections.

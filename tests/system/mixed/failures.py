@@ -61,6 +61,8 @@ class ChangeAddress(Failure):
 
         model.forget(lambda connection: connection.probe.entrance == self.host)
         model.forget_tcp(uses_address)
+        if not model.is_secure:
+            model.has_half_open_connections = True
 
 
 @dataclass

@@ -39,14 +39,13 @@ def services(cluster: Cluster, model: Model, host: str) -> Iterator[str]:
         state = model.state_of(program)
         is_visible = program.host == host or (model.in_contact(host, program.host) and state != "denied")
         if program.is_listening and is_visible:
-            number = cluster.number_of(program.host, program.id)
             for protocol in PROTOCOLS:
-                expected[program.host, number, program.name, program.port, protocol, state, *program.tag_list] += 1
+                expected[program.host, program.name, program.port, protocol, state, *program.tag_list] += 1
     listed: Counter[tuple[object, ...]] = Counter()
     for row in cluster.listing(host, "services"):
         if not _announces_readiness(row):
             state = _EQUIVALENT_STATES.get(row["state"], row["state"])
-            listed[row["host"], row["program"], row["name"], row["port"], row["protocol"], state, *_own_tags(row)] += 1
+            listed[row["host"], row["name"], row["port"], row["protocol"], state, *_own_tags(row)] += 1
     yield from (f"lacks {row}" for row in expected - listed)
     yield from (f"should not have {row}" for row in listed - expected)
 

@@ -153,6 +153,8 @@ class Model:
     faults: dict[str, set[str]] = field(default_factory=lambda: {host: set() for host in HOSTS})
     outage: Outage | None = None
     connections: dict[Probe, Connection] = field(default_factory=dict)
+    #: Whether a server may hold a connection whose client has closed it unnoticed. `--cut` cannot always judge that.
+    has_half_open_connections: bool = False
 
     def party(self, id_: str) -> Party:
         return self.programs.get(id_, id_)
@@ -210,6 +212,8 @@ class Model:
 
     def forget(self, is_affected: Callable[[Connection], bool]) -> None:
         """Stop checking the connections of which the manual promises nothing any more."""
+        if self.outage:
+            self.has_half_open_connections = True
         self.connections = {probe: each for probe, each in self.connections.items() if not is_affected(each)}
 
     def forget_tcp(self, is_affected: Callable[[Connection], bool]) -> None:
