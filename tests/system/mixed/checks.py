@@ -101,9 +101,7 @@ def _try_probes(
     """Yield each probe's difference from the model, and add the connections that are worth keeping to `opened`."""
     for probe, outcome in _probe(cluster, probes, timeout).items():
         if probe.protocol == "dns":
-            count = expectations.instance_count(model, probe)
-            if len(outcome.get("addresses", ())) != count:
-                yield probe, f"{probe}: expected {count} instances, but got {outcome}"
+            yield probe, _judge_lookup(model, probe, outcome)
         elif difference := judge(str(probe), expectations.of_probe(model, probe), outcome):
             yield probe, difference
         elif "server" in outcome and (probe.client == VISITOR or not probe.entrance):
@@ -122,6 +120,14 @@ def judge(subject: str, expectation: Expectation, outcome: Outcome) -> str:
 def _assert_permitted(subject: str, expectation: Expectation, outcome: Outcome) -> None:
     if server := outcome.get("server"):
         assert server in expectation.permitted, f"{subject}: {server} has answered, which is forbidden"
+
+
+def _judge_lookup(model: Model, probe: Probe, outcome: Outcome) -> str:
+    count = expectations.instance_count(model, probe)
+    addresses = outcome.get("addresses", [])
+    if model.is_secure and not count and addresses == outcome.get("of_service"):
+        return ""  # see "Search domains" in docs/reference/clusters.md
+    return "" if len(addresses) == count else f"{probe}: expected {count} instances, but got {outcome}"
 
 
 def _judge_source(model: Model, probe: Probe, outcome: Outcome, exit_host: str) -> str:

@@ -75,6 +75,10 @@ def exchange(sock, timeout):
     return {"error": "EOF"}
 
 
+def look_up(name):
+    return sorted({entry[4][0] for entry in socket.getaddrinfo(name, None)})
+
+
 def outcome_of(function, *arguments):
     try:
         return function(*arguments)
@@ -114,7 +118,7 @@ class Actor:
 
     def _probe(self, protocol, name, port, timeout):
         if protocol == "dns":
-            return {"addresses": sorted({entry[4][0] for entry in socket.getaddrinfo(name, port)})}
+            return {"addresses": look_up(name), "of_service": look_up(name.removeprefix("instances."))}
         family, kind, _, _, address = socket.getaddrinfo(name, port, type=SOCKET_TYPES[protocol])[0]
         with ExitStack() as on_failure:
             sock = on_failure.enter_context(socket.socket(family, kind))
