@@ -40,7 +40,6 @@ class Events(Timers):
         self._handles = itertools.filterfalse(self._callbacks.__contains__, endless)
         # This descriptor occupies the reserved number of a watch while no real file is placed there.
         self._placeholder = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
-        self._first_reserved_number = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2
         #: The watchdog's timerfd. It expires if an iteration takes too long, and is reset while there is work.
         self.alarm = timerfd.create()
         #: Called when work has been left undone for lack of descriptors.
@@ -79,7 +78,9 @@ class Events(Timers):
 
         The caller places the file to watch at that reserved descriptor number.
         """
-        number = fcntl.fcntl(self._placeholder, fcntl.F_DUPFD_CLOEXEC, self._first_reserved_number)
+        # The limit may have been lowered since the start, and a number above it would give EINVAL.
+        limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        number = fcntl.fcntl(self._placeholder, fcntl.F_DUPFD_CLOEXEC, limit // 2)
         handle = next(self._handles)
         self._callbacks[handle] = callback
         return handle, number

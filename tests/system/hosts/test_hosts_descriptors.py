@@ -68,6 +68,15 @@ def test_a_worker_gets_a_program_that_it_has_missed(host, actor_on):
     await_greeting(actor_on(host), "db")
 
 
+def test_a_worker_whose_limit_was_lowered_serves_new_listeners(host, actor_on):
+    db = actor_on(host, "db")
+    db("pass")
+    resource.prlimit(host.role("worker-0"), resource.RLIMIT_NOFILE, (256, 256))
+    db("greet(listen(80), 'hello')")
+    await_greeting(db, "db")
+    assert problem_kinds(host) == []
+
+
 def test_the_keeper_never_keeps_a_program_without_its_descriptors(host, actor_on):
     with shortage(host, "keeper"):
         actor_on(host, "db")("greet(listen(80), 'hello')")
