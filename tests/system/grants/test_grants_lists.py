@@ -89,6 +89,7 @@ def test_a_name_does_not_lead_into_the_local_network(internet, client_on):
     assert client_on(internet[0], "db.site.test")("reach('db.site.test')") == OPEN
 
 
+@pytest.mark.not_in("restart", reason="its set-up edits the program's hosts file, which a restart renews")
 def test_only_the_hosts_own_file_grants(internet, client_on):
     host = internet[0]
     client = client_on(host, "filed.test")

@@ -156,3 +156,16 @@ def test_options_of_unconnected_sockets_survive(switch: Switch, own_actor: Start
     client("sock.connect(('web', 80))")
     assert client("[sock.getsockopt(IPPROTO_TCP, name) for name in (TCP_KEEPIDLE, TCP_KEEPCNT)]") == [77, 3]
     assert server("take(web)[0].getsockopt(IPPROTO_TCP, TCP_KEEPIDLE)") == 66
+
+
+@one_mode
+@pytest.mark.slow
+def test_a_udp_server_in_the_ephemeral_range_keeps_its_row(switch: Switch, own_actor: Start) -> None:
+    server = own_actor("vpn")
+    for name, port in (("kept", 51820), ("closed", 51821)):
+        server(f"{name} = socket(AF_INET, SOCK_DGRAM); {name}.bind(('', {port}))")
+    switch.wait_service("vpn", count=2)
+    switch.cli("down", "--force")
+    server("closed.close()")
+    switch.up()
+    wait_until(lambda: [row["port"] for row in switch.services("vpn")] == [51820], lambda: str(switch.services()))

@@ -72,7 +72,8 @@ class Snapshot:
             number = entry.number
             entry.places, entry.fds["ports"] = [], []
             items[f"program/{number}"] = entry.stored_item()
-            rows = table.services(number, TCP) if table else []
+            # Only its row says that a UDP socket in the ephemeral range is a server.
+            rows = table.services(number) if table else []
             marks = table.marks.of(number) if table else {}
             state = {
                 "rows": [encode_service(replace(row, real=("", 0), epoch=b"")).hex() for row in rows],  # no host port
@@ -101,7 +102,8 @@ class Snapshot:
                 row = read_service(bytes.fromhex(text))
                 # The listener was closed, or this is a temporary directory that no switch adopts.
                 with suppress(OSError):
-                    os.link(f"{source}/{row.listener}", f"{target}/{row.listener}")
+                    if row.proto == TCP:
+                        os.link(f"{source}/{row.listener}", f"{target}/{row.listener}")
                 table.put_service(row)
 
     def for_worker(self, number: int) -> dict[str, list[int]]:
