@@ -301,6 +301,7 @@ def test_a_step_is_not_ended_by_a_new_name(site):
     assert first.wait() == 0, first
 
 
+@pytest.mark.not_in("restart", reason="its set-up begins a deploy")
 def test_an_rq_worker_finishes_its_job(site):
     rq, redis = need("rq"), need("redis-server")
     text = f'[db]\nrun = "{redis}"\n[worker]\nrun = "{rq} worker"\nneeds = ["db"]\nstop-timeout = "2m"'

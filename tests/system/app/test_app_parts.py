@@ -61,6 +61,7 @@ def outcome(client, host, label):
 
 @pytest.mark.slow
 @pytest.mark.security
+@pytest.mark.also_secure
 def test_a_strict_part_reaches_only_its_needs_whatever_the_policy_allows(pair, parts):
     api, db, web = parts["shop/api"], parts["shop/db"], parts["shop/web"]
     for policy in (None, rule("allow")):

@@ -26,6 +26,7 @@ def lab(appswitch_command):
         yield internet
 
 
+@pytest.mark.also_secure
 def test_a_service_on_another_host(lab, program_on):
     here, there = lab
     db, web, neighbour = program_on(there, "db"), program_on(here, "web"), program_on(there, "web")

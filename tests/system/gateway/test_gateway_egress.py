@@ -108,6 +108,7 @@ def test_a_program_can_override_its_hosts_egress_setting(edge, actor_on):
         assert direct.errno("gethostbyname('far.test.')")
 
 
+@pytest.mark.also_secure
 def test_names_are_asked_of_the_gateways_resolvers(client):
     assert client("hear('far.test.', 7)") in BOTH
 

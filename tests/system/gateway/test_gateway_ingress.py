@@ -38,6 +38,7 @@ def refusal(host, name, *options):
 
 
 @pytest.mark.parametrize(("where", "port"), [("a", 443), ("g1", 444)])
+@pytest.mark.also_secure
 def test_the_server_sees_the_real_client_by_each_gateway_protocol_and_family(edge, publish, where, port):
     server = publish(getattr(edge, where), "shop", port, tags=["group=1"])
     for address in ("10.78.0.1", "fd78::1", "10.78.0.2"):

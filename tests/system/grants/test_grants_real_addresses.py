@@ -51,6 +51,7 @@ def test_an_address_opens_once_it_is_named(internet, client_on):
     assert "up --outside-address" in host.control("resolve", f"{UNNAMED}:7").stdout
 
 
+@pytest.mark.also_secure
 def test_a_list_opens_what_it_names_and_a_setting_adds_nothing_to_it(internet, client_on):
     host = internet[0]
     client = client_on(host, f"intranet.test {LISTED} 169.254.0.0/16 0.0.0.0/0:8", name="listed")

@@ -21,6 +21,7 @@ def await_both(host: Host, name: str, *states: str) -> None:
         await_states(host, name, *states, port=port)
 
 
+@pytest.mark.also_secure
 def test_unhealthy_instances_are_skipped_on_all_hosts(pair: Hosts, actor_on: Start) -> None:
     options = ["--health", "http", "--balance", "spread", *QUICK]
     ill, _ = (site(actor_on(host, "web", options=options), str(host.number)) for host in pair)

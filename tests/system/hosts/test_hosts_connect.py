@@ -35,6 +35,7 @@ def connections(host: Host, program: Actor) -> list[dict[str, object]]:
     return [row for row in rows if row["program"] == ids[program.pid]]
 
 
+@pytest.mark.also_secure
 def test_both_sides_see_virtual_addresses(a: Host, b: Host, actor_on: Start) -> None:
     before = counters(a), counters(b)
     server, client = actor_on(b, "story-web"), actor_on(a, "story-cli", ip="10.20.30.40")

@@ -20,8 +20,9 @@ def test_both_sides_judge_by_all_attributes(hosts, udp_on):
     db, web = udp_on(one, "db", tags=["group=1"]), udp_on(two, "web", tags=["tier=web"])
     db(SERVE + "; l = listen(81); tftp = udp(69)")
     two.wait_service("db", count=4)
-    client = f"name = 'web', user = 'root', host = '{own(two)['name']}', tag = 'tier=web'"
-    said = apply(one, DENY + rule("allow", client, f"user = 'root', host = '{own(one)['name']}'"))
+    user = one.mode.program_owner.uid or "root"
+    client = f"name = 'web', user = '{user}', host = '{own(two)['name']}', tag = 'tier=web'"
+    said = apply(one, DENY + rule("allow", client, f"user = '{user}', host = '{own(one)['name']}'"))
     assert "web → db:80/udp: denied → allowed" in said.stdout  # of a program that only its own host knows
     assert (said.stderr, "Hosts that have it: 2 of 2." in said.stdout) == ("", True)
     assert [outcome(web, "db") for _ in range(3)] == [ALLOWED] * 3
@@ -114,6 +115,7 @@ def test_beside_the_released_version_policy_and_groups_must_both_allow(hosts, ud
 
 
 @pytest.mark.slow
+@pytest.mark.also_secure
 def test_connections_from_and_to_the_outside_are_cut(hosts, udp_on):
     edge, inner, outside = hosts(3)
     edge.up("--node-interface", "eth0", "--gateway", "eth0", "--egress-gateway")
