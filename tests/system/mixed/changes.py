@@ -111,6 +111,8 @@ class Deploy(Operation):
     part: str
 
     def is_possible(self, model: Model) -> bool:
+        if self.host in model.drained_hosts:
+            return False  # `app up` exits with 1, and says that the new part is draining
         # `app up` waits until the host's other part is ready too.
         parts = [program for program in model.programs_on(self.host) if program.part]
         return model.is_serving(self.host) and all(program.is_listening for program in parts)
