@@ -63,10 +63,9 @@ Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx")
            make test-all            Run test, test-slow, test-no-core and test-extended (installs 2.5 GB)
            make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
-           make test-settings | test-secure          Repeat the tests in a secure cluster, as a user and more (root)
            make suites-projects | test-agents        Run the tests of libuv, Node and Twisted; real coding agents (root)
            make soak | reloads | fuzz | fuzz-traps   Kill processes and reload servers under load; fuzz the input
-           make kernels | pythons | oldest           Try other kernels, interpreters and libraries
+           make kernels | pythons | oldest | test-settings   Try other kernels, interpreters, libraries and settings
 Measure    make bench               Run host and, as root, workloads (WordPress, Django, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app testing

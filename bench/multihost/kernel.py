@@ -94,7 +94,7 @@ _NETWORKS: dict[str, Callable[[Testbed, Host, Host], Networks]] = {
     report.BRIDGE: _bridged,
     report.DEFAULT: partial(_switched, (), ()),
     report.KERNEL: partial(_switched, _KERNEL, _KERNEL),
-    report.FALLBACK: partial(_switched, (), _KERNEL),
+    report.FALLBACK: partial(_switched, ("--transport", "tcp"), _KERNEL),
 }
 
 

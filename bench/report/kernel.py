@@ -40,7 +40,7 @@ trap. [Approaches](approaches.md) has nginx between two hosts.
 wrk and redis-benchmark open a new connection for each request, unless the row says otherwise. The hosts are network
 namespaces with TIME_WAIT turned off. *{BRIDGE.capitalize()}* is a Linux bridge; between hosts it has NAT, as for
 Docker's published ports. *{DEFAULT.capitalize()}* and *{KERNEL}* use that generator on both sides, and *{FALLBACK}* is
-a default client with a kernel server. Rates are divided within each round.
+a default client whose data is copied to a kernel server. Rates are divided within each round.
 
 {gaps(run.results)}
 """

@@ -165,9 +165,9 @@ class Shop:
             "name on c": c.run(client("shop", 8080)),
             "open on a": native(a, "127.0.0.1", 8090, "shop.localhost:8090"),
             "open on b": native(b, "127.0.0.1", 8090, "shop.localhost:8090"),
-            "expose on a": native(outside, a.address, 8080),
-            "expose on b": native(outside, b.address, 8080),
-            "gateway": native(outside, c.address, 8081),
+            "expose on a": native(outside, a.ipv4, 8080),
+            "expose on b": native(outside, b.ipv4, 8080),
+            "gateway": native(outside, c.ipv4, 8081),
         }
         for each in self._clients.values():
             each.wait_output("new ")

@@ -13,7 +13,10 @@ from system.gateway.edge import SERVE
 from system.kernel.using import KERNEL, need_hooks
 from system.service.acting import source
 
-pytestmark = pytest.mark.slow
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.not_in("user", reason="root needs CAP_SYS_RESOURCE to lower the limits of a user's processes"),
+]
 
 
 @pytest.fixture

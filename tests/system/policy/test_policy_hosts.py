@@ -58,6 +58,7 @@ def test_both_sides_judge_by_all_attributes(hosts, udp_on):
 
 @pytest.mark.slow
 @pytest.mark.not_in("secure", reason="needs an admin while the founder is down")
+@pytest.mark.not_in("owners", reason="counts the versions of the policy")
 def test_hosts_that_were_away_or_apart_catch_up(hosts):
     one, two, three = lab = hosts(3)
     one.up()
