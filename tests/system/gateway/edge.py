@@ -5,8 +5,10 @@ import socket
 import threading
 from contextlib import contextmanager, suppress
 
+from appswitch.cluster import token
 from support.hosts import Hosts
 from support.program import DEADLINE, wait_until
+from system.secure.using import ring
 
 OUTSIDE4, OUTSIDE6, BALANCER = "10.78.0.5", "fd78::5", "10.78.0.50"
 GATEWAY = ("--gateway", "eth1", "--egress-gateway", "--resolver", OUTSIDE4)
@@ -66,6 +68,10 @@ class Edge(Hosts):
 
     def join(self, name, *options):
         getattr(self, name).up("--join", self.token, "--node-name", name, *options)
+
+    def secret(self):
+        """Return the cluster's key, which the token of a secure cluster lacks."""
+        return ring(self.g1).secret if self.g1.tunnels() else token.decode(self.token).secret
 
     def await_gateways(self, host, count):
         wait_until(lambda: sum(bool(row["gateway"]) for row in host.members()) == count, lambda: str(host.members()))

@@ -59,6 +59,7 @@ def await_answers(*programs):
 @pytest.mark.parametrize(
     "options", [(), pytest.param(("--secure",), marks=pytest.mark.extended)], ids=["plain", "secure"]
 )
+@pytest.mark.not_in("ipv6", reason="changes the address to which this setting ties the switch")
 def test_kept_sockets_work_after_each_host_has_moved(internet, program_on, actor_on, options):
     start_cluster(internet, *options)
     inner, gateway = internet

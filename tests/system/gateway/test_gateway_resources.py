@@ -17,7 +17,6 @@ from appswitch.peer.tcp import reset
 from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY, OUTSIDE4, await_open, echoes
 from system.gateway.ports import real_port
-from system.secure import using
 
 pytestmark = pytest.mark.slow
 
@@ -34,7 +33,7 @@ def edge(lab):
 def dial(edge):
     """Asks the gateway for a port of the outside machine, as a worker does. Returns the socket."""
     place = real_port(edge.g1)
-    ring = KeyRing([keys.derive(using.ring(edge.a).secret, keys.HEADER)])
+    ring = KeyRing([keys.derive(edge.secret(), keys.HEADER)])
     far = pack(OUTSIDE4)
     party = Party("x", far, uid=0, user="root", host="a")
 

@@ -113,9 +113,11 @@ class Service:
 
 
 @pytest.fixture
-def service(edge, actor_on, tmp_path, request):
+def service(edge, actor_on, request):
     port = 700 + request.session.items.index(request.node) % 1000
-    made = Service(edge, actor_on, f"game{port}", port, tmp_path)
+    folder = edge.a.work / str(port)
+    folder.mkdir()
+    made = Service(edge, actor_on, f"game{port}", port, folder)
     with made.sockets:
         yield made
 
@@ -126,7 +128,7 @@ def await_offloaded(service, count):
     def look():
         return service.heard() and service.edge.a.counters()["offloaded"] >= count
 
-    if kernel_has_tcx():
+    if kernel_has_tcx() and service.edge.a.mode.switch_owner.uid == 0:
         wait_until(look, service.edge.a.describe)
 
 

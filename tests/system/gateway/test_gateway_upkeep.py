@@ -22,7 +22,6 @@ from support.hosts import GOSSIP
 from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY, exposed
 from system.gateway.ports import real_port
-from system.secure import using
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +53,7 @@ def test_a_first_datagram_reaches_the_next_instance_if_one_has_closed(edge, publ
 @pytest.mark.security
 def test_the_real_port_gets_a_new_epoch_when_its_replay_memory_is_full(edge):
     place = real_port(edge.g1)
-    ring = KeyRing([keys.derive(using.ring(edge.a).secret, keys.HEADER)])
+    ring = KeyRing([keys.derive(edge.secret(), keys.HEADER)])
     denied = pack("127.0.0.1")  # so the gateway connects nowhere
     party = Party("x", denied, uid=0, user="root", host="a")
 

@@ -5,6 +5,7 @@ import socket
 import pytest
 
 from support import modes
+from support.hosts import real_address
 from support.program import DEADLINE, wait_until
 from system.health.pools import await_states, restart
 
@@ -19,9 +20,9 @@ def test_real_ports_refuse_connections_until_undrain(hosts, actor_on, mode):
     server("import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); l = listen(80)")
 
     def connects():
-        address, _, port = here.services("stubborn")[0]["address"].rpartition(":")
+        address = real_address(here.services("stubborn")[0])
         try:
-            there.namespace.call(lambda: socket.create_connection((address, int(port)), DEADLINE)).close()
+            there.namespace.call(lambda: socket.create_connection(address, DEADLINE)).close()
         except ConnectionRefusedError:
             return False
         return True

@@ -26,6 +26,9 @@ def host(hosts):
     return made
 
 
+TUNNEL_STAYS = "the tunnel's address does not change, so only the router has work"
+
+
 @contextmanager
 def shortage(host, role):
     """Let a process open no descriptor. It keeps those that it has."""
@@ -163,7 +166,7 @@ def test_a_gateway_opens_a_port_that_its_router_has_learned_of(hosts, actor_on):
     with shortage(two, "router"):
         actor_on(one, "db", options=["--expose=8080:80", "--at=gateways"])("greet(listen(80), 'hello')")
         two.wait_service("db")
-    await_greeting(actor_on(one), two.address, 8080)
+    await_greeting(actor_on(one), two.ipv4, 8080)
 
 
 @pytest.mark.parametrize(
@@ -172,11 +175,12 @@ def test_a_gateway_opens_a_port_that_its_router_has_learned_of(hosts, actor_on):
         ("router", ()),
         pytest.param("router", ("--secure",), marks=pytest.mark.extended),
         *(
-            pytest.param(role, (), marks=pytest.mark.extended)
+            pytest.param(role, (), marks=[pytest.mark.extended, pytest.mark.not_in("secure", reason=TUNNEL_STAYS)])
             for role in ("worker-0", "relay", "gateway", "supervisor")
         ),
     ],
 )
+@pytest.mark.not_in("ipv6", reason="changes IPv4 addresses")
 def test_a_host_follows_a_change_of_its_address_afterwards(hosts, actor_on, role, options):
     one, two = hosts(2)
     one.up("--node-interface", "eth0", *options)

@@ -100,6 +100,7 @@ def test_a_removal_reaches_a_returning_host_although_its_author_has_gone(hosts, 
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("secure", reason="needs an admin while the founder is down")
 def test_a_host_finds_a_released_member_although_all_its_seeds_stay_off(hosts, appswitch_command, public):
     """The released version has also written the saved membership."""
     one, two, three = lab = hosts(3)

@@ -55,6 +55,7 @@ def test_a_cluster_restarts_without_its_founder_and_with_an_outdated_token(hosts
     token, config = one.token(), two.work / "settings.toml"
     config.write_text(f'join = "{token}"\n')
     config.chmod(0o600)
+    two.mode.switch_owner.give(config)
     two.up("--config", str(config))
     three.up("--join", token)
     lab.await_members()

@@ -73,6 +73,7 @@ def test_idle_sockets_outlast_any_number_of_closed_ones(hosts, program, tmp_path
 
 
 @pytest.mark.security
+@pytest.mark.not_in("restart", reason="its set-up begins conversations that `down` ends")
 def test_a_late_reply_does_not_reach_the_next_socket_with_that_port(hosts, program, tmp_path):
     [host] = hosts(1)
     host.up(env=environment_with(tmp_path, LIMITS))
@@ -102,6 +103,7 @@ def test_a_late_reply_does_not_reach_the_next_socket_with_that_port(hosts, progr
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("restart", reason="its set-up begins conversations that `down` ends")
 def test_a_released_member_keeps_its_active_conversations(hosts, program, tmp_path, appswitch_command, public):
     new, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public, "0.5.0").released)
