@@ -37,6 +37,8 @@ from appswitch.relay.socket_queue import count_send_error, watch_socket
 #: Seconds after which an idle conversation ends (RFC 4787, 4.3), and the limit on conversations: each uses a port.
 IDLE_TIMEOUT, MAX_CONVERSATIONS = 300.0, 16_384
 _READS_PER_EVENT = 64
+#: Seconds without a reply after which a conversation's route is checked again.
+_ROUTE_CHECK_DELAY = 2.0
 _PACKED_KEY = struct.Struct("!8s16sH16sH")
 
 #: The id (epoch) of the program's relay process, the outside address and port, and the program's address and port.
@@ -53,6 +55,7 @@ class _Conversation:
     reply_path: RemotePeer
     kept_as: str  # the key under which the supervisor may hold the socket for the next gateway process
     last_used: float = 0.0
+    check_route_at: float = inf  # infinite while nothing was sent since the last reply
     received: int = 0  # datagrams from outside
     is_confirmed: bool = False  # its host has said that its socket is open, when it was last asked
 
@@ -112,6 +115,8 @@ class EgressDatagrams:
                 return
         conversation.reply_path = reply_path
         self._touch(conversation, datagram.payload)
+        if conversation.check_route_at == inf:
+            conversation.check_route_at = conversation.last_used + _ROUTE_CHECK_DELAY
         try:
             conversation.sock.send(datagram.payload)
         except OSError as error:
@@ -119,12 +124,13 @@ class EgressDatagrams:
             self._on_error(conversation, error)
 
     def _has_moved(self, conversation: _Conversation, datagram: Datagram) -> bool:
-        """Return whether this host has lost the socket's address, and a new socket would get another.
+        """Return whether the socket's address is gone or gets no replies, and a new socket would get another.
 
         Until there is another, the socket keeps its port, because the address may return.
         """
-        if conversation.source in self._policy.own_addresses:
+        if conversation.source in self._policy.own_addresses and time.monotonic() < conversation.check_route_at:
             return False
+        conversation.check_route_at = inf
         try:
             with _connect(datagram, 0) as probe:
                 return _source_of(probe) != conversation.source
@@ -183,6 +189,7 @@ class EgressDatagrams:
                 return
             self._touch(conversation, payload)
             self._relays.send(conversation.reply_path, payload)
+            conversation.check_route_at = inf
             conversation.received += 1
             if conversation.received >= STREAM_LENGTH:
                 self._kept.keep(conversation.kept_as, conversation.sock.fileno())

@@ -123,3 +123,15 @@ def test_a_gateway_reaches_only_the_exposed_ports_that_programs_hold(internet, a
     with gateway.namespace.call(lambda: socket.create_server(("", 8080))):  # another daemon takes the port
         gateway.up()
         wait_until(lambda: outcome(8080) == "EACCES", lambda: outcome(8080))
+
+
+@pytest.mark.extended
+def test_a_kept_socket_follows_the_gateway_to_another_uplink(internet, program_on):
+    start_cluster(internet)
+    inner, gateway = internet
+    client = program_on(inner, options=BY_GATEWAY)
+    client(f"kept = [udp_to({GIT4!r}, 7)]")
+    assert wait_until(lambda: client("is_answered(kept[0])"), gateway.describe)
+    internet.outside.drop(f"ip saddr {gateway.ipv4}")  # the gateway keeps this address
+    gateway.namespace.ip_batch("address add 10.77.0.22/24 dev eth0", f"route add {GIT4} via 10.77.0.254 src 10.77.0.22")
+    await_answers(client)
