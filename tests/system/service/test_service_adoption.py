@@ -8,10 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.control import wire
+from appswitch.control.requests import StopSwitch
 from support import modes
 from support.program import DEADLINE, wait_until
 from support.switch import Switch, pids_with_environment
 from system.api.shop import free_port
+from system.generators.signalling import stopped
 from system.service.acting import Actor
 
 Start = Callable[..., Actor]
@@ -169,3 +172,15 @@ def test_a_udp_server_in_the_ephemeral_range_keeps_its_row(switch: Switch, own_a
     server("closed.close()")
     switch.up()
     wait_until(lambda: [row["port"] for row in switch.services("vpn")] == [51820], lambda: str(switch.services()))
+
+
+@one_mode
+@pytest.mark.slow
+def test_a_down_whose_command_has_given_up_is_not_carried_out_later(switch: Switch) -> None:
+    [supervisor] = [row["pid"] for row in switch.ask("status")["processes"] if row["role"] == "supervisor"]
+    with stopped(supervisor), socket.socket(socket.AF_UNIX) as sock:
+        sock.connect(str(switch.run_dir / "control.sock"))
+        wire.send(sock, StopSwitch(force=True).message())
+    switch.check(["true"], status=0)
+    assert supervisor in switch.processes()
+    assert "has given up" in switch.describe()

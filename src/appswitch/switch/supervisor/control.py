@@ -55,6 +55,12 @@ class ControlClient:
     def is_owner_or_root(self) -> bool:
         return self.sandbox is None and self.uid in (0, os.geteuid())
 
+    def has_hung_up(self) -> bool:
+        """Return whether the client has closed its connection, as a command does when it times out."""
+        hangup = select.poll()
+        hangup.register(self.sock, select.POLLHUP)
+        return bool(hangup.poll(0))
+
     @property
     def account(self) -> int:
         """Whose limits apply: its user's ID, or a negative number that stands for all sandboxes of that user."""

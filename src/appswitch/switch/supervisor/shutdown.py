@@ -96,6 +96,10 @@ class Shutdown:
     def down(self, client: ControlClient, request: StopSwitch) -> None:
         """Handle `down`. Raises SwitchError if the client may not stop the switch, or programs are running."""
         self.check_owner(client, "stop it")
+        if client.has_hung_up():  # its user was told that it had failed
+            log.warning("`appswitch down` of user %d has given up, so the switch stays up", client.uid)
+            self._control.drop(client)
+            return
         live = self._registry.attached()
         if live and not request.force:
             names = list(dict.fromkeys(entry.identity.label for entry in live))
