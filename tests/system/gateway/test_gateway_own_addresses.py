@@ -84,6 +84,7 @@ def test_kept_sockets_work_after_each_host_has_moved(internet, program_on, actor
         assert program(f"bool(socket.create_connection(({address!r}, 8080)).recv(100))")
 
 
+@pytest.mark.not_in("ipv6", reason="changes the address to which this setting ties the switch")
 def test_a_client_that_only_receives_gets_its_streams_after_its_host_has_moved(internet, program_on):
     start_cluster(internet)
     inner, gateway = internet
@@ -115,7 +116,7 @@ def test_a_gateway_reaches_only_the_exposed_ports_that_programs_hold(internet, a
     client = actor_on(inner, options=BY_GATEWAY)
 
     def outcome(port):
-        return client(f"outcome({gateway.address!r}, {port})")
+        return client(f"outcome({gateway.ipv4!r}, {port})")
 
     wait_until(lambda: outcome(8080) == "web", lambda: outcome(8080))
     assert [outcome(8081), outcome(80)] == ["EACCES"] * 2

@@ -51,6 +51,7 @@ def test_faults_of_a_host(hosts: Callable[..., Hosts]) -> None:
 
 @pytest.mark.extended
 @with_compiled_parts
+@pytest.mark.not_in("user", reason="runs `doctor` as root")
 def test_faults_of_a_cluster(pair: Hosts, python: str) -> None:
     one, two = pair
     two.run([python, "-c", "import socket, time; s = socket.create_server(('', 80)); time.sleep(600)"], name="web")

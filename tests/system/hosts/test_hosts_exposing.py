@@ -15,7 +15,7 @@ Start = Callable[..., Actor]
 
 
 @pytest.mark.security
-@pytest.mark.not_in("secure", reason="connects to real ports, which a secure cluster has only inside its tunnel")
+@pytest.mark.not_in("secure", "ipv6", reason="expects the real ports at the host's IPv4 address")
 def test_an_outside_client_reaches_only_published_ports(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     lab = hosts(2)
     gateway, outside = lab
@@ -24,12 +24,12 @@ def test_an_outside_client_reaches_only_published_ports(hosts: Callable[..., Hos
     server("l = listen(80); greet(listen(81), 'for tags alone')")
 
     def connect(port: int) -> socket.socket:
-        there = gateway.address, port
+        there = gateway.ipv4, port
         return outside.namespace.call(lambda: socket.create_connection(there, timeout=DEADLINE))
 
     with connect(8080) as client:
         assert server("(got := take(l))[1]") == list(client.getsockname())
-        assert client.getsockname()[0] == outside.address
+        assert client.getsockname()[0] == outside.ipv4
         [row] = gateway.services("shop", 80)
         assert server("story(got[0])") == [[row["vip"], 80], list(client.getsockname())]
         assert row["published"] == ["0.0.0.0:8080"]

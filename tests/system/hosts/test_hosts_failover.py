@@ -48,7 +48,7 @@ def test_only_requests_with_a_live_instance_are_reset(hosts, actor_on, kernel_on
 
     with (
         doomed.namespace.call(lambda: socket.create_server(("", 80))),
-        quick.namespace.call(lambda: socket.create_connection((doomed.address, 80))) as native,
+        quick.namespace.call(lambda: socket.create_connection((doomed.ipv4, 80))) as native,
     ):
         doomed.cut()
         native.send(b"?")

@@ -82,6 +82,7 @@ def test_counters_that_wrap_around_spare_an_open_listener(hosts, program, tmp_pa
     ["IPPROTO_TCP, TCP_KEEPCNT, 3", pytest.param("IPPROTO_IP, IP_TTL, 3", marks=pytest.mark.extended)],
     ids=["core", "python"],
 )
+@pytest.mark.not_in("restart", reason="its set-up raises a counter that a restart resets")
 def test_forgotten_socket_options_are_counted(hosts, program, tmp_path, option):
     [host] = hosts(1)
     lowered = {"trap.program.MAX_TRACKED_SOCKETS": 8, "relay.dont_fragment.MAX_OPTIONS": 8}

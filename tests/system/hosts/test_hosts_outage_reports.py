@@ -47,6 +47,7 @@ def test_the_log_and_the_commands_after_many_hosts_have_joined_and_failed(hosts)
     assert not host.ask("status")["cluster"]["missing"]
 
 
+@pytest.mark.not_in("user", reason="a secure cluster needs root")
 def test_several_hosts_are_expelled_together(hosts):
     admin, _, dead = lab = hosts(3)
     using.secure(lab)

@@ -169,8 +169,10 @@ def test_a_header_for_an_earlier_incarnation_of_the_listener(target: Target) -> 
 
 def test_a_stalled_header_delays_no_other_client(target: Target) -> None:
     part = target.header(tags=GOOD)[:30]
-    stranger = "fd77::99" if target.one.family == socket.AF_INET6 else "10.77.0.99"
-    target.one.namespace.ip(f"address add {stranger} dev eth0{' nodad preferred_lft 0' if ':' in stranger else ''}")
+    stranger, length = ("fd77::99", 64) if target.one.family == socket.AF_INET6 else ("10.77.0.99", 24)
+    target.one.namespace.ip(
+        f"address add {stranger}/{length} dev eth0{' nodad preferred_lft 0' if ':' in stranger else ''}"
+    )
     stalled = [target.connect(part if number % 2 else b"", stranger) for number in range(300)]
     try:
         began = time.monotonic()
@@ -184,7 +186,7 @@ def test_a_stalled_header_delays_no_other_client(target: Target) -> None:
     finally:
         for sock in stalled:
             sock.close()
-        target.one.namespace.ip(f"address del {stranger}/24 dev eth0")
+        target.one.namespace.ip(f"address del {stranger}/{length} dev eth0")
 
 
 def test_a_header_that_comes_byte_by_byte(target: Target) -> None:
