@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -18,6 +19,8 @@ from support.policies import DENIED, apply, rule
 from support.ports import quiet_ports
 from support.program import DEADLINE, wait_until
 from support.released import Versions, use
+from system.generators.signalling import stopped
+from system.kernel.using import KERNEL, need_hooks
 from system.policy.fixtures import DENY, OWN, ROOT, only
 
 pytestmark = pytest.mark.slow
@@ -204,3 +207,25 @@ def test_a_relay_that_does_not_react_is_noticed(tmp_path):
     assert not changes.wait_until_handled(str(tmp_path), "cut", 0)
     watcher.close()
     assert changes.wait_until_handled(str(tmp_path), "cut", 0)
+
+
+@pytest.mark.extended
+def test_a_reset_on_its_way_to_a_kernel_generator_server_is_no_warning(hosts, actor_on):
+    need_hooks()
+    one, two = hosts(2)
+    one.up("--node-interface", "eth0")
+    two.up("--join", one.token(), "--log-level", "debug")
+    db = actor_on(two, "db", options=KERNEL)
+    db("l = listen(80)")
+    actor_on(one, "web", tags=["is=ok"])("pass")
+    denied = actor_on(one, "web")
+    one.wait_service("db")
+    denied("c = call('db', 80)")
+    db("cs = [take(l)[0]]")
+    with ThreadPoolExecutor() as pool:
+        with stopped(two.role("gateway")):
+            denied("import socket as so, struct; c.setsockopt(1, so.SO_LINGER, struct.pack('ii', 1, 0)); c.close()")
+            result = pool.submit(cut, one, DENY + rule("allow", "tag = 'is=ok'"))
+            wait_until(lambda: "--cut will check" in two.describe(), two.describe)
+        assert result.result()["unjudged"] == []
+    assert db(OPEN) == [False]

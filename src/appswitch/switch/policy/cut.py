@@ -14,7 +14,9 @@ from __future__ import annotations
 import logging
 import os
 import socket
+import time
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 
@@ -40,6 +42,9 @@ from appswitch.trap.program import cookie_of
 
 log = logging.getLogger("appswitch.policy")
 
+#: Seconds that a reset from another host gets to pass through this host's gateway process.
+_RESET_DELAY = 0.5
+
 
 def cut(view: View, table: Table, version_id: str) -> CutReport:
     """Close this host's connections that the policy denies, and wait for the relay and the gateway to do so."""
@@ -54,6 +59,8 @@ def cut(view: View, table: Table, version_id: str) -> CutReport:
         sweep.problems.append(f"not all connections were checked: {error.strerror or error}")
     if not changes.wait_until_handled(table.directory, CUT, queue_export.TIMEOUT):
         sweep.problems.append("UDP conversations were not checked yet: the relay or the gateway does not answer")
+    with suppress(OSError):  # the warnings then stay
+        sweep.recheck_undecided()
     report = sweep.report(version_id)
     log.info("connections that the policy denies, and that were cut: %d", report.ended)
     for line in report.unjudged:
@@ -73,6 +80,8 @@ class _Sweep:
         #: Connections that one of their ends has shown to be allowed or closed. Warnings about them are dropped.
         self._settled: set[ConnectionKey | int] = set()
         self._warnings: dict[ConnectionKey | int, str] = {}
+        #: The accepted ends whose peers could not be identified, by cookie.
+        self._undecided: dict[int, End] = {}
         self.problems: list[str] = []
 
     def run(self, queued: list[End]) -> None:
@@ -97,6 +106,25 @@ class _Sweep:
             allowed, unknown_reason = self._evaluate(end, existing[end.cookie])
             if not allowed:
                 self._warn(end, unknown_reason or "it is denied, but its socket is out of the switch's reach")
+
+    def recheck_undecided(self) -> None:
+        """Drop the warnings about connections that have closed since they were checked.
+
+        All hosts cut at the same time, and one that has closed its end can no longer tell which program had it.
+        """
+        if not self._undecided:
+            return
+        time.sleep(_RESET_DELAY)
+        still_open = set(cut_sockets.open_cookies(self._view))
+        for sock in cut_sockets.program_sockets(self._view.entries):
+            if (cookie := cookie_of(sock)) not in self._undecided:
+                continue
+            if cut_sockets.is_open(sock):
+                still_open.add(cookie)
+            else:
+                still_open.discard(cookie)
+        for cookie in self._undecided.keys() - still_open:
+            self._settled.add(self._connection_key(self._undecided[cookie]))
 
     def report(self, version_id: str) -> CutReport:
         lines = sorted(line for key, line in self._warnings.items() if key not in self._settled)
@@ -159,6 +187,9 @@ class _Sweep:
                 is_finished = unknown_reason == EXITED and not queued and cut_sockets.peer_has_finished(sock)
                 if not is_finished:
                     self._warn(end, unknown_reason)
+                    if not queued:
+                        log.debug("--cut will check %s again", self._describe(end))
+                        self._undecided[end.cookie] = end
                 return
             if not allowed:
                 try:
