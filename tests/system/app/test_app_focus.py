@@ -191,7 +191,7 @@ def test_localhost_follows_the_focus(new_laptop):
     assert "choose one of fix.shop, shop" in shop.app("focus", "other", status=1).stderr
 
     fix.app("down", "web")
-    assert laptop.get() == 503
+    assert (laptop.get(), laptop.get("fix.shop.localhost"), laptop.get("other.localhost")) == (503, 503, 404)
     fix.app("down")
     wait_until(lambda: laptop.say(5432, b".") == "shop .", lambda: "the exposed port to return")
     assert (laptop.get(), laptop.get("acme.shop.localhost"), laptop.get("fix.shop.localhost")) == ("shop", "shop", 404)

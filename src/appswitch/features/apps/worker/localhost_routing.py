@@ -322,6 +322,12 @@ class OpenedPorts(WorkerExtension):
 
     # delivery ---------------------------------------------------------------------------------------
 
+    def _error_without_service(self, client: _Client) -> opening_http.HttpError:
+        if not client.is_tls and (name := self._targets.stopped_name(client.host, client.host_port)):
+            return opening_http.not_running(name)
+        urls = self._targets.urls(client.host_port, lambda: self._user(client))
+        return opening_http.unknown_host(client.host, urls)
+
     def _route(self, client: _Client) -> None:
         if not client.host or opening_http.is_plain(client.host):
             service = self._focused(client)
@@ -333,8 +339,7 @@ class OpenedPorts(WorkerExtension):
             service = self._targets.named(client.host, client.host_port, lambda: self._user(client))
         service = service or self._targets.unnamed(client.host, client.host_port, self._user(client))
         if service is None:
-            urls = self._targets.urls(client.host_port, lambda: self._user(client))
-            self._refuse(client, opening_http.unknown_host(client.host, urls))
+            self._refuse(client, self._error_without_service(client))
             return
         rows = self._targets.listeners(service)
         allowed = self._worker.flows.admit_outsider(client.address, rows)

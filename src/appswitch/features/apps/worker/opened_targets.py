@@ -96,6 +96,14 @@ class OpenedTargets:
         targets = _admitting(opened.get(name, ()), user) or _admitting(forwarded.get(name, ()), user)
         return OpenedService(name, targets) if targets else None
 
+    def stopped_name(self, host: str, host_port: int) -> str | None:
+        """Return the name that a URL's host selects, if its copy runs but its part at this port is down."""
+        self._refresh()
+        by_name = self._url_targets.get(host_port, {})
+        name = url_names.name_for(host, by_name, self._labels, self._reserved)
+        is_forwarded = name in self._forwarded.get(host_port, {})
+        return name if name in by_name and not by_name[name] and not is_forwarded else None
+
     def named_copy(self, host: str, host_port: int, uid: int | None) -> OpenedService | None:
         """Return what a URL's host leads to, if that is one of this user's own copies."""
         if uid is None or (service := self.named(host, host_port, lambda: uid)) is None:
