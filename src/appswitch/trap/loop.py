@@ -116,13 +116,13 @@ class WorkerLoop:
         #: Limits on how long the worker waits for each user's tracers.
         self._wait_budgets: dict[int, WaitBudget] = {}
 
-    def _exit(self) -> NoReturn:
+    def _exit(self, status: int = 0) -> NoReturn:
         self._recovery.save()
-        os._exit(0)
+        os._exit(status)
 
     def _exit_for_restart(self) -> NoReturn:
         log.warning("the worker restarts to get what it has missed without file descriptors")
-        self._exit()
+        self._exit(os.EX_TEMPFAIL)  # after 0, the supervisor would assume that a user has killed it
 
     def run(self, terminated: int) -> NoReturn:
         """Serve until the descriptor `terminated` is readable, or the supervisor is gone."""

@@ -66,12 +66,13 @@ def test_the_relay_gets_a_program_that_it_has_missed(host, actor_on):
 
 
 def test_a_worker_gets_a_program_that_it_has_missed(host, actor_on):
-    actor_on(host, "db")("greet(listen(80), 'hello')")
+    actor_on(host, "db", options=["--expose=8080:80"])("greet(listen(80), 'hello')")
     with shortage(host, "worker-0"):
         late = host.run(["true"])
         await_log(host, "out of file descriptors")
     assert late.wait() == 0, late
     await_greeting(actor_on(host), "db")
+    assert "killing worker-0" not in host.describe()
 
 
 def test_a_worker_whose_limit_was_lowered_serves_new_listeners(host, actor_on):

@@ -74,7 +74,7 @@ def _remedy(error: Exception) -> str:
     if isinstance(error, FileExistsError):
         return "move that path away"
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EIO):
-        return "free a few MiB there"
+        return "free a few MiB and some inodes there"
     return "stop the programs first"
 
 
