@@ -10,7 +10,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypeVar
 
@@ -108,6 +108,7 @@ def _try_probes(
             exit_host = cluster.host_at[outcome["peer"]] if probe.name in SITES else ""
             yield probe, _judge_source(model, probe, outcome, exit_host)
             opened[probe] = Connection(probe, outcome["server"], outcome["socket"], exit_host)
+            opened[probe].may_use_fallback = bool(exit_host) and model.has_outside_fallback(probe.client)
 
 
 def judge(subject: str, expectation: Expectation, outcome: Outcome) -> str:
@@ -193,7 +194,9 @@ def _try_connections(
             yield probe, difference
         elif "server" in outcome:  # a UDP socket may have begun a new conversation
             exit_host = cluster.host_at[outcome["peer"]] if probe.name in SITES else ""
-            model.connections[probe] = Connection(probe, outcome["server"], connection.socket, exit_host)
+            model.connections[probe] = replace(
+                connection, server=outcome["server"], exit_host=exit_host, state=State.OPEN
+            )
         else:
             del model.connections[probe]
 

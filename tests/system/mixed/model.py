@@ -128,6 +128,8 @@ class Connection:
     socket: int  # its number in the client
     exit_host: str = ""  # the host whose address a site sees
     state: State = State.OPEN
+    #: Whether it began while the kernel generator used its fallback for the outside.
+    may_use_fallback: bool = False
 
 
 @dataclass
@@ -200,12 +202,19 @@ class Model:
         hosts = {program.host for program in self.ends_of(connection)}
         return {*hosts, connection.probe.entrance, connection.exit_host} - {""}
 
+    def has_outside_fallback(self, client: str) -> bool:
+        """Return whether a fault or a rule with a domain may apply ("The fallback" in docs/reference/generators.md)."""
+        has_fault = not self.faults[self.programs[client].host].isdisjoint(SITES)
+        return has_fault or any("domain" in rule["to"] for rule in self.policy.rules)
+
     def is_copied_on(self, host: str, connection: Connection) -> bool:
         """Return whether this host's gateway process may copy the data (docs/reference/switch.md)."""
         probe = connection.probe
         ends = self.ends_of(connection)
+        if connection.exit_host and ends[0].egress == "gateway":
+            return host == connection.exit_host or _has_kernel_end(ends, host)
         if connection.exit_host:
-            return ends[0].egress == "gateway" and (host == connection.exit_host or _has_kernel_end(ends, host))
+            return connection.may_use_fallback and _has_kernel_end(ends, host)
         if probe.entrance == host and probe.port == PUBLISHED_PORTS[probe.name, "gateways"]:
             return True
         return _has_kernel_end(ends, host)
