@@ -4,11 +4,11 @@ import os
 import resource
 import signal
 import socket
-from contextlib import contextmanager, suppress
 
 import pytest
 
 from support.program import DEADLINE, wait_until
+from support.shortage import without_descriptors
 from system.gateway.edge import SERVE
 from system.kernel.using import KERNEL, need_hooks
 from system.service.acting import source
@@ -29,17 +29,8 @@ def host(hosts):
 TUNNEL_STAYS = "the tunnel's address does not change, so only the router has work"
 
 
-@contextmanager
 def shortage(host, role):
-    """Let a process open no descriptor. It keeps those that it has."""
-    pid = wait_until(lambda: host.role(role), host.describe)
-    before = resource.prlimit(pid, resource.RLIMIT_NOFILE)
-    resource.prlimit(pid, resource.RLIMIT_NOFILE, (3, before[1]))
-    try:
-        yield
-    finally:
-        with suppress(ProcessLookupError):
-            resource.prlimit(pid, resource.RLIMIT_NOFILE, before)
+    return without_descriptors(wait_until(lambda: host.role(role), host.describe))
 
 
 def await_log(host, text):

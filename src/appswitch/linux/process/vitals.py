@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import errno
 import os
+import time
 
 from appswitch.linux.process import procfs
+
+#: Seconds between two checks for free descriptors.
+_POLL_INTERVAL = 0.1
 
 
 def is_stopped(pid: int) -> bool:
@@ -30,6 +34,12 @@ def can_open(count: int) -> bool:
         for fd in opened:
             os.close(fd)
     return True
+
+
+def wait_until_can_open(count: int) -> None:
+    """Block until `count` more descriptors can be opened. This suits a process that could free none by working."""
+    while not can_open(count):
+        time.sleep(_POLL_INTERVAL)
 
 
 def could_open(pid: int, count: int) -> bool:

@@ -26,8 +26,9 @@ from appswitch.control.paths import RunDir
 from appswitch.linux.events import signalfd
 from appswitch.linux.isolation import control_groups, program_cgroup
 from appswitch.linux.network import device
-from appswitch.linux.process import procfs
+from appswitch.linux.process import procfs, vitals
 from appswitch.model.routing.results import Refuse
+from appswitch.model.switch_health import MIN_FREE_DESCRIPTORS
 from appswitch.model.telemetry.flow import NO_LISTENER
 from appswitch.relay.packets import packets
 from appswitch.switch import logfile
@@ -49,6 +50,7 @@ NAME = "appswitch-stby"
 #: The next switch sends this once it has received everything. Until then, this process keeps the programs.
 COMMIT = b"commit"
 _WORKER_PREFIX = "worker/0/"
+_ACCEPT_RETRY_DELAY = 0.05
 
 
 class _LocalLink(SupervisorLink):
@@ -153,6 +155,9 @@ class Standby(WorkerLoop):
 
     def _hand_over(self, listener: socket.socket) -> None:
         """Send the programs to a new switch while their calls wait. If it fails before COMMIT, keep serving them."""
+        if not vitals.can_open(MIN_FREE_DESCRIPTORS):
+            time.sleep(_ACCEPT_RETRY_DELAY)  # the new switch waits in the listener's queue
+            return
         try:
             with listener.accept()[0] as sock:
                 pid, uid = wire.peer_credentials(sock)

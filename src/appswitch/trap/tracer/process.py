@@ -21,6 +21,7 @@ from appswitch.launch.ptrace_filter import SIGNAL_DATA
 from appswitch.linux import arch, libc
 from appswitch.linux.events import signalfd
 from appswitch.linux.events.timers import Timers
+from appswitch.linux.process import vitals
 from appswitch.linux.sockets.fd_passing import receive_with_fds
 from appswitch.linux.syscalls import ptrace, registers
 from appswitch.trap.tracer import injection
@@ -45,6 +46,9 @@ _PARK_AFTER = 0.005
 _STALLED_AFTER = 1.0
 #: The maximum number of stops that are handled before the worker's requests.
 _MAX_STOPS_PER_TURN = 64
+#: How many descriptors the handling of one request may need.
+_DESCRIPTORS_PER_REQUEST = 4
+_MSG_CTRUNC = int(socket.MSG_CTRUNC)  # operations on the enum are slow
 _PR_GET_SECUREBITS, _SECBIT_NO_SETUID_FIXUP = 27, 4
 _WORD = (1 << 64) - 1
 
@@ -252,7 +256,17 @@ class Tracer:
                 return
             self._unsent.popleft()
 
+    def _link_has_descriptors(self) -> bool:
+        """Return whether the next request comes with descriptors, without receiving it."""
+        try:
+            _, _, flags, _ = self._link.recvmsg(1, 0, socket.MSG_PEEK)
+        except OSError:
+            return False
+        return bool(flags & _MSG_CTRUNC)
+
     def _on_request(self) -> None:
+        if self._link_has_descriptors():
+            vitals.wait_until_can_open(_DESCRIPTORS_PER_REQUEST)  # or the kernel would discard them
         data, fds = receive_with_fds(self._link, max_fds=2)
         try:
             if not data:

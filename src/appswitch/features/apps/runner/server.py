@@ -45,8 +45,13 @@ from appswitch.features.apps.status import RunnerBusy
 from appswitch.installation import contents, pinning
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.process import vitals
 from appswitch.model.apps import app_tags
+from appswitch.model.switch_health import MIN_FREE_DESCRIPTORS
 from appswitch.switch import processes
+
+#: Seconds between two attempts to start and stop parts while descriptors have run out.
+_SHORTAGE_RETRY_DELAY = 0.05
 
 
 def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
@@ -112,6 +117,9 @@ class _Server:
                 timeout = None if deadline is None else max(0.0, deadline - time.monotonic())
                 self._loop.turn(0 if runner.is_dirty else timeout)
                 if runner.is_dirty or (deadline and time.monotonic() >= deadline):
+                    if not vitals.can_open(MIN_FREE_DESCRIPTORS):
+                        time.sleep(_SHORTAGE_RETRY_DELAY)  # the loop goes on, because commands may close connections
+                        continue
                     self._turns.renew()
                     delay = runner.reconcile()
                     deadline = None if delay is None else time.monotonic() + delay

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import _socket  # the part of `socket` that needs no other import
+import errno
 import os
 import select
 import struct
+import time
 
 from appswitch.features.sandbox.monitor import home_lock
 from appswitch.features.sandbox.monitor.discarded_files import DiscardedFiles
@@ -26,6 +28,7 @@ from appswitch.text import diagnostics
 
 _NAME = "appswitch-mon"
 _STDERR = 2
+_RETRY_DELAY = 0.1
 _USER_NAMESPACE = "/proc/self/ns/user"
 
 
@@ -81,9 +84,18 @@ class Monitor:
         poll.register(program_pidfd, select.POLLIN)
         poll.poll()
         # Nothing is printed earlier, because the program could have made standard error block.
-        messages = self._end_leftovers(namespace) + self._report_discarded(folders)
-        if messages:
+        if messages := self._clean_up(namespace, folders):
             os.write(_STDERR, b"".join(map(diagnostics.line, messages)))
+
+    def _clean_up(self, namespace: int, folders: list[int]) -> list[str]:
+        """Run all steps, again if descriptors have run out, and return the messages for the user."""
+        while True:
+            try:
+                return self._end_leftovers(namespace) + self._report_discarded(folders)
+            except OSError as error:
+                if error.errno not in (errno.EMFILE, errno.ENFILE):
+                    raise
+            time.sleep(_RETRY_DELAY)
 
     def _end_leftovers(self, namespace: int) -> list[str]:
         leftovers = Leftovers(SandboxProcesses(namespace), self._terminal)
