@@ -144,6 +144,10 @@ class Host(Switch):
         """Its IPv4 address on its first network, which it keeps when a setting makes `address` an IPv6 one."""
         return f"10.77.0.{self.number}"
 
+    def neighbour(self, number: int) -> str:
+        """Return another address of its first network, in the family of its own."""
+        return f"fd77::{number:x}" if ":" in self.address else f"10.77.0.{number}"
+
     def endpoint(self, port: object) -> str:
         """Return its address with a port, as commands take and print it."""
         return f"[{self.address}]:{port}" if ":" in self.address else f"{self.address}:{port}"

@@ -98,7 +98,10 @@ def client_on(host: Host, actor_on: Start, **keywords: object) -> Actor:
 
 
 #: An nft(8) rule: a SYN longer than its own headers can be.
-SYNS_WITH_DATA = "tcp flags & (syn | ack) == syn meta length > 120"
+SYNS_WITH_DATA = {
+    socket.AF_INET: "tcp flags & (syn | ack) == syn meta length > 120",
+    socket.AF_INET6: "tcp flags syn ip6 length > 60",
+}
 
 
 # the network ------------------------------------------------------------------------------------------------
@@ -131,7 +134,7 @@ def test_a_network_that_drops_syns_with_data_is_detected(ab: Hosts, actor_on: St
     client = client_on(a, actor_on)
     client(f"vip = '{vip_of(b, 'web')}'")
     before = counters(a)["early_data_lost"], counters(b)["arrived"]
-    b.namespace.drop(SYNS_WITH_DATA)
+    b.namespace.drop(SYNS_WITH_DATA[b.family])
     connects = 0
 
     def is_detected() -> bool:
@@ -255,9 +258,9 @@ def refusing(host: Host) -> tuple[str, int]:
     """A port of a host at which nothing listens, kept free of others."""
 
     def reserve() -> tuple[socket.socket, tuple[str, int]]:
-        sock = socket.socket()
+        sock = socket.socket(host.family)
         sock.bind((host.address, 0))
-        return sock, sock.getsockname()
+        return sock, sock.getsockname()[:2]
 
     sock, address = host.namespace.call(reserve)
     _reserved.append(sock)
@@ -274,11 +277,15 @@ def _free() -> Iterator[None]:
         _reserved.pop().close()
 
 
+def without_route(host: Host) -> str:
+    return "2001:db8::77" if host.family == socket.AF_INET6 else "192.0.2.77"
+
+
 GONE: dict[str, Callable[[Hosts], tuple[str, int]]] = {
     "refusing": lambda ab: refusing(ab[1]),
     "black-holed": lambda ab: (ab[1].address, 9),
-    "without a route": lambda ab: ("192.0.2.77", 9),
-    "not on the network": lambda ab: ("10.77.0.99", 9),
+    "without a route": lambda ab: (without_route(ab[0]), 9),
+    "not on the network": lambda ab: (ab[0].neighbour(99), 9),
 }
 
 
@@ -338,7 +345,7 @@ def test_the_last_error_is_returned_when_all_instances_refuse(
     for name in GONE_FIRST:
         put(a, name, [remote_row(vip, 80, refusing(b), host=name)])
     assert gone_client(f"reach('{way}', '{vip}', 80)") == "ECONNREFUSED"
-    put(a, GONE_FIRST[0], [remote_row(vip, 80, ("192.0.2.77", 9), host=GONE_FIRST[0])])
+    put(a, GONE_FIRST[0], [remote_row(vip, 80, (without_route(a), 9), host=GONE_FIRST[0])])
     for name in GONE_FIRST[1:]:
         put(a, name, [])
     assert gone_client(f"reach('{way}', '{vip}', 80)") == "ENETUNREACH"

@@ -56,8 +56,8 @@ class Lab:
     def service(self, first):
         """Return the port of a new service with two instances, of which the first is refusing, silent or working."""
         port = next(self._unused)
-        address = f"10.77.0.{port}"  # of its own, because a silent host is tried last for a while
-        self.far.namespace.ip(f"addr add {address}/24 dev eth0")
+        address = self.far.neighbour(port)  # of its own, because a silent host is tried last for a while
+        self.far.namespace.ip(f"addr add {address} dev eth0 nodad")
         row = remote_row(VIP, port, (address, SILENT_PORT if first == "silent" else 1))
         if first == "working":
             [row] = [row for row in rows_of(self.far) if row.port == port]
@@ -83,7 +83,7 @@ def lab(appswitch_command, python):
         up_all(hosts)
         near, far = hosts
         shutil.copytree(SOURCES, near.work, dirs_exist_ok=True)
-        far.run([python, SOURCES / "server.py", *map(str, PORTS)], ip=VIP).wait_output("ready")
+        far.run([python, near.work / "server.py", *map(str, PORTS)], ip=VIP).wait_output("ready")
         carry(far, near, since=9.0)
         far.namespace.drop(f"tcp dport {SILENT_PORT}")
         with slow_link(near.namespace, 0.02):

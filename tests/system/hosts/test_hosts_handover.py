@@ -94,7 +94,7 @@ def test_a_connection_whose_note_is_late(lab, actor_on):
         pids.seek(-8, os.SEEK_END)
         pids.write(os.getpid().to_bytes(8, "little"))
     with (
-        here.namespace.call(lambda: socket.create_server((here.address, 443))) as gateway,
+        here.namespace.call(lambda: socket.create_server((here.address, 443), family=here.family)) as gateway,
         there.namespace.call(lambda: socket.create_connection((here.address, 443))) as client,
         closing(here.namespace.call(lambda: handoff.open_carrier(f"{here.run_dir}/{row.listener}"))) as carrier,
     ):
