@@ -131,9 +131,9 @@ def test_connections_wait_for_the_gateway_process(host, actor_on):
     need_hooks()
     actor_on(host, "db", options=[*KERNEL, "--expose=8080:80"])("greet(listen(80), 'hello')")
     client = actor_on(host)
-    await_greeting(client, host.address, 8080)
+    await_greeting(client, host.ipv4, 8080)
     with shortage(host, "gateway"):
-        client.begin(f"hear({host.address!r}, 8080)")
+        client.begin(f"hear({host.ipv4!r}, 8080)")
         await_log(host, "open files")
     assert client.end() == "hello"
 

@@ -135,6 +135,7 @@ def test_a_removal_during_a_partition_makes_the_other_side_drop_no_neighbour(hos
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("ipv6", reason="exchanges IPv4 addresses")
 def test_secure_hosts_merge_after_they_have_taken_each_others_addresses(hosts):
     lab = hosts(3, family=4)
     start(lab, "--secure")

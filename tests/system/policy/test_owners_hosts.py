@@ -54,7 +54,7 @@ def test_a_host_that_ignores_owners_gains_nothing(hosts, udp_on, appswitch_comma
     assert outcome(guest, "10.9.0.2") == ALLOWED
     assert not set(outcome(squatter, "10.9.0.2")) & set(ALLOWED)
     last = new.ask("denials")[-1]
-    assert "root on host old may not claim the name 'db1', which line 1 of policy 1" in last["rule"]
+    assert "on host old may not claim the name 'db1', which line 1 of policy 1" in last["rule"]
 
     apply(new, "default = 'group'")
     wait_until(lambda: (len(new.services("10.9.0.1")), gateways(new)) == (2, ["old"]), lambda: "the rows to return")

@@ -145,16 +145,16 @@ def test_a_gateway_cuts_for_a_host_that_knows_no_policy(hosts, udp_on, appswitch
         def visit(kind):
             sock = stack.enter_context(outside.namespace.call(lambda: socket.socket(type=kind)))
             sock.settimeout(DEADLINE)
-            return sock.connect_ex((edge.address, 8080)) == 0 and sock
+            return sock.connect_ex((edge.ipv4, 8080)) == 0 and sock
 
         tcp, udp = wait_until(lambda: visit(socket.SOCK_STREAM), edge.describe), visit(socket.SOCK_DGRAM)
         shop("s = take(l)[0]")
         udp.send(b"?")
         assert udp.recv(1) == b"?"
         # Meanwhile the egress gateway is still connecting for a program.
-        stack.enter_context(outside.namespace.call(lambda: socket.create_server((outside.address, 443))))
+        stack.enter_context(outside.namespace.call(lambda: socket.create_server((outside.ipv4, 443))))
         outside.namespace.drop("tcp dport 443")
-        publisher.begin(f"outcome_of(lambda: socket().connect(('{outside.address}', 443)))")
+        publisher.begin(f"outcome_of(lambda: socket().connect(('{outside.ipv4}', 443)))")
         wait_until(outside.namespace.dropped, edge.describe)
 
         cut(edge, DENY, status=3)
@@ -162,7 +162,7 @@ def test_a_gateway_cuts_for_a_host_that_knows_no_policy(hosts, udp_on, appswitch
         with pytest.raises(ConnectionResetError):
             tcp.recv(1)
         udp.send(b"?")
-        wait_until(lambda: outside.address in [row["client"] for row in edge.ask("denials")], edge.describe)
+        wait_until(lambda: outside.ipv4 in [row["client"] for row in edge.ask("denials")], edge.describe)
         assert publisher.end() == "ECONNRESET"
 
 

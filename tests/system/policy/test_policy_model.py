@@ -160,7 +160,7 @@ class Model:
         """(client, the host of the other end or the client again, target) of each connection that succeeds."""
         for client in (node for node in self.nodes if node.actor):
             for port in OUTSIDE_PORTS:
-                if client.actor.errno(f"call('{self.outside.address}', {port}).close()") is None:
+                if client.actor.errno(f"call('{self.outside.ipv4}', {port}).close()") is None:
                     yield client, client, port
             for server in (node for node in self.side_of(client) if node.actor and node is not client):
                 if client.actor(f"outcome_of(lambda: read_all(call('10.9.0.{server.host.number}', 80)))") == "hello":
