@@ -12,7 +12,7 @@ import pytest
 
 from appswitch.peer.hosts import MAX_LOST_SYNS
 from appswitch.table.codec import host_id
-from support import modes
+from support import modes, settings
 from support.hosts import Host, Hosts
 from support.modes import Person
 from support.program import wait_until
@@ -344,7 +344,11 @@ def test_the_last_error_is_returned_when_all_instances_refuse(
     a, b = ab
     for name in GONE_FIRST:
         put(a, name, [remote_row(vip, 80, refusing(b), host=name)])
-    assert gone_client(f"reach('{way}', '{vip}', 80)") == "ECONNREFUSED"
+    outcome = gone_client(f"reach('{way}', '{vip}', 80)")
+    if (way, outcome) == ("non-blocking", 0) and settings.is_active("delay"):  # see FAILOVER_GRACE
+        assert gone_client.errno("s.recv(1)") in ("ECONNREFUSED", "ECONNRESET")
+    else:
+        assert outcome == "ECONNREFUSED"
     put(a, GONE_FIRST[0], [remote_row(vip, 80, (without_route(a), 9), host=GONE_FIRST[0])])
     for name in GONE_FIRST[1:]:
         put(a, name, [])

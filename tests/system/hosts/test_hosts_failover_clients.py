@@ -32,7 +32,7 @@ CLIENTS = {
     "curl": "curl -sS http://$0:$1/",
     "git": "git ls-remote http://$0:$1/",
     "php": """php -n -r 'readfile("http://$argv[1]/");' $0:$1""",
-    "psql": "psql -h $0 -p $1 'sslmode=disable gssencmode=disable' 2>&1",
+    "psql": "psql -U test -h $0 -p $1 'sslmode=disable gssencmode=disable' 2>&1",
     "java": "java -Xshare:auto -XX:TieredStopAtLevel=1 Client.java $0 $1",
     "go": "./client $0:$1",
     "node": """node -e 'http.get(process.argv[1], reply => reply.pipe(process.stdout))' http://$0:$1/""",

@@ -63,14 +63,14 @@ def test_connections_whose_header_is_incomplete(lab, actor_on):
 @pytest.mark.parametrize("port", ["real", "published"])
 def test_connections_that_wait_for_queue_space(lab, actor_on, port):
     here, there = lab
-    server, caller = actor_on(here, "server", options=["--expose", f"{here.endpoint(8080)}:80"]), Caller(there)
+    server, caller = actor_on(here, "server", options=["--expose", f"{here.ipv4}:8080:80"]), Caller(there)
     server("l = listen(80, backlog=0)")
     row = row_of(here, "server")
 
     def send():
         if port == "real":
             return caller.send(row, caller.header(row) + b"request")
-        sock = there.namespace.call(lambda: socket.create_connection((here.address, 8080), DEADLINE))
+        sock = there.namespace.call(lambda: socket.create_connection((here.ipv4, 8080), DEADLINE))
         sock.sendall(b"request")
         return sock
 
@@ -84,6 +84,7 @@ def test_connections_that_wait_for_queue_space(lab, actor_on, port):
                 assert fate(sock) == b"request"
 
 
+@pytest.mark.not_in("user", reason="the test itself, which is root's, acts as a process of the switch")
 def test_a_connection_whose_note_is_late(lab, actor_on):
     """The test is the gateway that is held up between its two calls."""
     here, there = lab

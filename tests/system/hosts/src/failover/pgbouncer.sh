@@ -9,10 +9,11 @@ unix_socket_dir =
 auth_type = any
 server_tls_sslmode = disable
 END
-pgbouncer -u nobody config 2>log &
+[ "$(id -u)" = 0 ] && user=--user=nobody
+pgbouncer $user config 2>log &
 pooler=$!
 until grep -qs "process up" log; do sleep 0.1; done
-psql -h 127.0.0.1 -p 6432 db >/dev/null 2>&1 &
+psql -U test -h 127.0.0.1 -p 6432 db >/dev/null 2>&1 &
 until grep -m 1 -E "served|closing because" log; do sleep 0.1; done
 kill -KILL $pooler
 wait
