@@ -18,7 +18,7 @@ from typing import Any
 from appswitch.gateway.context import Context
 from appswitch.gateway.saved_clients import SavedClients, pin_key
 from appswitch.gateway.target import Target
-from appswitch.header.datagram import ANSWER, DATA, NOBODY, Datagram
+from appswitch.header.datagram import ANSWER, DATA, DENIED, NOBODY, Datagram
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import vip_behind
@@ -107,6 +107,9 @@ class IngressDatagrams:
                 count_send_error(self._context.counters, error)
         elif datagram.kind == NOBODY:  # port unreachable
             self._fail_over(conversation)
+        elif datagram.kind == DENIED:  # the policy has changed, so a later datagram chooses among the allowed instances
+            conversation.rows = []
+            self._route(conversation)
 
     # ---- New clients ----
 

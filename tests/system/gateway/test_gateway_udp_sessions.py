@@ -8,6 +8,7 @@ from socket import SOCK_DGRAM
 import pytest
 
 from support.needs import kernel_has_tcx
+from support.policies import apply, rule
 from support.program import wait_until
 from system.gateway.edge import OUTSIDE4
 from system.health.pools import QUICK, await_states, restart
@@ -203,3 +204,17 @@ def test_a_server_that_speaks_first_after_an_upgrade(edge, service, actor_on):
     assert service.heard() == before
     service.fail("x")
     assert service.labels() == ["y" * COUNT] * 3
+
+
+def test_conversations_that_were_cut_move_to_an_allowed_instance(edge, service):
+    service.add("x", edge.a)
+    service.fail("")
+    service.begin()
+    assert service.labels() == ["x" * COUNT] * 3
+    service.add("y", edge.b)
+    service.fail("")
+    try:
+        apply(edge.g1, rule("deny", "", f"name = '{service.name}', host = 'a'"), "--cut")
+        assert service.labels() == ["y" * COUNT] * 3
+    finally:
+        apply(edge.g1, "default = 'group'")
