@@ -15,7 +15,7 @@ from appswitch.model.policy.rule_index import RuleIndex
 from appswitch.model.policy.verdict import Access, Policy
 from appswitch.switch.policy.cut_verdict import PeerCandidate, outcomes
 from appswitch.table import changes
-from support.policies import DENIED, apply, rule
+from support.policies import DENIED, apply, owner, rule
 from support.ports import quiet_ports
 from support.program import DEADLINE, wait_until
 from support.released import Versions, use
@@ -228,4 +228,41 @@ def test_a_reset_on_its_way_to_a_kernel_generator_server_is_no_warning(hosts, ac
             result = pool.submit(cut, one, DENY + rule("allow", "tag = 'is=ok'"))
             wait_until(lambda: "--cut will check" in two.describe(), two.describe)
         assert result.result()["unjudged"] == []
+    assert db(OPEN) == [False]
+
+
+@pytest.mark.extended
+def test_a_connection_that_its_peer_has_closed_is_no_warning(hosts, actor_on):
+    one, two = lab = hosts(2)
+    lab.up()
+    db = actor_on(two, "db")
+    db("l = listen(80)")
+    actor_on(one, "web", tags=["is=ok"])("pass")
+    denied = actor_on(one, "web")
+    one.wait_service("db")
+    denied("call('db', 80).close()")
+    assert db("(kept := take(l)[0]).recv(1).decode()") == ""
+    assert cut(one, DENY + rule("allow", "tag = 'is=ok'"))["unjudged"] == []
+
+
+@pytest.mark.extended
+def test_a_kernel_generator_server_finds_a_client_that_has_lost_its_name(hosts, actor_on):
+    need_hooks()
+    one, two = hosts(2)
+    one.up("--node-interface", "eth0", "--node-name", "one")
+    two.up("--join", one.token())
+    db = actor_on(one, "db", options=KERNEL)
+    db("l = listen(80)")
+    for tags in ([], ["is=ok"]):
+        actor_on(one, "web", tags=tags)("pass")
+    loser = actor_on(two, "web")
+    loser("l = listen(80)")
+    two.wait_service("db")
+    one.wait_service("web")
+    loser("c = call('db', 80)")
+    db("cs = [take(l)[0]]")
+    owners = owner("name = 'web'", "host = 'one'")
+    apply(one, owners)
+    wait_until(lambda: not one.services("web"), one.describe)
+    assert cut(one, DENY + rule("allow", "tag = 'is=ok'") + owners)["unjudged"] == []
     assert db(OPEN) == [False]

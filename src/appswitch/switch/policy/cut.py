@@ -44,6 +44,7 @@ log = logging.getLogger("appswitch.policy")
 
 #: Seconds that a reset from another host gets to pass through this host's gateway process.
 _RESET_DELAY = 0.5
+_AMBIGUOUS = "allowed and denied programs share the other address"
 
 
 def cut(view: View, table: Table, version_id: str) -> CutReport:
@@ -184,8 +185,9 @@ class _Sweep:
         if cut_sockets.is_open(sock) or (queued and cut_sockets.has_unread_data(sock)):
             allowed, unknown_reason = self._evaluate(end, cut_sockets.real_peer(sock))
             if unknown_reason:
-                is_finished = unknown_reason == EXITED and not queued and cut_sockets.peer_has_finished(sock)
-                if not is_finished:
+                # A peer that has only half-closed still has its end, which its own host judges.
+                may_be_gone = unknown_reason in (EXITED, _AMBIGUOUS) and not queued
+                if not (may_be_gone and cut_sockets.peer_has_finished(sock)):
                     self._warn(end, unknown_reason)
                     if not queued:
                         log.debug("--cut will check %s again", self._describe(end))
@@ -221,7 +223,7 @@ class _Sweep:
             }
             if len(verdicts) == 1:
                 return verdicts.pop(), ""
-        return None, max(peer.unknown_reason for peer in peers) or "allowed and denied programs share the other address"
+        return None, max(peer.unknown_reason for peer in peers) or _AMBIGUOUS
 
     def _connection_key(self, end: End) -> ConnectionKey | int:
         """Return a key that identifies the connection, so that its two ends are counted once."""

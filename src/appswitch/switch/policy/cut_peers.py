@@ -143,8 +143,9 @@ class PeerResolver:
         if end.kind in (INGRESS, EGRESS) or (is_remote_client and self._leads_outside(end)):
             return self._outside(end)
         hosts = self._possible_hosts(vip, real_peer) if end.kind == REMOTE else [_THIS_HOST]
-        if thorough and len(hosts) > 1:
-            hosts = [host for host in hosts if self._has_other_end(host, end, vip)] or hosts
+        if thorough and end.kind == REMOTE:
+            holders = self._holders(hosts, end, vip) or self._holders(self._unclaimed_hosts(real_peer), end, vip)
+            hosts = holders or hosts
         peers = [peer for host in hosts for peer in self._on_host(host, end, vip, real_peer, thorough)]
         peers = peers or [PeerCandidate(Party(address=_unambiguous(vip)), EXITED)]
         # A connection that a release up to 0.6.0 has made may lead outside although it lacks the flag.
@@ -178,6 +179,17 @@ class PeerResolver:
         )
         self._load_programs(hosts)
         return hosts
+
+    def _unclaimed_hosts(self, real_peer: Address | None) -> list[str]:
+        """Return the hosts that may have the peer without a claim, which a policy's owners may have withdrawn."""
+        if real_peer is not None and real_peer[0] in self._hosts_at:
+            return []
+        return [_THIS_HOST, *other_hosts.names(self._table)]
+
+    def _holders(self, hosts: list[str], end: End, vip: bytes) -> list[str]:
+        """Return those of the hosts that have the opposite end."""
+        self._load_programs(hosts)
+        return [host for host in hosts if self._has_other_end(host, end, vip)]
 
     def _has_other_end(self, host: str, end: End, vip: bytes) -> bool:
         if host == _THIS_HOST:
