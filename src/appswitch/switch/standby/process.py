@@ -171,12 +171,12 @@ class Standby(WorkerLoop):
         except OSError as error:
             log.warning("a switch did not adopt the programs: %s", error)
 
-    def _exit(self) -> NoReturn:
+    def _exit(self, status: int = 0) -> NoReturn:
         self._directory.remove()
         # Close first, so that nobody waits for the cgroup's removal.
         os.closerange(3, max(procfs.descriptors("self")) + 1)
         control_groups.leave_and_remove(self._switch.path)
-        os._exit(0)
+        os._exit(status)
 
 
 def _remove_cgroup(cgroup_fd: int) -> None:
