@@ -180,6 +180,7 @@ def test_clients_of_an_opened_port_wait_and_do_not_block_other_names(edge, serve
 
 
 @pytest.mark.not_in("restart", reason="its set-up leaves clients waiting at a port that `down` closes")
+@pytest.mark.not_in("user", reason="a forwarded port serves only its user, and the test's clients are root's")
 def test_clients_that_expect_a_greeting_wait_at_a_forwarded_port(edge, program, crowd):
     full = program(edge.a, "forwarded", "--forward")
     full("l = listen(8005, backlog=0)")

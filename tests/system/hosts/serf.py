@@ -36,7 +36,7 @@ class Serf:
         """What a member on this host says to another."""
         ring = SealingKeys([self.key]) if self.key is not None else None
         datagram = Envelope("", ring, 1400).wrap(encode(message))
-        with host.namespace.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as sock:
+        with host.namespace.call(lambda: socket.socket(host.family, socket.SOCK_DGRAM)) as sock:
             sock.sendto(datagram, to)
 
 

@@ -55,8 +55,9 @@ def test_faults_of_a_host(hosts: Callable[..., Hosts]) -> None:
 def test_faults_of_a_cluster(pair: Hosts, python: str) -> None:
     one, two = pair
     two.run([python, "-c", "import socket, time; s = socket.create_server(('', 80)); time.sleep(600)"], name="web")
-    [web] = one.wait_service("web")
+    one.wait_service("web")
     assert doctor(one) == {}
+    [web] = one.services("web")
     for port, mend in ((web["address"].rpartition(":")[2], "--port-range"), (7942, "open TCP and UDP port 7942")):
         two.namespace.drop(f"tcp dport {port}", verdict="reject with tcp reset")
         assert mend in doctor(one)["firewall"]
