@@ -52,6 +52,7 @@ class Internet(Hosts):
     def __init__(self, command: Callable[[Person], Path], count: int = 1, *, mode: Mode | None = None) -> None:
         super().__init__(count, command, mode=mode, host_class=HostWithFiles)
         self.records: dict[str, list[str]] = {}
+        self.ttl = 0
         self.asked: list[str] = []
         self.outside = Namespace()
         self._bridges[0].ip(f"link add outside type veth peer name eth0 netns {self.outside.path}")
@@ -100,9 +101,10 @@ class Internet(Hosts):
                 with contextlib.suppress(ValueError):
                     kind = "A" if ipaddress.ip_address(value).version == 4 else "AAAA"
                 if kind in ("CNAME", dnslib.QTYPE[request.q.qtype]):
-                    reply.add_answer(dnslib.RR(owner, getattr(dnslib.QTYPE, kind), rdata=getattr(dnslib, kind)(value)))
+                    data = getattr(dnslib, kind)(value)
+                    reply.add_answer(dnslib.RR(owner, getattr(dnslib.QTYPE, kind), ttl=self.ttl, rdata=data))
                     name = value if kind == "CNAME" else ""
-        return bytes(reply.pack())  # its TTL is 0
+        return bytes(reply.pack())
 
     def _listen(
         self, address: str, port: int, over_tcp: Callable[[bytes], bytes], over_udp: Callable[[bytes], bytes]

@@ -186,6 +186,7 @@ def opt(dnssec_ok: bool, rcode: int = 0, size: int = EDNS_SIZE) -> bytes:
     return b"\0" + _FIELDS.pack(OPT, size, rcode >> 4 << 24 | (0x8000 if dnssec_ok else 0), 0)
 
 
+@lru_cache(maxsize=8)  # a forwarded query is parsed three times
 def parse_query(message: bytes) -> Query:
     """Parse a query. Raises MalformedDns if it is invalid, or does not have exactly one question (RFC 9619)."""
     if len(message) < HEADER.size:

@@ -134,7 +134,7 @@ class ResolvConfWatcher:
     """
 
     def __init__(self, path: str = HOST_PATH) -> None:
-        self._path = path
+        self.path = path
         self._choose_at = 0.0 if path == HOST_PATH else math.inf
         self._version: tuple[int, int, int, int] | None = None
         self._contents = parse("")
@@ -142,14 +142,16 @@ class ResolvConfWatcher:
     def current(self) -> ResolvConf:
         """Return the current contents. It is the same object until the file changes."""
         if (now := time.monotonic()) >= self._choose_at:
-            self._path, self._choose_at = effective_path(), now + _CHOICE_LIFETIME
-        with suppress(OSError):
-            status = os.stat(self._path)
+            self.path, self._choose_at = effective_path(), now + _CHOICE_LIFETIME
+        try:  # this runs for each query, and `suppress` would take as long as the system call
+            status = os.stat(self.path)
             version = (status.st_dev, status.st_ino, status.st_mtime_ns, status.st_size)
             if version != self._version:
-                with open(self._path, encoding="utf-8", errors="replace") as file:
+                with open(self.path, encoding="utf-8", errors="replace") as file:
                     self._contents = parse(file.read())
                 self._version = version
+        except OSError:
+            pass
         return self._contents
 
 

@@ -18,6 +18,7 @@ MAX_LIFETIME = 60  # seconds to cache an answer at most; the host's own resolver
 #: Seconds to cache the answer that a name has no IPv6 address, if no SOA gives a TTL. The resolvers of many home
 #: routers and container engines send none, and every getaddrinfo() for such a name would wait for them.
 NO_IPV6_LIFETIME = 1
+_TTL_STEP = 1  # seconds by which a cached answer's TTLs count down; in between, its copies stay valid
 _INVALID_TTL = 0x80000000  # a TTL from this value up counts as zero (RFC 2181, 8)
 _MIN_SOA_SIZE = 22  # bytes of data: two empty names and five numbers, of which the last limits negative caching
 
@@ -126,6 +127,9 @@ class _CachedAnswer:
     stored_at: float
     order: round_robin.AddressOrder
 
+    def age(self, now: float) -> int:
+        return int((now - self.stored_at) / _TTL_STEP) * _TTL_STEP
+
     def has_expired(self, now: float) -> bool:
         return int(now - self.stored_at) >= self.answer.lifetime
 
@@ -147,13 +151,13 @@ class Cache:
             return None
         if entry.order.varies:
             entry.answer = entry.answer.rotated()
-        return entry.answer, int(now - entry.stored_at)
+        return entry.answer, entry.age(now)
 
     def unchanged_until(self, key: Hashable, now: float) -> float:
         """Return the time until which `get` gives the same records and age as now, or 0 if it has none."""
         if (entry := self._usable(key, now)) is None or entry.stored_at > now:
             return 0.0
-        return entry.stored_at + int(now - entry.stored_at) + 1
+        return entry.stored_at + min(entry.age(now) + _TTL_STEP, entry.answer.lifetime)
 
     def _usable(self, key: Hashable, now: float) -> _CachedAnswer | None:
         if (entry := self._entries.pop(key, None)) is None:

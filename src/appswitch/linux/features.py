@@ -10,6 +10,8 @@ NOTIFY, ADDFD_SEND, SYNC_WAKE_UP = "seccomp-notify", "addfd-send", "sync-wake-up
 LANDLOCK, PASS_RIGHTS, PIDFD_THREAD = "landlock", "pass-rights", "pidfd-thread"
 USER_NAMESPACES, TUN, VETH, VNET, PTRACE = "user-namespaces", "tun", "veth", "vnet", "ptrace"
 UDP_OFFLOAD = "udp-offload"
+#: The relay's fast path for repeated lookups of outside names (relay/dns/repeats.py).
+DNS_REPEATS = "dns-repeats"
 ACCESS = "process-access"
 SOCKET_GUARD = "socket-guard"
 NFTABLES = "nftables"
@@ -93,7 +95,9 @@ FEATURES = {
     ),
 }
 #: Features that can be disabled, but are reported separately or not at all.
-_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE, KERNEL_DIRECT})
+_UNREPORTED = frozenset(
+    {VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE, KERNEL_DIRECT, DNS_REPEATS}
+)
 _left_out: frozenset[str] = frozenset()
 
 

@@ -216,7 +216,7 @@ class Relay:
         if old := self._programs.get(program.id):
             self._detach(old)
         if message.hosts_writer is not None:
-            self._dns.open_hosts_cache(program, message.hosts_writer)
+            self._dns.repeats.open_hosts_cache(program, message.hosts_writer)
         try:
             self._attach(program)
         except OSError:
@@ -328,7 +328,7 @@ class Relay:
                     budget -= cost - 1
                     continue
                 fast_path.flush()
-            if self._dns.answer_from_cache(program, frame):
+            if self._dns.repeats.answer(program, frame):
                 continue
             packet = _parse_frame(program.kind, frame)
             if packet is not None and packet.is_fragment:

@@ -14,6 +14,7 @@ from dnslib.zoneresolver import ZoneResolver
 from appswitch.linux.process import procfs
 from support import constants, needs, policies
 from support.program import wait_until
+from system.kernel.lookups import answers, await_offload, learn_queries, stopped_relay
 from system.kernel.using import flows, need_hooks
 from system.service.acting import Actor
 
@@ -65,46 +66,7 @@ def resolvers_on(commands):
 
 @pytest.fixture
 def asker_on(actor_on):
-    def start(host, name=None, **keywords):
-        actor = actor_on(host, name, **keywords)
-        actor(f"own = {{}}; exec({(SOURCES / 'queries.py').read_text()!r}, own)")
-        actor("query, replies = own['query'], own['replies']")
-        return actor
-
-    return start
-
-
-@contextmanager
-def stopped_relay(host):
-    relay = wait_until(lambda: host.role("relay"), host.describe)
-    os.kill(relay, signal.SIGSTOP)
-    try:
-        wait_until(lambda: "(stopped)" in Path(f"/proc/{relay}/status").read_text(), lambda: "the relay's stop")
-        yield
-    finally:
-        os.kill(relay, signal.SIGCONT)
-
-
-def answers(actors, request):
-    for actor in actors:
-        actor.begin(request)
-    return {actor.end() for actor in actors}
-
-
-def await_offload(host, actors, request, expected):
-    """Repeat a request until all actors get its answer without the relay."""
-
-    def is_offloaded():
-        for _ in range(30):
-            assert answers(actors, request) == {expected}
-        with stopped_relay(host):
-            for actor in actors:
-                actor.begin(request)
-            needs_relay = any(actor.still_busy(0.3) for actor in actors)
-        assert {actor.end() for actor in actors} == {expected}
-        return not needs_relay
-
-    wait_until(is_offloaded, lambda: f"answers from the kernel: {host.describe()}")
+    return lambda host, name=None, **keywords: learn_queries(actor_on(host, name, **keywords))
 
 
 def found(address, name="db"):

@@ -4,7 +4,7 @@ import errno
 from collections import Counter
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import Mock, NonCallableMock
 
 import dnslib
 import pytest
@@ -12,20 +12,27 @@ import pytest
 from appswitch.channel import messages
 from appswitch.dns import answers, upstream
 from appswitch.dns import message as dns
+from appswitch.linux import features
 from appswitch.linux.events.timers import Timers
+from appswitch.linux.network import device
 from appswitch.model.address import pack
 from appswitch.model.containers import detours
 from appswitch.model.containers.container import DOCKER_DNS, Attachment, Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
+from appswitch.model.identity import Identity
 from appswitch.model.options.proxy import NO_PROXIES
 from appswitch.model.routing import granting
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.queries import DnsQueries
 from appswitch.relay.dns.recent_answers import MAX_ANSWERS, SAMPLES, AnswerStore
+from appswitch.relay.dns.resolvers import Resolvers
 from appswitch.relay.dns.server import DnsServer
+from appswitch.relay.egress.gateways import DatagramGateways
+from appswitch.relay.packets import packets
 from appswitch.relay.relay import Relay
 from appswitch.table.outside.grant_writer import GrantWriter
 from appswitch.table.store import Table
+from appswitch.table.telemetry import dns_names
 
 NEIGHBOUR, OUTSIDE = "10.9.0.2", "192.0.2.53"
 
@@ -52,6 +59,8 @@ class Scene:
         self.table, self.now, self.asked, self.host_file = table, 100.0, 0, 1
         self.answer = lambda message: answer(message, [f"10.1.0.{self.asked}"])
         self.resolvers = Mock(**{"submit.side_effect": self._serve, "submit_to_host.side_effect": self._serve})
+        self.gateways = DatagramGateways(table, Mock())
+        self.resolvers.watch_gateways = Resolvers(Mock(), Mock(), Mock(), self.gateways, Mock()).watch_gateways
         decide = partial(answers.decide, domain="appswitch", virtual_range="100.64.0.0/10")
         self.queries = DnsQueries(
             Timers(lambda: self.now),
@@ -255,3 +264,105 @@ def test_an_allow_list_sees_each_missing_name(scene, confined):
 def test_an_audit_sees_each_query(scene, confined):
     confined.restriction, confined.enforces_allow_list = granting.restriction("other.test", True), False
     assert not scene.is_reused(confined)
+
+
+def test_a_failure_is_not_reused_even_if_the_cache_has_an_answer(scene, confined):
+    confined.restriction = None
+    confined.enforces_allow_list = False
+    scene.answer = partial(answer, addresses=[], rcode=dns.SERVFAIL)
+    assert not scene.is_reused(confined)
+
+
+class Device:
+    """A container's device at the relay's DNS server. `repeated` counts the replies that were stored packets."""
+
+    def __init__(self, scene):
+        self.program = NonCallableMock(**vars(scene.container(resolvers=[OUTSIDE])), kind=device.TUN)
+        self.program.identity = Identity("client", pack("100.64.0.1"), (), 0)
+        self.server = DnsServer(
+            Mock(now=lambda: scene.now), scene.table, Mock(), Mock(), scene.queries, scene.table.directory
+        )
+        self.repeated = 0
+
+    def ask(self, name="db.test", ident=1):
+        """Return the reply's packet."""
+        frame = packets.udp(bytes([10, 9, 0, 1]), 1024 + ident, pack(OUTSIDE)[-4:], 53, query(name, ident))
+        if self.server.repeats.answer(self.program, frame):
+            self.repeated += 1
+        else:
+            self.server.on_packet(self.program, packets.parse(frame))
+        return self.program.write.call_args.args[0]
+
+    def is_repeated(self, name="db.test"):
+        before = self.repeated
+        self.ask(name)
+        return self.repeated > before
+
+    def warm_up(self):
+        assert any(self.is_repeated() for _ in range(3))
+
+
+@pytest.fixture
+def link(scene):
+    made = Device(scene)
+    yield made
+    made.server.close()
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_stored_packets_equal_the_replies_without_them(scene, monkeypatch, count):
+    def rotated(message):
+        return answer(message, [f"10.1.0.{(scene.asked + index) % count}" for index in range(count)])
+
+    scene.answer = rotated
+    results = []
+    for left_out in (set(), {features.DNS_REPEATS}):
+        monkeypatch.setattr(features, "_left_out", left_out)
+        scene.asked = 0
+        scene.queries.recent.clear()
+        link = Device(scene)
+        results.append([link.ask(ident=ident) for ident in range(3 * SAMPLES)])
+        link.server.close()
+        assert link.repeated == 0 if left_out else link.repeated > SAMPLES
+    assert results[0] == results[1]
+
+
+@pytest.mark.security
+def test_a_stored_packet_goes_with_its_answer(scene, link):
+    changes = [
+        lambda: setattr(scene, "now", scene.now + 1),
+        lambda: setattr(scene, "host_file", 2),
+        lambda: scene.table.put_program(7, {}),
+        scene.gateways.reload,
+        link.server.forget_answers,
+    ]
+    for change in changes:
+        link.warm_up()
+        before = link.ask()
+        change()
+        assert link.ask() != before
+
+
+def test_two_names_of_one_address_empty_the_cache_only_once(scene, link):
+    link.warm_up()
+    scene.answer = partial(answer, addresses=["10.2.0.1"])
+    for name in ["one.test", "two.test"] * 2:
+        link.ask(name)
+    link.warm_up()
+    assert not any(link.is_repeated(name) for name in ["one.test", "two.test"] * 2)
+    assert link.is_repeated()
+
+
+def test_answers_with_different_addresses_are_each_recorded(scene, link):
+    scene.answer = lambda message: answer(message, ["10.2.0.1", f"10.1.0.{scene.asked}"])
+    assert not any(link.is_repeated() for _ in range(2 * SAMPLES))
+
+
+def test_a_name_is_recorded_again_after_others_have_overwritten_it(scene, link):
+    link.warm_up()
+    for network in range(20):
+        addresses = [f"10.2.{network}.{last}" for last in range(250)]
+        scene.queries.recording.record_addresses(link.program, query(), answer(query(), addresses))
+    assert ("client", "10.1.0.1") not in dns_names.read(scene.table.directory)
+    link.ask()
+    assert dns_names.read(scene.table.directory)["client", "10.1.0.1"] == "db.test"

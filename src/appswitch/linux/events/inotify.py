@@ -11,9 +11,13 @@ TYPE_CHECKING = False  # `typing` and `collections` are slow to import
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
+MODIFY = 0x2
+ATTRIB = 0x4
 CLOSE_WRITE = 0x8
 MOVED_TO = 0x80
 CREATE = 0x100
+MOVE_SELF = 0x800
+DONT_FOLLOW = 0x2000000
 _QUEUE_OVERFLOW = 0x4000
 _EVENT = struct.Struct("=iIII")  # struct inotify_event: watch, mask, cookie, length of the name
 _READ_SIZE = 65536
@@ -24,13 +28,18 @@ def create() -> int:
     return libc.call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
 
 
-def watch(instance: int, directory: str, mask: int) -> int:
-    """Watch a directory, and return the number of the watch."""
-    return libc.call("inotify_add_watch", instance, os.fsencode(directory), mask)
+def watch(instance: int, path: str, mask: int) -> int:
+    """Watch a directory or a file, and return the number of the watch."""
+    return libc.call("inotify_add_watch", instance, os.fsencode(path), mask)
 
 
 def unwatch(instance: int, number: int) -> None:
     libc.call("inotify_rm_watch", instance, number)
+
+
+def discard_events(instance: int) -> None:
+    """Read a batch of events, and ignore them."""
+    os.read(instance, _READ_SIZE)
 
 
 def watches_about(instance: int, wanted: bytes) -> set[int] | None:

@@ -14,11 +14,11 @@ engine may be asked first. `recording.py` records failed lookups, and the names 
 
 **Three caches** each save different work. A query meets them in this order:
 
-1. `replies.py` saves parsing and building packets. It has the table's answers to each program as whole IPv4 packets,
-   until the table or a program changes. Under root's switch, `offload.py` has the kernel send a busy program's.
+1. `repeats.py` saves parsing and building packets. It has copies of the next cache's answers as whole IPv4 packets
+   (`replies.py`). Under root's switch, `offload.py` has the kernel send a busy program's.
 2. `recent_answers.py` saves the steps. It has each program's answers from the table and from servers, also at its
-   loopback sockets and for IPv6, and the table's also over TCP. The same changes empty it, and a server's answer also
-   expires. Under an allow list, each reuse renews the answer's grants.
+   loopback sockets and for IPv6, and the table's also over TCP. It is emptied when the table, a program or the
+   resolvers change, and when a grant is evicted. A server's answer also expires within a second.
 3. `appswitch.dns.upstream.Cache` saves asking a server. It comes after the steps, and keeps servers' answers for their
    TTL, for all programs that use the same servers. It also serves queries over TCP.
 

@@ -14,15 +14,12 @@ from appswitch.model.containers.container import Container
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.grants import DnsGrants, is_trusted, needs_grant
 from appswitch.relay.dns.query import ProgramQuery
-from appswitch.relay.dns.recent_answers import CONTAINER_LIFETIME, RecentAnswers, may_reuse, samples_needed
+from appswitch.relay.dns.recent_answers import CONTAINER_LIFETIME, FROM_SERVER, RecentAnswers, may_reuse, samples_needed
 from appswitch.relay.dns.recording import DnsRecording
 from appswitch.relay.dns.resolvers import Resolvers
 from appswitch.relay.dns.stand_ins import StandIns
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
-
-#: The counters for a reused answer of a server.
-_FROM_SERVER = ("dns_cached",)
 
 
 @dataclass(eq=False)
@@ -104,14 +101,16 @@ class Forwarding:
             record(answer)
             if asker.enforces_allow_list and dns.rcode(answer) != dns.NOERROR:  # the filter must see each missing name
                 return
-            if asker.container is None:  # it gets exactly what the cache of the host's resolvers would give it
+            if dns.rcode(answer) == dns.SERVFAIL:  # it is not from the cache, whatever that holds
+                return
+            if asker.container is None:  # it gets exactly what the cache of its resolvers would give it
                 until = self._resolvers.unchanged_until(query.message, asker, asked_at)
                 needed = (samples_needed(answer) or 1) if until else 0  # that cache may rotate the addresses
             else:
                 until = asked_at + CONTAINER_LIFETIME
                 needed = self._samples_needed(asker.container, query.server, answer)
             if until and needed:
-                store.put(asker.id, query.server, query.message, answer, (asked_at, until), _FROM_SERVER, needed)
+                store.put(asker.id, query.server, query.message, answer, (asked_at, until), FROM_SERVER, needed)
 
         return on_answer
 

@@ -15,7 +15,7 @@ from appswitch.dns import addresses
 from appswitch.dns import message as dns
 from appswitch.dns.forward import OnAnswer, Stats
 from appswitch.limits.log_limiter import LogLimiter
-from appswitch.linux.events.timers import Timers
+from appswitch.linux.events.timers import Callback, Timers
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model import domains
 from appswitch.model.address import is_any, is_loopback, pack, unpack
@@ -91,7 +91,11 @@ def _reused_grant(question: bytes, body: bytes) -> tuple[str, list[bytes]]:
 
 
 class DnsGrants:
-    def __init__(self, timers: Timers, table: Table, virtual_range: str, stats: Stats) -> None:
+    def __init__(
+        self, timers: Timers, table: Table, virtual_range: str, stats: Stats, on_eviction: Callback = lambda: None
+    ) -> None:
+        """`on_eviction` is called before grants are removed to make room for others."""
+        self._on_eviction = on_eviction
         self._stats = stats
         self._timers = timers
         self._table = table
@@ -103,8 +107,12 @@ class DnsGrants:
             self._try(lambda: GrantWriter(table.grants).keep_only(table.grantees()))
 
     def _open(self) -> GrantWriter:
-        self._writer = self._writer or GrantWriter(self._table.grants, partial(self._stats.add, "grants_evicted"))
+        self._writer = self._writer or GrantWriter(self._table.grants, self._note_eviction)
         return self._writer
+
+    def _note_eviction(self, count: int) -> None:
+        self._stats.add("grants_evicted", count)
+        self._on_eviction()
 
     def grant_and_deliver(
         self, program: int, grantee: int, name: str, query: bytes, deliver: OnAnswer, answer: bytes

@@ -2,7 +2,7 @@
 
 The eBPF program of `responder.py` sends replies from a map. Each program has its own map, with only the successful
 replies that `replies.py` has already sent to it. They become invalid when that cache does (`table/offload_token.py`),
-and when the relay ends. This needs root's switch and a TUN device.
+when the host's resolv.conf changes, and when the relay ends. This needs root's switch and a TUN device.
 """
 
 from __future__ import annotations
@@ -13,16 +13,19 @@ import socket
 import sys
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 from appswitch.dns.forward import Stats
 from appswitch.linux import libc
 from appswitch.linux.bpf import loader, tcx
 from appswitch.linux.bpf.maps import ARRAY, HASH, NO_PREALLOC, BpfMap, MapSpec
-from appswitch.linux.events.timers import Timer, Timers
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.events.file_watch import FileWatch
+from appswitch.linux.events.timers import Timer
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.network import device
 from appswitch.relay.dns import responder
+from appswitch.relay.dns.recent_answers import FROM_SERVER, FROM_TABLE
 from appswitch.relay.program import RelayProgram
 from appswitch.table.offload_token import OffloadToken
 from appswitch.table.store import Table
@@ -33,6 +36,8 @@ LIFETIME = 1.0
 MAX_REPLIES = 128
 #: Seconds between two updates of the counters, while the kernel has replies.
 _COUNT_INTERVAL = 0.25
+#: The counters that each entry of the map of hits adds to.
+_COUNTERS = (FROM_TABLE, FROM_SERVER)
 
 log = logging.getLogger("appswitch.relay")
 
@@ -43,13 +48,13 @@ class _ProgramReplies:
     def __init__(self, replies: BpfMap, link: Future[int | None]) -> None:
         self._map = replies
         self._link = link
-        #: When each key of the map expires, the earliest first.
+        #: When each key of the map expires at the latest, the earliest first.
         self._expiries: dict[bytes, float] = {}
 
     def is_attached(self) -> bool:
         return self._link.done() and self._link.result() is not None
 
-    def put(self, query: bytes, reply: bytes, token: bytes, now: float) -> bool:
+    def put(self, query: bytes, value: bytes, now: float) -> bool:
         """Store a reply. Return False if the map is full of unexpired ones. Raises OSError."""
         key = responder.key(query)
         self._expiries.pop(key, None)
@@ -60,7 +65,7 @@ class _ProgramReplies:
             self._map.delete(oldest)
             del self._expiries[oldest]
         self._expiries[key] = now + LIFETIME
-        self._map.put(key, responder.value(reply, token, now + LIFETIME))
+        self._map.put(key, value)
         return True
 
     def close(self) -> None:
@@ -75,21 +80,39 @@ class _ProgramReplies:
 class DnsOffload:
     """The replies that the kernel has for all programs."""
 
-    def __init__(self, timers: Timers, table: Table, stats: Stats) -> None:
+    def __init__(self, loop: EventLoop, table: Table, stats: Stats) -> None:
         """Raises OSError if this process cannot use tcx, and RuntimeError if it cannot start a thread."""
         # Attaching takes the kernel about 10 ms, for which other programs' datagrams must not wait.
         self._thread = ThreadPoolExecutor(1, "appswitch-dns")
         self._thread.submit(tcx.check_support).result()
+        self._loop = loop
         self._table = table
         self._stats = stats
         self._token = OffloadToken(table.directory)
-        self._hits = BpfMap.create("appswitch_hits", MapSpec(ARRAY, key_size=4, value_size=8, max_entries=1))
-        self._counted_hits = 0
-        self._count_timer = Timer(timers, self._count_hits)
+        self._hits = BpfMap.create(
+            "appswitch_hits", MapSpec(ARRAY, key_size=4, value_size=8, max_entries=len(_COUNTERS))
+        )
+        self._counted_hits = [0] * len(_COUNTERS)
+        self._count_timer = Timer(loop, self._count_hits)
         self._last_expiry = 0.0
         self._programs: dict[int, _ProgramReplies] = {}
+        self._resolvers_watch: FileWatch | None = None
 
-    def put(self, program: RelayProgram, query: bytes, reply: bytes, version: int) -> bool:
+    def watch_resolvers(self, path: str) -> bool:
+        """Invalidate the replies when the host's resolv.conf changes. Return whether it was being watched already.
+
+        Only then may the kernel get a server's reply, because the file may have changed just before this call.
+        """
+        with suppress(OSError):
+            self._resolvers_watch = self._resolvers_watch or FileWatch(self._loop, self.clear)
+            if self._resolvers_watch.path == path:
+                return True
+            self._resolvers_watch.start(path)
+        return False
+
+    def put(
+        self, program: RelayProgram, query: bytes, reply: bytes, version: int, expires_at: float, *, is_outside: bool
+    ) -> bool:
         """Offer the kernel a reply packet that is valid at this version of the table. Return whether it has it now."""
         if len(query) > responder.QUERY_SIZE or len(reply) > responder.REPLY_SIZE:
             return False
@@ -98,8 +121,10 @@ class DnsOffload:
                 replies = self._programs[program.id] = self._start(program)
             if not replies.is_attached():
                 return False
-            token, now = self._token.read(), time.monotonic()
-            if self._table.version() != version or not replies.put(query, reply, token, now):
+            now = time.monotonic()
+            counter = _COUNTERS.index(FROM_SERVER if is_outside else FROM_TABLE)
+            value = responder.value(reply, self._token.read(), min(expires_at, now + LIFETIME), counter)
+            if self._table.version() != version or not replies.put(query, value, now):
                 return False
         except OSError:  # out of memory or descriptors
             return False
@@ -121,6 +146,8 @@ class DnsOffload:
         self._thread.shutdown()
         self._count_hits()
         self._count_timer.cancel()
+        if self._resolvers_watch is not None:
+            self._resolvers_watch.close()
         os.close(self._hits.fd)
         os.close(self._token.fd)
 
@@ -138,10 +165,11 @@ class DnsOffload:
     def _count_hits(self) -> None:
         if time.monotonic() < self._last_expiry:
             self._count_timer.start(_COUNT_INTERVAL)
-        hits = int.from_bytes(self._hits.get(bytes(4)) or b"", sys.byteorder)
-        for counter in ("dns_answered", "dns_reused", "dns_offloaded"):
-            self._stats.add(counter, hits - self._counted_hits)
-        self._counted_hits = hits
+        for index, counters in enumerate(_COUNTERS):
+            hits = int.from_bytes(self._hits.get(index.to_bytes(4, sys.byteorder)) or b"", sys.byteorder)
+            for counter in (*counters, "dns_offloaded"):
+                self._stats.add(counter, hits - self._counted_hits[index])
+            self._counted_hits[index] = hits
 
 
 def _attach(program_name: str, tun_fd: int, code: bytes) -> int | None:

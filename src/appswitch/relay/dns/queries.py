@@ -22,7 +22,7 @@ from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.forwarding import Forwarding
 from appswitch.relay.dns.grants import DnsGrants
 from appswitch.relay.dns.query import Action, Deliver, DnsParts, ProgramQuery, Step
-from appswitch.relay.dns.recent_answers import RecentAnswers
+from appswitch.relay.dns.recent_answers import FROM_TABLE, RecentAnswers
 from appswitch.relay.dns.recording import DnsRecording
 from appswitch.relay.dns.resolver_file import ResolverFile
 from appswitch.relay.dns.resolvers import Resolvers
@@ -36,9 +36,6 @@ if TYPE_CHECKING:
     from appswitch.relay.dns.faults import LookupFaults
 
 log = logging.getLogger("appswitch.relay")
-
-#: The counters for a reused answer of the table.
-_FROM_TABLE = ("dns_answered", "dns_reused")
 
 
 class DnsQueries:
@@ -61,12 +58,13 @@ class DnsQueries:
         self._table = table
         self._stats = stats
         self._filter = dns_filter
-        self._resolver_file = resolver_file
-        self._grants = DnsGrants(timers, table, virtual_range, stats)
+        self.resolver_file = resolver_file
+        self.recent = RecentAnswers(lambda: (table.version(), resolver_file.refresh()))
+        resolvers.watch_gateways(self.recent.clear)
+        self._grants = DnsGrants(timers, table, virtual_range, stats, on_eviction=self.recent.clear)
         self._log_limiter = LogLimiter()
         self.views = NameViews(directory, table, decide)
         self.recording = DnsRecording(timers, table)
-        self.recent = RecentAnswers(lambda: (table.version(), resolver_file.refresh()))
         stand_ins = StandIns(timers, table, resolver_file.search_domains)
         self._upstream = Forwarding(
             timers, table, resolvers, dns_filter, self._grants, self.recording, self.recent, stand_ins, stats
@@ -86,18 +84,19 @@ class DnsQueries:
 
     def reuse(self, query: bytes, asker: RelayProgram, server: bytes | None, *, over_tcp: bool = False) -> bytes | None:
         """Return an earlier answer to a query, if one is still valid. Otherwise call `resolve` next."""
-        if (found := self.recent.current().get(asker.id, server, query, self._timers.now(), over_tcp=over_tcp)) is None:
+        self.recent.refresh()
+        if (found := self.recent.store.get(asker.id, server, query, self._timers.now(), over_tcp=over_tcp)) is None:
             return None
         answer, counters = found
         if (
             asker.enforces_allow_list
-            and counters != _FROM_TABLE
+            and counters != FROM_TABLE
             and not self._grants.renew(asker.grantee, query, answer)
         ):
             return None
         for counter in counters:
             self._stats.add(counter)
-        if counters != _FROM_TABLE:  # another name may have led to the same address in between
+        if counters != FROM_TABLE:  # another name may have led to the same address in between
             self.recording.record_addresses(asker, query, answer)
         self.recording.record_table_answer(asker, query, answer)
         return answer
@@ -166,7 +165,7 @@ class DnsQueries:
     def _faults(self) -> LookupFaults:
         from appswitch.relay.dns.faults import LookupFaults  # imported late, because most switches have no faults
 
-        return LookupFaults(self._table, self._stats, self._filter, self.recording, self._resolver_file)
+        return LookupFaults(self._table, self._stats, self._filter, self.recording, self.resolver_file)
 
     def _answer_from_table(self, query: ProgramQuery) -> Action | None:
         """Answer for the names and addresses of programs, and reject malformed queries."""
@@ -182,7 +181,7 @@ class DnsQueries:
             self.recording.record_table_answer(query.asker, query.message, answer)
             if query.asker is not None:
                 key = query.asker.id, query.server, query.message
-                self.recent.store.put(*key, answer, (0.0, math.inf), _FROM_TABLE, over_tcp=query.over_tcp)
+                self.recent.store.put(*key, answer, (0.0, math.inf), FROM_TABLE, over_tcp=query.over_tcp)
             return answer
 
         return reply
@@ -190,7 +189,7 @@ class DnsQueries:
     def _end_search_for_reserved_name(self, query: ProgramQuery) -> Action | None:
         """Give an empty answer if the query would lead from a reserved name to a search domain of the host."""
         asker = query.asker
-        if not (search := self._resolver_file.search):
+        if not (search := self.resolver_file.search):
             return None
 
         def addresses(name: str) -> list[str] | None:

@@ -21,13 +21,16 @@ CONTAINER_LIFETIME = 1.0
 MAX_ANSWERS = 2048
 #: A server may order several addresses anew each time, to balance clients. So this many of its answers take turns.
 SAMPLES = 16
+#: The counters for a reused answer of the table, and for one of a server.
+FROM_TABLE = ("dns_answered", "dns_reused")
+FROM_SERVER = ("dns_cached",)
 
 #: A program's id, the server that it has addressed, its query without the ID, and whether that came over TCP.
 _Key = tuple[int, bytes | None, bytes, bool]
 
 
 @dataclass(slots=True)
-class _Stored:
+class StoredAnswers:
     """The answers to one query, without their IDs. They are reused once there are `needed` of them."""
 
     expires_at: float
@@ -40,18 +43,26 @@ class _Stored:
 class AnswerStore:
     """The answers that were given while the service table and the programs stayed as they are."""
 
-    _stored: dict[_Key, _Stored] = field(default_factory=dict)
+    _stored: dict[_Key, StoredAnswers] = field(default_factory=dict)
     _count: int = 0
 
     def __len__(self) -> int:
         return self._count
 
+    def find(
+        self, program: int, server: bytes | None, query: bytes, now: float, *, over_tcp: bool = False
+    ) -> StoredAnswers | None:
+        """Return the answers to a query, the next one first, if they may be reused now."""
+        stored = self._stored.get((program, server, query[2:], over_tcp))
+        if stored is None or stored.expires_at <= now or len(stored.answers) < stored.needed:
+            return None
+        return stored
+
     def get(
         self, program: int, server: bytes | None, query: bytes, now: float, *, over_tcp: bool = False
     ) -> tuple[bytes, tuple[str, ...]] | None:
         """Return the answer to a query and the counters that it increments, or None."""
-        stored = self._stored.get((program, server, query[2:], over_tcp))
-        if stored is None or stored.expires_at <= now or len(stored.answers) < stored.needed:
+        if (stored := self.find(program, server, query, now, over_tcp=over_tcp)) is None:
             return None
         stored.answers.append(answer := stored.answers.pop(0))
         return query[:2] + answer, stored.counters
@@ -77,7 +88,7 @@ class AnswerStore:
         stored = self._stored.get(key)
         if stored is None or stored.expires_at <= asked_at:
             self._count -= sum(map(_weight, stored.answers)) if stored else 0
-            stored = self._stored[key] = _Stored(expires_at, needed, counters)
+            stored = self._stored[key] = StoredAnswers(expires_at, needed, counters)
         if len(stored.answers) < stored.needed:
             stored.expires_at = min(stored.expires_at, expires_at)
             stored.answers.append(answer[2:])
@@ -96,16 +107,21 @@ class RecentAnswers:
         self._version: object = None
         #: A query's answer belongs in the store that was current before it was resolved, so a late one is discarded.
         self.store = AnswerStore()
+        #: Is called whenever the answers are discarded, so that their copies can be too.
+        self.on_clear: Callable[[], None] = lambda: None
 
-    def current(self) -> AnswerStore:
-        """Return the store, which is a new one if the version has changed."""
-        if (version := self._read_version()) != self._version:
-            self._version, self.store = version, AnswerStore()
-        return self.store
+    def refresh(self) -> bool:
+        """Discard all answers if the version has changed, and return whether it has."""
+        if (version := self._read_version()) == self._version:
+            return False
+        self._version = version
+        self.clear()
+        return True
 
     def clear(self) -> None:
-        """Discard all answers. Call this when a program has changed or ended."""
+        """Discard all answers. Call this after a change that the version does not show, such as a program's end."""
         self.store = AnswerStore()
+        self.on_clear()
 
 
 def may_reuse(

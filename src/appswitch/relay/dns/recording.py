@@ -40,8 +40,10 @@ class DnsRecording:
         self._table = table
         self._lookups: Lookups[RelayProgram] = Lookups()
         self._denied_at = BoundedDict[tuple[int, str], float](MAX_GROUPS)  # by program and name
-        #: The names that the kernel resolves, by program, first label and version of the table.
-        self._offloaded = BoundedDict[tuple[int, str, int], set[str]](MAX_GROUPS)
+        #: The names that the kernel resolves and until when, by program, first label and version of the table.
+        self._offloaded = BoundedDict[tuple[int, str, int], dict[str, float]](MAX_GROUPS)
+        #: The `on_change` of `DnsNameWriter`. Set it before anything is recorded.
+        self.on_name_change: Callable[[str, bytes], None] = lambda client, address: None
         self._timer, self._due = Timer(timers, self._report_failures), math.inf
         self._limiter_created_at = -math.inf
         self._limiter = LogLimiter(INTERVAL, MAX_FLOWS)
@@ -54,7 +56,7 @@ class DnsRecording:
 
     @cached_property
     def _addresses(self) -> dns_names.DnsNameWriter:
-        return dns_names.DnsNameWriter(self._table.directory)
+        return dns_names.DnsNameWriter(self._table.directory, self.on_name_change)
 
     def record_table_answer(self, asker: RelayProgram | None, query: bytes, answer: bytes) -> None:
         """Record an answer from the service table, if it is an error or may resolve a pending lookup."""
@@ -64,7 +66,7 @@ class DnsRecording:
     def record_addresses(self, asker: RelayProgram, query: bytes, answer: bytes) -> None:
         """Record that the addresses in an outside server's answer have the query's name from now on."""
         if (question := _question_of(query)) is not None and asker.identity is not None:
-            for address in _addresses_in(bytes(answer[2:])):
+            for address in addresses_in(bytes(answer[2:])):
                 self._addresses.add(asker.identity.label, address, question[0])
 
     def record_hosts_entries(self, program: RelayProgram) -> None:
@@ -83,13 +85,17 @@ class DnsRecording:
         """Note a denied query. It has its own flow, so the rest of the resolver's search needs none."""
         self._denied_at[asker.id, name] = time.monotonic()
 
-    def note_offloaded(self, asker: RelayProgram, query: bytes, version: int) -> None:
+    def note_offloaded(self, asker: RelayProgram, query: bytes, version: int, expires_at: float) -> None:
         """Note that the kernel answers this query, so that a search which ends with it does not count as failed."""
         if (question := _question_of(query)) is not None:
             name, _ = question
             key = asker.id, name.partition(".")[0], version
-            if len(known := self._offloaded.get(key, set())) < MAX_NAMES:
-                self._offloaded[key] = known | {name}
+            if len(known := self._still_offloaded(key)) < MAX_NAMES:
+                self._offloaded[key] = known | {name: max(expires_at, known.get(name, 0.0))}
+
+    def _still_offloaded(self, key: tuple[int, str, int]) -> dict[str, float]:
+        now = time.monotonic()
+        return {name: expires_at for name, expires_at in self._offloaded.get(key, {}).items() if expires_at > now}
 
     def forget_offloaded(self) -> None:
         self._offloaded.clear()
@@ -104,7 +110,7 @@ class DnsRecording:
         name, query_type = question
         group = self._lookups.on_query(asker, name, None if asker.container else _SUFFIX, time.monotonic())
         if self._offloaded:
-            group.resolved.update(self._offloaded.get((asker.id, name.partition(".")[0], self._table.version()), ()))
+            group.resolved.update(self._still_offloaded((asker.id, name.partition(".")[0], self._table.version())))
 
         def record(answer: bytes) -> None:
             if outside:  # first, because a flow gets the name that its address had before it
@@ -166,7 +172,7 @@ def _known_names(table: Table, version: int) -> list[str]:
 
 
 @lru_cache(maxsize=64)
-def _addresses_in(body: bytes) -> list[bytes]:
+def addresses_in(body: bytes) -> list[bytes]:
     """Return the addresses in a successful answer, given without its ID."""
     answer, addresses = bytes(2) + body, []
     if dns.rcode(answer) == dns.NOERROR:

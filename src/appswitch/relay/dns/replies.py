@@ -1,4 +1,4 @@
-"""Caches DNS replies from the service table as complete packets, until the table changes.
+"""Caches DNS replies as complete packets, until the service table changes.
 
 A client that resolves a name for each connection sends packets that differ only in source port, IDs and checksums, so a
 cached reply only needs those fields patched.
@@ -6,12 +6,13 @@ cached reply only needs those fields patched.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
+from itertools import cycle
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.sockets.sockopt import DNS_PORT
 
-#: Only short packets are cached, so the cache takes about 2 MiB at most.
+#: Only short packets are cached, so the cache takes about 3 MiB, and more only for replies that vary.
 MAX_ENTRIES = 2048
 _MAX_PACKET = 540
 #: The offsets of the UDP header's fields and of the DNS message, in an IPv4 packet without options.
@@ -24,6 +25,27 @@ _FLAGS = MESSAGE_OFFSET + 2
 _DNS_PORT_FIELD = DNS_PORT.to_bytes(2)
 
 
+class CachedReply:
+    """The reply packets for one query, which take turns. `is_outside` means that they are a server's."""
+
+    __slots__ = ("_turns", "expires_at", "is_outside", "varies")
+
+    def __init__(self, replies: Sequence[bytes], expires_at: float, *, is_outside: bool) -> None:
+        with_sums = {reply: (reply, _partial_sum(reply)) for reply in set(replies)}
+        self._turns = cycle([with_sums[reply] for reply in replies])
+        self.expires_at = expires_at
+        self.is_outside = is_outside
+        self.varies = len(with_sums) > 1
+
+    def next_for(self, query: bytes) -> bytes:
+        """Return the next reply, with the port and the DNS ID of this query packet."""
+        reply, partial_sum = next(self._turns)
+        port = query[_SOURCE_PORT:_PORT]
+        dns_id = query[MESSAGE_OFFSET:_FLAGS]
+        checksum = 0xFFFF - (partial_sum + int.from_bytes(port + dns_id)) % 0xFFFF  # RFC 1624
+        return b"".join((reply[:_PORT], port, reply[_LENGTH:_CHECKSUM], checksum.to_bytes(2), dns_id, reply[_FLAGS:]))
+
+
 class DnsReplyCache:
     """Caches per asker, because a name's meaning depends on who asks. `version` returns the table's version."""
 
@@ -31,36 +53,36 @@ class DnsReplyCache:
         self._read_version = version
         #: The table's version at which the cached replies are valid.
         self.version = -1
-        #: Each reply is stored with its partial UDP checksum, which leaves out the port and the DNS ID.
-        self._replies = BoundedDict[tuple[Hashable, bytes], tuple[bytes, int]](MAX_ENTRIES)
+        self._replies = BoundedDict[tuple[Hashable, bytes], CachedReply](MAX_ENTRIES)
 
-    def get(self, asker: Hashable, query: bytes) -> bytes | None:
-        """Return the reply packet for this query packet, or None if no equivalent query is cached."""
-        if not _is_query(query):
+    def get(self, asker: Hashable, query: bytes) -> CachedReply | None:
+        """Return the reply to an equivalent query packet, if one is cached. The caller checks its expiry."""
+        if not is_query(query):
             return None
         if (version := self._read_version()) != self.version:
             self.version = version
             self._replies.clear()
-        if (cached := self._replies.get(_key(asker, query))) is None:
-            return None
-        reply, partial_sum = cached
-        port = query[_SOURCE_PORT:_PORT]
-        dns_id = query[MESSAGE_OFFSET:_FLAGS]
-        checksum = 0xFFFF - (partial_sum + int.from_bytes(port) + int.from_bytes(dns_id)) % 0xFFFF  # RFC 1624
-        return b"".join((reply[:_PORT], port, reply[_LENGTH:_CHECKSUM], checksum.to_bytes(2), dns_id, reply[_FLAGS:]))
+        return self._replies.get(_key(asker, query))
 
-    def put(self, asker: Hashable, query: bytes, reply: bytes) -> None:
-        """Cache the reply to a query that passed all checks. `get` must have been called before the table was read."""
-        if _is_query(query) and len(reply) <= _MAX_PACKET:
-            words = (int.from_bytes(reply[offset : offset + 2]) for offset in (_CHECKSUM, _PORT, MESSAGE_OFFSET))
-            self._replies[_key(asker, query)] = reply, -sum(words) % 0xFFFF
+    def put(
+        self, asker: Hashable, query: bytes, replies: Sequence[bytes], expires_at: float, *, is_outside: bool
+    ) -> None:
+        """Cache the replies to a query that passed all checks. Call `get` before the table is read."""
+        if replies and max(map(len, replies)) <= _MAX_PACKET:
+            self._replies[_key(asker, query)] = CachedReply(replies, expires_at, is_outside=is_outside)
 
     def clear(self) -> None:
         """Empty the cache. Call this when an asker has changed or ended."""
         self._replies.clear()
 
 
-def _is_query(packet: bytes) -> bool:
+def _partial_sum(reply: bytes) -> int:
+    """Return the sum for a packet's UDP checksum, without the port and the DNS ID."""
+    words = (int.from_bytes(reply[offset : offset + 2]) for offset in (_CHECKSUM, _PORT, MESSAGE_OFFSET))
+    return -sum(words) % 0xFFFF
+
+
+def is_query(packet: bytes) -> bool:
     """Return whether this is a short packet to port 53, in IPv4 without options."""
     return packet[_PORT:_LENGTH] == _DNS_PORT_FIELD and packet[0] == 0x45 and _FLAGS < len(packet) <= _MAX_PACKET
 

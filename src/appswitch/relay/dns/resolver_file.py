@@ -26,6 +26,11 @@ class ResolverFile:
         #: The host's search domains, as of the last refresh.
         self.search: list[str] = []
 
+    @property
+    def host_path(self) -> str:
+        """The host's file, as of the last refresh."""
+        return self._host.path
+
     def search_domains(self) -> list[str]:
         """Return the host's current search domains."""
         self.refresh()

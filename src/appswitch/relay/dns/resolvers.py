@@ -14,6 +14,7 @@ from appswitch.dns import resolv_conf
 from appswitch.dns.forward import Forwarder, OnAnswer, OnResponse, Stats, UpstreamAttempt, open_socket
 from appswitch.dns.inquiries import Send
 from appswitch.dns.upstream import Cache
+from appswitch.linux import features
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import DOCKER_BRIDGE, DOCKER_DNS
@@ -75,8 +76,15 @@ class Resolvers:
             self._submit(forwarder, query, program.id, over_tcp, deliver)
 
     def unchanged_until(self, query: bytes, program: RelayProgram, now: float) -> float:
-        """Return until when a program outside containers gets the same records from the host's cache as now, or 0."""
-        return 0.0 if program.by_gateway else self._host_forwarder.unchanged_until(query, now)
+        """Return until when a program outside containers gets the same records from the cache as now, or 0."""
+        if program.by_gateway and features.left_out(features.DNS_REPEATS):
+            return 0.0
+        return self._default_forwarder(program).unchanged_until(query, now)
+
+    def watch_gateways(self, on_change: Callable[[], None]) -> None:
+        """Call `on_change` when the relay learns of other gateways, which is later than the table has them."""
+        if self._gateways is not None:
+            self._gateways.on_reload = on_change
 
     def _submit(
         self,

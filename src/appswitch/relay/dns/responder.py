@@ -6,6 +6,7 @@ overwrites it with the stored reply. Any other packet continues to the relay.
 
 from __future__ import annotations
 
+import itertools
 import socket
 import struct
 
@@ -14,9 +15,13 @@ from appswitch.linux.sockets.sockopt import DNS_PORT
 
 #: The longest packets, in bytes. Both must fit into the 512 bytes of an eBPF stack.
 QUERY_SIZE, REPLY_SIZE = 160, 320
-#: The map's value: the time of expiry (monotonic ns), the table's token, and the reply's length and packet.
-VALUE = struct.Struct(f"=Q8sQ{REPLY_SIZE}s")
-_EXPIRY, _TOKEN, _LENGTH, _REPLY = 0, 8, 16, 24
+#: The map's value: the time of expiry (monotonic ns), the table's token, the index of the counter of its hits, and the
+#: reply's length and packet.
+VALUE = struct.Struct(f"=Q8sII{REPLY_SIZE}s")
+_EXPIRY, _TOKEN, _COUNTER, _LENGTH, _REPLY = 0, 8, 16, 20, 24
+#: The program tells a value from its replacement by the expiry. So each value's is earlier by other nanoseconds.
+_serial_numbers = itertools.count()
+_SERIAL_RANGE = 1 << 16
 
 # The offsets of 16-bit fields in an IPv4 packet without options.
 _IP_ID, _IP_CHECKSUM, _SOURCE_PORT, _PORT, _UDP_CHECKSUM, _DNS_ID, _DNS_FLAGS = 4, 10, 20, 22, 26, 28, 30
@@ -37,9 +42,10 @@ def key(query: bytes) -> bytes:
     return _zeroed(query, *_VARYING_FIELDS).ljust(QUERY_SIZE, b"\0")
 
 
-def value(reply: bytes, token: bytes, expires_at: float) -> bytes:
+def value(reply: bytes, token: bytes, expires_at: float, counter: int) -> bytes:
     """Return the map's value for a reply packet. It never leaves the host, so it omits the optional UDP checksum."""
-    return VALUE.pack(int(expires_at * 1e9), token, len(reply), _zeroed(reply, _UDP_CHECKSUM))
+    expiry = int(expires_at * 1e9) - next(_serial_numbers) % _SERIAL_RANGE
+    return VALUE.pack(expiry, token, counter, len(reply), _zeroed(reply, _UDP_CHECKSUM))
 
 
 def _zeroed(packet: bytes, *fields: int) -> bytes:
@@ -50,14 +56,14 @@ def _zeroed(packet: bytes, *fields: int) -> bytes:
 
 
 def program(replies_fd: int, token_fd: int, hits_fd: int) -> bytes:
-    """Return the program for the device's egress. The last two maps are arrays of one 64-bit value."""
+    """Return the program for the device's egress. The last two maps are arrays of 64-bit values."""
     asm = Assembler()
     asm.mov(R6, R1)  # calls preserve R6 to R8: the packet, its source port, and its DNS ID
     _emit_key(asm)
     _emit_copy_of_value(asm, replies_fd)
     _emit_validity_check(asm, token_fd)
     _emit_reply(asm)
-    _emit_array_lookup(asm, hits_fd, "drop")
+    _emit_lookup(asm, hits_fd, _STACK_VALUE + _COUNTER, "drop")
     asm.mov(R1, 1)
     asm.increment(R0, 0, R1)
     asm.load(R1, R6, _SKB_IFINDEX, 4)
@@ -111,7 +117,8 @@ def _emit_validity_check(asm: Assembler, token_fd: int) -> None:
     asm.call(_KTIME)
     asm.load(R1, R10, _STACK_VALUE + _EXPIRY, 8)
     asm.jump("pass", ">=", R0, R1)
-    _emit_array_lookup(asm, token_fd, "pass")
+    asm.store(R10, _STACK_INDEX, 0, 4)
+    _emit_lookup(asm, token_fd, _STACK_INDEX, "pass")
     asm.load(R1, R0, 0, 8)
     asm.load(R2, R10, _STACK_VALUE + _TOKEN, 8)
     asm.jump("pass", "!=", R1, R2)
@@ -122,7 +129,7 @@ def _emit_reply(asm: Assembler) -> None:
     reply = _STACK_VALUE + _REPLY
     asm.store(R10, reply + _PORT, R7, 2)
     asm.store(R10, reply + _DNS_ID, R8, 2)
-    asm.load(R7, R10, _STACK_VALUE + _LENGTH, 8)
+    asm.load(R7, R10, _STACK_VALUE + _LENGTH, 4)
     _emit_length_check(asm, R7, REPLY_SIZE)
     asm.mov(R1, R6)
     asm.mov(R2, R7)
@@ -141,11 +148,6 @@ def _emit_reply(asm: Assembler) -> None:
 def _emit_length_check(asm: Assembler, length: Register, maximum: int) -> None:
     asm.jump("pass", "<", length, _DNS_FLAGS)
     asm.jump("pass", ">=", length, maximum + 1)
-
-
-def _emit_array_lookup(asm: Assembler, map_fd: int, on_miss: str) -> None:
-    asm.store(R10, _STACK_INDEX, 0, 4)
-    _emit_lookup(asm, map_fd, _STACK_INDEX, on_miss)
 
 
 def _emit_lookup(asm: Assembler, map_fd: int, stack_offset: int, on_miss: str) -> None:

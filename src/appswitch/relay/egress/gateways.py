@@ -42,6 +42,7 @@ class DatagramGateways:
         #: The gateways, presented as a list of DNS servers.
         self.resolvers = resolv_conf.parse("")
         self._queries: dict[int, OnResponse] = {}
+        self.on_reload: Callable[[], None] = lambda: None
         self.reload()
 
     def reload(self) -> None:
@@ -49,6 +50,7 @@ class DatagramGateways:
         self.available = bool(rows)
         servers = tuple((socket.AF_UNSPEC, PeerEndpoint(row.real, row.epoch)) for row in balance.usable(rows) or rows)
         self.resolvers = dataclasses.replace(self.resolvers, servers=servers, rotate=True)
+        self.on_reload()
 
     @property
     def are_cut_off(self) -> bool:

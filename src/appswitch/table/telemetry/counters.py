@@ -105,7 +105,7 @@ DESCRIPTIONS = {
     "grants_evicted": "addresses of outside names forgotten at a limit",
     "udp_options_evicted": "don't-fragment options of open UDP sockets forgotten at a limit",
     "tcp_options_evicted": "unconnected sockets, open or closed, whose options were forgotten at a limit",
-    "dns_offloaded": "DNS queries that the kernel answered with an earlier reply from the table",
+    "dns_offloaded": "DNS queries that the kernel answered with an earlier reply",
     "dns_dropped": "DNS queries failed: too many of their program's were waiting",
     "udp_dropped": "datagrams dropped: a queue of the switch was full",
 }

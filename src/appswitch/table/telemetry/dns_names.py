@@ -8,13 +8,13 @@ from __future__ import annotations
 import logging
 import mmap
 import os
+from collections.abc import Callable
 from contextlib import suppress
-from ipaddress import ip_address
 from typing import NamedTuple
 
 from appswitch.linux.events.clock import now
 from appswitch.linux.storage import reserve
-from appswitch.model.address import pack, unpack
+from appswitch.model.address import MAPPED, unpack
 from appswitch.table.telemetry import history
 
 log = logging.getLogger("appswitch.flows")
@@ -24,7 +24,9 @@ _FILE = "dns-names-1"  # the number is the format version
 
 
 class DnsNameWriter:
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str, on_change: Callable[[str, bytes], None] = lambda client, address: None) -> None:
+        """`on_change` gets a client and an address whose name is replaced, or may soon be overwritten."""
+        self._on_change = on_change
         try:
             with open(os.open(f"{directory}/{_FILE}", os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:
                 reserve(file.fileno(), _LAYOUT.end)
@@ -39,10 +41,14 @@ class DnsNameWriter:
         """Record that `client` resolved `name` to `address`, which has 4 or 16 bytes."""
         if self._written.get((client, address)) == name:
             return
+        self._on_change(client, address)
+        text = unpack(MAPPED + address if len(address) == 4 else address)
         generation = self._ring.generation
-        self._ring.add(now(), self._ring.describe((client, unpack(pack(str(ip_address(address)))), name)))
+        self._ring.add(now(), self._ring.describe((client, text, name)))
         is_overwriting = self._ring.generation != generation
         if is_overwriting or len(self._written) >= _LAYOUT.records // 2:
+            for key in self._written:
+                self._on_change(*key)
             self._written.clear()  # so that names still in use are written again
         self._written[client, address] = name
 

@@ -11,7 +11,7 @@ import logging
 import os
 import select
 import signal
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import chain
@@ -19,6 +19,7 @@ from itertools import chain
 from appswitch.control.paths import RunDir
 from appswitch.launch import host_files
 from appswitch.linux.events import inotify
+from appswitch.linux.events.file_watch import lookup_steps
 from appswitch.switch.processes import Exit
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -27,8 +28,6 @@ from appswitch.switch.supervisor.programs import host_files_renewal, mount_names
 log = logging.getLogger("appswitch.supervisor")
 
 _EVENTS = inotify.CLOSE_WRITE | inotify.MOVED_TO | inotify.CREATE
-#: The length of a chain of links that is watched.
-_MAX_LINKS = 8
 
 
 class HostFiles:
@@ -65,7 +64,7 @@ class HostFiles:
 
     def _update_watches(self) -> None:
         """Watch the files, and each folder and link through which those that are links lead."""
-        steps = (step for path in host_files_renewal.copied_paths() for step in _lookup_steps(path))
+        steps = (step for path in host_files_renewal.copied_paths() for step in lookup_steps(path))
         watches = set()
         self._names = set()
         for folder, name in chain(map(os.path.split, host_files.OVERRIDDEN), steps):
@@ -99,30 +98,6 @@ class HostFiles:
     def _on_exit(self, uid: int, _: Exit) -> None:
         if self._running.pop(uid):
             self._renew_in_child(uid)
-
-
-def _lookup_steps(path: str) -> Iterator[tuple[str, str]]:
-    """Yield each folder and name on the way from a path's folder to its file, up to the first that is missing.
-
-    Each is yielded before it is looked up, so that a caller who watches it misses no change.
-    """
-    folder = os.path.realpath(os.path.dirname(path))
-    remaining = [os.path.basename(path)]
-    links = 0
-    while remaining and links <= _MAX_LINKS and os.path.isdir(folder):
-        name = remaining.pop(0)
-        if name not in ("", ".", ".."):
-            yield folder, name
-        found = os.path.normpath(os.path.join(folder, name))
-        try:
-            target = os.readlink(found)
-        except OSError:  # it is no link
-            folder = found
-            continue
-        links += 1
-        remaining[:0] = target.split("/")
-        if os.path.isabs(target):
-            folder = "/"
 
 
 def _renew(entries: Iterable[ProgramEntry], run_dir: RunDir) -> None:
