@@ -17,8 +17,10 @@ from appswitch.cli.output.formatting import Row
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
+from appswitch.linux.network import wireguard
 from appswitch.model import switch_health
 from appswitch.model.secure import tunnel_health
+from appswitch.model.secure.tunnel import NETWORK as TUNNEL_NETWORK
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.router import membership
 from appswitch.router.membership import GOSSIP_PORT
@@ -128,6 +130,19 @@ def tunnel(facts: HostFacts) -> Iterator[Finding]:
     if up := [row["name"] for row in rows if row["tunnel"]["state"] == "up"]:
         more = f" and {len(up) - 8} more" if len(up) > 8 else ""
         yield Finding(OK, f"the tunnel is up to {', '.join(up[:8])}{more}")
+    if any(row["own"] and row.get("tunnel") for row in facts.members):
+        yield from _old_wireguard()
+
+
+def _old_wireguard() -> Iterator[Finding]:
+    """Yield a note if an old wireguard-go serves this host's tunnel."""
+    try:
+        if wireguard.lacks_offload(str(TUNNEL_NETWORK)):
+            text = "the tunnel's wireguard-go is old: it lacks segmentation offload, so TCP is several times slower"
+            fix = "install 0.0.20231211 or later, as in Debian 13, and end the running one; the switch then restarts it"
+            yield Finding(NOTE, text, fix)
+    except wireguard.TunnelError as error:
+        yield Finding(NOTE, f"the tunnel's device cannot be checked: {error}")
 
 
 def _tunnel_findings(tunnels: dict[str, Row], own_mtu: int | None) -> Iterator[Finding]:

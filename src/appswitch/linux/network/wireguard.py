@@ -77,6 +77,19 @@ def mtu_of(interface: str) -> int:
     return _interface_ioctl(interface, _SIOCGIFMTU, "i")
 
 
+def lacks_offload(network: str) -> bool:
+    """Return whether a wireguard-go without segmentation offload serves the tunnel whose addresses are in `network`.
+
+    A version with offload turns on its TUN device's virtio header. `--version` cannot tell them apart, because builds
+    with and without it report 0.0.20230223. Raises TunnelError.
+    """
+    for link in json.loads(_run("ip", "-details", "-json", "address", "show", "to", network)):
+        is_served = "LOWER_UP" in link.get("flags", ())
+        if is_served and link.get("linkinfo", {}).get("info_data", {}).get("vnet_hdr") is False:
+            return True
+    return False
+
+
 class WireGuardDevice:
     """The tunnel device. `network` is the range of all tunnel addresses. Methods raise TunnelError."""
 
