@@ -7,7 +7,7 @@ SHELL := /bin/bash
   test-other-modes test-settings test-secure check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
-  bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
+  bench-streams bench-busy bench-datagrams bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
   bench-all bench-testing test-example test-agents bench-detection bench-fleet bench-pressure bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
 
 VENV := .venv
@@ -68,8 +68,8 @@ In depth   make compat | suites | differential       Compare with native sockets
            make kernels | pythons | oldest | test-settings   Try other kernels, interpreters, libraries and settings
 Measure    make bench               Run host and, as root, workloads (WordPress, Django, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
-             WHAT: host udp generators policy flows app testing
-             as root: workloads busy pressure cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox commands
+             WHAT: host udp generators policy flows app testing; as root: workloads streams busy datagrams pressure
+             cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox commands
            make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
 Release    make check-release       Run every test that CI leaves out, resumably (root; CHECKS=--help)
            make packages            Build a deb, an rpm, a wheel and an sdist into dist/
@@ -410,7 +410,7 @@ fuzz-traps: core
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
 BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  detection fleet workloads busy pressure sandbox commands
+  detection fleet workloads streams busy datagrams pressure sandbox commands
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 	@$(if $(filter-out $(BENCHMARKS),$(or $(WHAT),none)),$(error WHAT must be one of: $(BENCHMARKS)),:)
 
@@ -427,15 +427,25 @@ bench-host: core
 # Measure WordPress, Django, Go, Node and more beside native and a bridge (as root); writes a section of docs/results/workload-benchmarks.md.
 # BENCH_ARGS="--only gunicorn,go --networks bridge,appswitch --rounds 3 --seconds 2" prints one comparison instead.
 bench-workloads: bpf
-	@tools/debian-packages.sh curl dnsmasq-base golang-go gunicorn iperf iproute2 nftables nginx-light nodejs php-fpm \
+	@tools/debian-packages.sh curl dnsmasq-base golang-go gunicorn iproute2 nftables nginx-light nodejs php-fpm \
 	  php-redis python3-flask python3-redis python3-requests redis-server redis-tools wrk \
 	  mariadb-server php-cli php-mysql wordpress wordpress-theme-twentytwentythree postgresql python3-django python3-psycopg2 >/dev/null
 	@$(VENV_PYTHON) -m bench.workloads $(BENCH_ARGS)
 
-# Measure busy servers, and UDP and DNS to the outside, beside a bridge and pasta (as root); writes a section of docs/results/workload-benchmarks.md.
-bench-busy: core
+# Measure one TCP stream on the same networks (as root); writes a section of docs/results/workload-benchmarks.md.
+bench-streams: bpf
+	@tools/debian-packages.sh dnsmasq-base iperf iproute2 nftables >/dev/null
+	@$(VENV_PYTHON) -m bench.workloads.streams $(BENCH_ARGS)
+
+# Measure busy servers beside a bridge and pasta (as root); writes a section of docs/results/workload-benchmarks.md.
+bench-busy: bpf
 	@tools/debian-packages.sh curl dnsmasq-base golang-go iproute2 nftables nginx-light passt python3 wrk >/dev/null
 	@$(VENV_PYTHON) -m bench.busy $(BENCH_ARGS)
+
+# Measure UDP, HTTP/3 and DNS beside a bridge and pasta (as root); writes a section of docs/results/workload-benchmarks.md.
+bench-datagrams: core
+	@tools/debian-packages.sh dnsmasq-base iproute2 nftables ngtcp2-client ngtcp2-server openssl passt python3 >/dev/null
+	@$(VENV_PYTHON) -m bench.busy.datagrams $(BENCH_ARGS)
 
 # Measure five hosts beside native TCP (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-cluster: core
@@ -443,9 +453,11 @@ bench-cluster: core
 	@$(VENV_PYTHON) -m bench.multihost.cluster $(BENCH_ARGS)
 
 # Measure a secure cluster beside WireGuard and stunnel (as root); writes a section of docs/results/cluster-benchmarks.md.
+# If the kernel lacks WireGuard, it uses Debian 13's wireguard-go, or the one in WIREGUARD_GO_DIR.
 bench-secure: core
-	@tools/debian-packages.sh iperf3 iproute2 nftables nginx-light stunnel4 wireguard-go wireguard-tools wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.secure $(BENCH_ARGS)
+	@tools/debian-packages.sh iperf3 iproute2 nftables nginx-light patchelf stunnel4 wireguard-tools wrk >/dev/null
+	@folder="$${WIREGUARD_GO_DIR:-$$(tools/new-engine.sh build/engines wireguard-go trixie)}" && \
+	  PATH="$$folder:$$PATH" PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.secure $(BENCH_ARGS)
 
 # Measure UDP beside native loopback and a bridge; writes a section of docs/results/benchmarks.md.
 bench-udp: dev

@@ -5,8 +5,8 @@ Run them from the repository root. A result is keyed by case (benchmark), cell (
 The benchmarks:
 
     host/        the cases of `make bench-host`, which __main__.py runs: the overhead on one host
-    workloads/   ordinary application stacks: gunicorn, PHP-FPM, Go, Node and others
-    busy/        servers with thousands of idle clients, and UDP and DNS to the outside, with and without root
+    workloads/   ordinary application stacks: gunicorn, PHP-FPM, Go, Node and others; and one stream of iperf
+    busy/        servers with thousands of idle clients, and UDP and DNS that leave the host, with and without root
     pressure/    failures with stopped servers, bursts and thousands of clients, beside a bridge
     features/    the cost of single features: UDP, containers, Kubernetes, policy and others
     multihost/   several hosts, each a network namespace: clusters, encryption, gateways and failures

@@ -17,7 +17,9 @@ from .harness.paths import RESULTS_DIR, ROOT
 #: The last three install many packages, so they come after everything that measures speed.
 TARGETS = (
     "bench-workloads",
+    "bench-streams",
     "bench-busy",
+    "bench-datagrams",
     "bench-host",
     "bench-udp",
     "bench-kernel",

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# new-engine.sh FOLDER docker|podman SUITE: unpack an engine of a Debian suite below a folder, and print where its programs are.
+# new-engine.sh FOLDER docker|podman|wireguard-go SUITE: unpack that software of a Debian suite below a folder, and print
+# where its programs are.
 #
 # The suite `experimental` gives the newest of Debian's archive, and takes from sid what it lacks.  Nothing is installed.
 # The packages come from the mirror that apt uses here, and the programs are linked to the suite's own libraries.
@@ -14,13 +15,17 @@ case $engine in
     packages=(podman aardvark-dns nftables crun runc)
     programs=(podman conmon netavark aardvark-dns nft crun runc)
     ;;
-  *) echo "The engine must be docker or podman, not $engine." >&2; exit 1 ;;
+  wireguard-go)
+    packages=(wireguard-go)
+    programs=(wireguard-go)
+    ;;
+  *) echo "The engine must be docker, podman or wireguard-go, not $engine." >&2; exit 1 ;;
 esac
 
 download() {
-  local mirror source sources=("$suite")
+  local mirror source sources=("$suite") variable=${engine//-/_}_DIR
   mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
-  [[ -n $mirror ]] || { echo "apt knows no mirror of Debian: give ${engine^^}_DIR, a folder with $engine." >&2; exit 1; }
+  [[ -n $mirror ]] || { echo "apt knows no mirror of Debian: give ${variable^^}, a folder with $engine." >&2; exit 1; }
   [[ $suite != experimental ]] || sources+=(sid)
   for source in "${sources[@]}"; do
     echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $source main"
@@ -53,6 +58,7 @@ cd "$1/$engine-$suite"
 if [[ ! -d bin ]]; then
   download >&2
   for package in archives/*.deb; do dpkg-deb -x "$package" files; done
+  dpkg-deb --field archives/"${packages[0]}"_*.deb Version >package-version
   link_programs
   rm -r archives lists
 fi

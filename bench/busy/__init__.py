@@ -1,6 +1,9 @@
-"""Measures busy servers and traffic to the outside, with and without root: `make bench WHAT=busy`.
+"""Measures busy servers, and UDP and DNS that leave the host, with and without root, beside a bridge and pasta.
 
-__main__    the command line; runs each case on the networks in turn
-networks    a bridge, root's switch, an ordinary user's switch and pasta
-cases       the servers and the clients of each case
+__main__    the command line of `make bench WHAT=busy`
+cases       its servers and clients
+listing     the kernel's time to list an epoll, which bounds a busy proxy without root
+datagrams   the command line, servers and clients of `make bench WHAT=datagrams`
+runner      runs a case on the networks in turn
+networks    a bridge, root's switch, an ordinary user's switch and pasta, on one host or two
 """

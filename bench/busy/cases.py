@@ -1,29 +1,28 @@
-"""The cases. Each starts its servers on a network, and returns a client for each of its rows."""
+"""The cases of busy servers. Each starts its servers on a network, and returns a client for each of its rows."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import partial
 
-from ..harness import names
-from ..harness.lab import need, parse_load
+from ..harness.lab import need
 from ..harness.procs import until
 from ..host import web
 from ..report.busy import IDLE_COUNT
 from ..workloads import stacks
 from ..workloads.networks import APP, OUTSIDE, WEB
 from ..workloads.stacks import Client, Stack
-from .networks import PROXY_PORTS, REMOTE, Clustered
+from .networks import KERNEL_SERVER, PAIR_PORTS, REMOTE, TWO_SWITCHES, Clustered
+from .runner import Case
 
 #: The descriptors that a server with idle clients needs.
 DESCRIPTORS = IDLE_COUNT + 1024
-_STREAM_PORT = "4433"
 _CONNECT_S = 120.0
 
 
-def _start_nginx(stack: Stack, program: str, port: int, upstream: str = "") -> str:
-    """Start nginx with one worker, which then has all clients in its epoll. Return its address and port."""
+def _start_nginx(stack: Stack, program: str, port: int, upstream: str = "", workers: int = 1) -> str:
+    """Start nginx, and return its address and port. A single worker has all clients in its epoll."""
     owner = None if program == OUTSIDE else stack.network.user
-    argv = web.nginx(stack.lab, stack.name, str(port), upstream, workers=1, connections=DESCRIPTORS, owner=owner)
+    argv = web.nginx(stack.lab, stack.name, str(port), upstream, workers=workers, connections=DESCRIPTORS, owner=owner)
     stack.serve(program, argv)
     address = f"{stack.network.address(program)}:{port}"
     stack.wait_for_page(f"http://{address}/")
@@ -42,7 +41,7 @@ def _proxy(stack: Stack) -> list[Client]:
             _hold_connections(part, port, idle_count)
         return lambda: web.parse_load(part.run(argv))
 
-    return list(map(start, PROXY_PORTS, (0, IDLE_COUNT)))
+    return list(map(start, PAIR_PORTS, (0, IDLE_COUNT)))
 
 
 def _hold_connections(stack: Stack, port: int, count: int) -> None:
@@ -56,38 +55,29 @@ def _hold_connections(stack: Stack, port: int, count: int) -> None:
     until(is_ready, "the last idle connection", _CONNECT_S)
 
 
-def _go(stack: Stack) -> list[Client]:
+def _go(server: str, stack: Stack) -> list[Client]:
     client = stacks.go_client(stack.lab)
-    url = f"http://{_start_nginx(stack, WEB, web.PORT)}/"
+    url = f"http://{_start_nginx(stack, server, web.PORT)}/"
     return [stacks.timed(stack, client, "-close", f"-idle={n}", url, str(web.CONNECTIONS)) for n in (0, IDLE_COUNT)]
 
 
-def _udp(stack: Stack) -> list[Client]:
-    stack.serve(OUTSIDE, [*stack.lab.stream, "serve", _STREAM_PORT])
-    server = stack.network.address(OUTSIDE), _STREAM_PORT
+def _kernel_server(stack: Stack) -> list[Client]:
+    """Start nginx twice. Under a switch, the second has the kernel generator."""
+    need("wrk")
 
-    def transfer(direction: str) -> Client:
-        argv = [*stack.lab.stream, direction, *server, f"{stack.lab.settings.transfer_s:g}"]
-        return lambda: parse_load(stack.run(argv))
+    def start(program: str, port: int) -> Client:
+        part = stack.part(program)
+        argv = web.wrk(stack.lab, _start_nginx(part, program, port, workers=web.WORKERS), keep_alive=False)
+        return lambda: web.parse_load(part.run(argv))
 
-    return [transfer("download"), transfer("upload")]
-
-
-def _lookup(stack: Stack) -> list[Client]:
-    def look_up(name: str, allowed: str = "") -> Client:
-        argv = [*stack.lab.lookup, name, f"{stack.lab.settings.transfer_s:g}"]
-        return lambda: parse_load(stack.run(argv, allowed))
-
-    return [look_up(OUTSIDE), look_up(OUTSIDE, allowed=OUTSIDE), look_up(f"*.{names.WILDCARD}.{OUTSIDE}")]
+    return list(map(start, (WEB, APP), PAIR_PORTS))
 
 
 #: The cases, by the names that `--only` takes. report/busy.py has their rows.
-CASES: dict[str, Callable[[Stack], list[Client]]] = {
-    "proxy-outside": _proxy,
-    "proxy-cluster": _proxy,
-    "go": _go,
-    "udp": _udp,
-    "lookup": _lookup,
+CASES = {
+    "proxy-outside": Case(_proxy),
+    "proxy-cluster": Case(_proxy, TWO_SWITCHES),
+    "go": Case(partial(_go, WEB)),
+    "go-outside": Case(partial(_go, OUTSIDE)),
+    "kernel-server": Case(_kernel_server, KERNEL_SERVER),
 }
-#: The case whose switches have a second host.
-CLUSTER_CASE = "proxy-cluster"

@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
+from operator import itemgetter
 from typing import NamedTuple
 
 from external.containers import dockerd
@@ -20,6 +21,7 @@ from external.containers.machine import Machine
 from ..harness import page, traps
 from ..harness.lab import Lab, parse_load
 from ..harness.procs import Unavailable, brief
+from ..harness.throughput import repeat_if_late
 from ..host import web
 from ..report import containers as report
 
@@ -70,7 +72,8 @@ class Pair:
     def throughput(self, cell: str) -> Sample:
         """Return the throughput in Gbit/s, and the CPU nanoseconds per KiB."""
         seconds = 3 * self._settings.transfer_s
-        output, _, busy = self._timed(f"iperf -c {self._server} -l {report.SIZES[cell]} -t {seconds:.2f} -y C")
+        command = f"iperf -c {self._server} -l {report.SIZES[cell]} -t {seconds:.2f} -y C"
+        output, _, busy = repeat_if_late(partial(self._timed, command), seconds, itemgetter(0))
         count, rate = _parse_numbers(r"^(?:[^,]*,){7}([1-9]\d*),(\d+)", output)
         return Sample(rate / 1e9, 1e9 * busy / (count / 1024), count / report.SIZES[cell])
 

@@ -4,6 +4,7 @@ Running a benchmark:
 
     page        the command line, which saves the results and writes the pages
     lab         settings, compiled programs and alternating runs
+    variants    other checkouts and disabled features, which `--compare` adds to the rounds
     paths       the folders of the repository, the programs and the results
     procs       child processes that never outlive the run, and commands with a timeout
 
@@ -20,7 +21,7 @@ Recording results:
     record      the stored form of a run
     cpu         idle cores, and the CPU time of a process
     traps       the trapped calls for each request, and how many entered Python
-    throughput  the reports of iperf 2
+    throughput  the reports of iperf 2, and the repetition of its late runs
     machine     the machine and the tools' versions
     origin      the same in a sentence, for the pages of test suites
 """

@@ -8,8 +8,8 @@ import resource
 import shutil
 import socket
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from pathlib import Path
@@ -22,6 +22,7 @@ from .paths import PROGRAMS
 from .procs import Procs, Unavailable, brief, until
 from .stats import Load, Results
 from .switch import Switch
+from .variants import Variant
 
 T = TypeVar("T")
 
@@ -71,7 +72,10 @@ class Lab:
     """The description of the machine. A case may add facts that only it can determine."""
     networks: Sequence[str] = ()
     """The networks that the command line chose. Empty means all."""
+    comparisons: Sequence[Variant] = ()
+    """The variants that the command line added."""
     _switches: int = 0
+    _variant: Variant | None = None
 
     APPSWITCH: ClassVar[str] = "AppSwitch"
     NO_CORE: ClassVar[str] = "without the core"
@@ -81,6 +85,19 @@ class Lab:
     def say(self, text: str) -> None:
         """Print a progress message to standard error."""
         print(text, file=sys.stderr, flush=True)
+
+    def variants(self, all_networks: Sequence[str]) -> list[Variant]:
+        """Return the chosen networks, followed by the comparisons."""
+        return [*map(Variant, self.networks or all_networks), *self.comparisons]
+
+    @contextmanager
+    def using(self, variant: Variant) -> Iterator[None]:
+        """Give this variant's checkout and features to the switches that are created inside `with`."""
+        self._variant = variant
+        try:
+            yield
+        finally:
+            self._variant = None
 
     def switch(
         self,
@@ -98,7 +115,9 @@ class Lab:
             run_dir.mkdir()
             os.chown(run_dir, user, user)
             run_dir /= "run"
-        return Switch(self.procs, run_dir, cpu, without, options, enter, user)
+        variant = self._variant or Variant(self.APPSWITCH)
+        without = ",".join(filter(None, (without, variant.without)))
+        return Switch(self.procs, run_dir, cpu, without, options, enter, user, variant.executable)
 
     @cached_property
     def compiler(self) -> str | None:

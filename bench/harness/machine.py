@@ -51,7 +51,7 @@ def describe() -> dict[str, str]:
         ("iperf", _version(["iperf", "-v"])),
         ("nginx", _version(["nginx", "-v"]).removeprefix("nginx version: ")),
         ("wrk", _version(["wrk", "-v"]).split(" Copyright")[0].removeprefix("wrk ")),
-        *((name, _package_version(name.lower())) for name in ("HAProxy", "passt", "slirp4netns")),
+        *((name, package_version(name.lower())) for name in ("HAProxy", "passt", "slirp4netns")),
         ("C compiler", _version(["gcc", "--version"])),
     ]
     return identify() | {name: value for name, value in rows if value}
@@ -90,7 +90,7 @@ def commit(root: Path = ROOT) -> str:
     return head + DIRTY if head and changes else head
 
 
-def _package_version(package: str) -> str:
+def package_version(package: str) -> str:
     """Return the version of a Debian package, or "" if it is unknown. Debian's pasta reports no version itself."""
     version = _version(["dpkg-query", "--show", "--showformat=${Version}", package])
     return version if version[0].isdigit() else ""

@@ -14,7 +14,8 @@ from functools import partial
 from pathlib import Path
 from types import FrameType
 
-from . import cpu, machine
+from ..report import comparisons
+from . import cpu, machine, variants
 from .lab import FULL, QUICK, Lab, Settings
 from .paths import PAGES_DIR, RESULTS_DIR, ROOT
 from .procs import Procs, Unavailable
@@ -42,6 +43,8 @@ class Page:
     """The page's file name, if that is not NAME.md."""
     networks: Sequence[str] = ()
     """The networks among which `--networks` chooses, if the benchmark allows that."""
+    switches: Sequence[str] = ()
+    """The networks of which `--compare` can add a variant."""
     has_hosts: bool = False
     """Whether `--hosts` sets the size of its cluster."""
     has_scale: bool = False
@@ -60,7 +63,7 @@ def main(page: Page, argv: Sequence[str] | None = None) -> int:
     if not args.again:
         try:
             cases, networks = (list(dict.fromkeys(names)) for names in (args.only or page.cases, args.networks))
-            text = _measure_to_json(page, cases, networks, _settings(args))
+            text = _measure_to_json(page, cases, networks, args.compare, _settings(args))
         except KeyboardInterrupt:
             print("bench: interrupted; everything it started was ended, nothing was written", file=sys.stderr)
             return 130
@@ -73,7 +76,9 @@ def main(page: Page, argv: Sequence[str] | None = None) -> int:
         print(f"bench: there is no {results_file}: measure first, without --again", file=sys.stderr)
         return 1
     run = Run.load(results_file.read_text())
-    files = page.write(run)
+    if compared := comparisons.markdown(run.results):
+        print(compared, end="\n\n")
+    files = page.write(replace(run, results=variants.published(run.results)))
     target: Path | None = args.write or (PAGES_DIR if is_full_run and not args.no_write else None)
     steal = float(run.machine.get(machine.STEAL, 0))
     if target and not (args.write or args.again) and steal > machine.MAX_STEAL_PERCENT:
@@ -105,7 +110,7 @@ def _current_page(folder: Path, name: str) -> str:
 def _parser(page: Page) -> argparse.ArgumentParser:
     description = f"Measures, and writes {page.file}. A partial or shortened run prints its figures instead."
     parser = argparse.ArgumentParser(description=description)
-    parser.set_defaults(networks=[], hosts=None, scale=None)
+    parser.set_defaults(networks=[], compare=[], hosts=None, scale=None)
     parser.add_argument("--quick", action="store_true", help="a short, rough run")
     for option, metavar, names in (("--only", "CASE,…", page.cases), ("--networks", "NAME,…", page.networks)):
         if names:
@@ -116,6 +121,10 @@ def _parser(page: Page) -> argparse.ArgumentParser:
         ("--seconds", MAX_SECONDS, "the length of a run of requests; transfers grow in proportion"),
     ):
         parser.add_argument(option, type=partial(_parse_count, limit), metavar="N", help=f"{text} (1 to {limit})")
+    if page.switches:
+        text = f"measure {variants.SYNTAX} in the same rounds, and only print its figures (repeatable)"
+        parse = partial(variants.parse, page.switches, page.cases)
+        parser.add_argument("--compare", action="append", type=parse, metavar="VARIANT", help=text)
     if page.has_hosts:
         text = f"the number of hosts (1 to {MAX_HOSTS})"
         parser.add_argument("--hosts", type=partial(_parse_count, MAX_HOSTS), metavar="N", help=text)
@@ -154,7 +163,9 @@ def _settings(args: argparse.Namespace) -> Settings:
     return replace(settings, rounds=args.rounds or settings.rounds, hosts=args.hosts or settings.hosts)
 
 
-def _measure_to_json(page: Page, cases: Sequence[str], networks: Sequence[str], settings: Settings) -> str:
+def _measure_to_json(
+    page: Page, cases: Sequence[str], networks: Sequence[str], compared: Sequence[variants.Variant], settings: Settings
+) -> str:
     """Measure the cases and return the run as JSON."""
     signal.signal(signal.SIGINT, _interrupt)
     signal.signal(signal.SIGTERM, _interrupt)
@@ -162,7 +173,7 @@ def _measure_to_json(page: Page, cases: Sequence[str], networks: Sequence[str], 
     started_at, ticks_before = time.monotonic(), cpu.read_ticks()
     with tempfile.TemporaryDirectory(prefix="appswitch-bench-") as folder, Procs() as procs:
         Path(folder).chmod(0o755)  # nginx's workers run as another user if root starts it
-        page.measure(Lab(procs, Path(folder), run.settings, run.results, run.machine, networks), cases)
+        page.measure(Lab(procs, Path(folder), run.settings, run.results, run.machine, networks, compared), cases)
     run.seconds = time.monotonic() - started_at
     run.machine[machine.STEAL] = f"{cpu.steal_percent(ticks_before, cpu.read_ticks()):.1f}"
     # Error messages contain paths, whose directories mean nothing to a reader of the page.

@@ -48,6 +48,14 @@ class Results:
         """Return whether a case was part of the run."""
         return any(one == case for one, _, _ in self.figures)
 
+    def cells(self, case: str) -> list[str]:
+        """Return the cells of a case that were part of the run."""
+        return list(dict.fromkeys(cell for one, cell, _ in self.figures if one == case))
+
+    def variants(self, case: str) -> list[str]:
+        """Return the variants of a case that were part of the run."""
+        return list(dict.fromkeys(variant for one, _, variant in self.figures if one == case))
+
     def median(self, case: str, cell: str, variant: str) -> float | None:
         """Return the median of a cell, or None if it was not measured."""
         return self.get(case, cell, variant).median

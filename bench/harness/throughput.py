@@ -1,9 +1,38 @@
-"""Parses the reports of iperf 2."""
+"""Parses the reports of iperf 2, and repeats the runs that a bug of its server distorts.
+
+The server of iperf 2.1.8 can miss a wake-up between two of its threads, and then closes the connection a second late.
+The client counts that second, so a run of 0.4 s reports less than a third of its rate. This happens on any network.
+"""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable
+from typing import TypeVar
+
 from .procs import Unavailable
 from .stats import Load
+
+T = TypeVar("T")
+
+ATTEMPTS = 5
+#: A little less than the server's second, because iperf rounds its interval to tenths.
+_LATE_S = 0.9
+
+
+def closed_late(output: str, seconds: float) -> bool:
+    """Return whether the output of `iperf -y C -t SECONDS` reports a run that lasted a second too long."""
+    interval = re.search(r"^(?:[^,\n]*,){6}[\d.]+-([\d.]+),", output, re.MULTILINE)
+    return interval is not None and float(interval[1]) >= seconds + _LATE_S
+
+
+def repeat_if_late(run: Callable[[], T], seconds: float, output_of: Callable[[T], str] = str) -> T:
+    """Return the result of the first run that ends on time, whatever its rate. Raises Unavailable if none does."""
+    for _ in range(ATTEMPTS):
+        result = run()
+        if not closed_late(output_of(result), seconds):
+            return result
+    raise Unavailable(f"iperf ended at least a second late in {ATTEMPTS} runs in a row")
 
 
 def parse_csv(line: str) -> float:

@@ -23,6 +23,9 @@ SLIRP_HOST = "10.0.2.2"
 SIDECAR_OFFSET = 10_000
 """Each sidecar listens this far above the port that it forwards to."""
 
+# Without --runas, pasta drops from root to the user `nobody`, who cannot enter root's namespaces.
+_PASTA = ["pasta", "--foreground", "--stderr", "--runas", "0", "--config-net", "-4", "-U", "none"]
+
 HAPROXY_DEFAULTS = """\
 global
     maxconn 400
@@ -79,16 +82,23 @@ def pasta_on(host: Namespace, lab: Lab, stack: ExitStack, ports: Sequence[int]) 
     need("pasta")
     route = Route(_namespace(lab, stack, host), _namespace(lab, stack, host))
     forwarded = ",".join(map(str, ports))
-    # Without --runas, pasta drops from root to the user `nobody`, who cannot enter root's namespaces.
-    common = ["pasta", "--foreground", "--stderr", "--runas", "0", "--config-net", "-4", "-u", "none", "-U", "none"]
     for guest, options, listens_in in (
         (route.server, ["-t", forwarded, "-T", "none"], host),
         (route.client, ["-t", "none", "-T", forwarded], route.client),
     ):
-        _attach(lab, stack, host, guest, [*common, *options, str(guest.pid)])
+        _attach(lab, stack, host, guest, [*_PASTA, "-u", "none", *options, str(guest.pid)])
         for port in ports:
             wait_listening(listens_in.pid, port)
     return route
+
+
+def pasta_for_udp(host: Namespace, lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Namespace:
+    """Return a namespace whose UDP ports pasta publishes on this host, which must have a default route."""
+    need("pasta")
+    guest = _namespace(lab, stack, host)
+    options = ["-t", "none", "-T", "none", "-u", ",".join(map(str, ports))]
+    _attach(lab, stack, host, guest, [*_PASTA, *options, str(guest.pid)])
+    return guest
 
 
 def slirp4netns(lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Route:

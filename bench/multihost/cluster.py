@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 from appswitch.model.address import pack
@@ -23,7 +24,7 @@ from ..harness.procs import Unavailable, until
 from ..harness.record import Run
 from ..harness.stats import quantile
 from ..harness.switch import command
-from ..harness.throughput import parse_csv
+from ..harness.throughput import parse_csv, repeat_if_late
 from ..host import stores, web
 from ..host.transactions import parse as parse_transactions
 from ..report import cluster as report
@@ -209,7 +210,8 @@ def _measure_round(pair: Pair, placement: str, count: int) -> None:
     for size, length in SIZES.items():
         seconds = f"{lab.settings.transfer_s:g}"
         argv = ["iperf", "-c", "{}", "-p", str(ROLES["iperf"]), "-l", str(length), "-t", seconds, "-y", "C"]
-        add("throughput", size, parse_csv(pair.run(argv).splitlines()[0]))
+        output = repeat_if_late(partial(pair.run, argv), lab.settings.transfer_s)
+        add("throughput", size, parse_csv(output.splitlines()[0]))
 
 
 def busy(cluster: Cluster) -> None:

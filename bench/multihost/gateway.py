@@ -24,6 +24,7 @@ from system.gateway.edge import OUTSIDE4, Edge
 from ..harness import page
 from ..harness.lab import Lab
 from ..harness.procs import Unavailable, brief
+from ..harness.throughput import repeat_if_late
 from ..report import gateway as report
 
 _GATEWAY = "10.78.0.1"
@@ -107,10 +108,7 @@ class Setup:
         return sock
 
     def _run_and_match(self, pattern: str, *command: str) -> tuple[str, ...]:
-        output = self._client.do(*command)
-        if "Socket errors" in output or not (match := re.search(pattern, output, re.MULTILINE)):
-            raise Unavailable(f"errors, or no figure: {brief(output)}")
-        return match.groups()
+        return _match(pattern, self._client.do(*command))
 
     def speed(self, cell: str) -> float:
         seconds = f"{2 * self._settings.requests_s:.0f}"
@@ -121,7 +119,8 @@ class Setup:
             number, unit = self._run_and_match(r"^ +50% +([\d.]+)(\w+)", *wrk, "-c1", "--latency")
             return float(number) * _MICROSECONDS[unit]
         iperf = f"iperf -c {self._address} -p {self._port + 1} -l {report.SIZES[cell]} -t {seconds} -y C"
-        return float(*self._run_and_match(r"^(?:[^,]*,){8}([1-9]\d*)", *iperf.split())) / 1e9
+        output = repeat_if_late(partial(self._client.do, *iperf.split()), float(seconds))
+        return float(*_match(r"^(?:[^,]*,){8}([1-9]\d*)", output)) / 1e9
 
     def memory(self) -> list[float]:
         """Return the proxy's resident memory in MiB, for each number of idle connections in `_COUNTS`."""
@@ -134,6 +133,12 @@ class Setup:
                 opened, pages = count, int(Path(f"/proc/{self._pid}/statm").read_text().split()[1])
                 sizes.append(pages * resource.getpagesize() / 2**20)
         return sizes
+
+
+def _match(pattern: str, output: str) -> tuple[str, ...]:
+    if "Socket errors" in output or not (match := re.search(pattern, output, re.MULTILINE)):
+        raise Unavailable(f"errors, or no figure: {brief(output)}")
+    return match.groups()
 
 
 def _measure_egress(lab: Lab, edge: Edge) -> None:

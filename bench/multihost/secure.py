@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import pathlib
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
@@ -18,6 +19,8 @@ from typing import Any
 
 from appswitch.features.secure.trust import certificates
 from appswitch.features.secure.trust.signing import Signer
+from appswitch.linux.network.wireguard import USERSPACE
+from appswitch.linux.process import procfs
 from appswitch.model.secure import tunnel
 from support.hosts import Host
 
@@ -64,8 +67,9 @@ class Cluster:
         self.device, _ = _tunnel_of(self.client)
 
     def _up(self) -> None:
-        self.client.up("--node-interface", "eth0", "--secure", "--tunnel-ports", "all")
-        self.server.up("--join", self.client.token(), "--tunnel-ports", "all")
+        env = {"PATH": os.environ["PATH"]}  # it chooses the wireguard-go
+        self.client.up("--node-interface", "eth0", "--secure", "--tunnel-ports", "all", env=env)
+        self.server.up("--join", self.client.token(), "--tunnel-ports", "all", env=env)
         self.bed.hosts.await_members()
 
     def link(self) -> dict[str, Any]:
@@ -77,9 +81,8 @@ class Cluster:
         return int(self.link()["stats64"]["tx"]["bytes"])
 
     def describe(self) -> dict[str, str]:
-        is_userspace = os.path.exists(f"/var/run/wireguard/{self.device}.sock")
         return {
-            report.WIREGUARD: _version("wireguard-go", "--version") if is_userspace else report.KERNEL,
+            report.WIREGUARD: _wireguard_of(self.device),
             report.MTU: str(self.link()["mtu"]),
             report.STUNNEL: _version("stunnel4", "-version"),
         }
@@ -168,6 +171,19 @@ def _tunnel_of(host: Host) -> tuple[str, str]:
     return device["ifname"], address
 
 
+def _wireguard_of(device: str) -> str:
+    """Return the name and version of the WireGuard that serves this device."""
+    for pid in procfs.processes():
+        if procfs.process_name(pid) == USERSPACE and procfs.arguments(pid)[-1:] == [device]:
+            program = pathlib.Path(f"/proc/{pid}/exe").resolve()
+            # tools/new-engine.sh writes this file. Debian 13's program reports an older version than it is.
+            package = program.parent.with_name("package-version")
+            if package.exists():
+                return f"{USERSPACE} {package.read_text().strip()} from Debian"
+            return _version(str(program), "--version")
+    return report.KERNEL
+
+
 def _await_listener(host: Host, address: str, port: int) -> None:
     until(partial(host.namespace.do, "ss", "-Hltn", f"src {address}:{port}"), f"a listener on port {port}")
 
@@ -176,7 +192,8 @@ def _version(*argv: str) -> str:
     """Return a program's name and version, such as `stunnel 5.68`."""
     done = subprocess.run(argv, capture_output=True, text=True, timeout=10)
     lines = (line.split()[:2] for line in (done.stdout + done.stderr).splitlines())
-    return next((" ".join(words) for words in lines if words and argv[0].startswith(words[0])), argv[0])
+    name = os.path.basename(argv[0])
+    return next((" ".join(words) for words in lines if words and name.startswith(words[0])), name)
 
 
 def _variant(cluster: Cluster, name: str, stack: ExitStack) -> Callable[[str], float]:

@@ -3,10 +3,11 @@
  *   udp echo ADDRESS PORT                            answers each datagram with itself
  *   udp ask HOST PORT WARM_UP COUNT SIZE             nanoseconds of each of COUNT exchanges, a line each
  *   udp renew ADDRESS PORT SIZE SECONDS              a new socket for each exchange; prints "exchanges seconds"
+ *   udp ping ADDRESS PORT SIZE SECONDS               the same with one socket
  *   udp sink ADDRESS PORT                            counts; prints "datagrams nanoseconds" once an empty one came
  *   udp flood HOST PORT SECONDS SIZE                 sends as fast as it can, then empty ones; prints how many it sent
  *
- * `ask` sends again what is not answered within a second, and begins anew. `renew` fails instead.
+ * `ask` sends again what is not answered within a second, and begins anew. `renew` and `ping` fail instead.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -117,6 +118,26 @@ static void ask(int fd, int warm_up, int count, int size)
 		printf("%lld\n", (long long)taken[i]);
 }
 
+static void exchange(int fd, int size)
+{
+	if (send(fd, buffer, size, 0) != size)
+		die("send");
+	if (recv(fd, buffer, sizeof buffer, 0) != size)
+		die("recv");
+}
+
+static void ping(int fd, int size, double seconds)
+{
+	int64_t begin = now();
+	long count = 0;
+
+	do {
+		exchange(fd, size);
+		count++;
+	} while (now() - begin < seconds * 1e9);
+	printf("%ld %f\n", count, (now() - begin) / 1e9);
+}
+
 static void renew(const char *address, const char *port, int size, double seconds)
 {
 	int64_t begin = now();
@@ -125,10 +146,7 @@ static void renew(const char *address, const char *port, int size, double second
 	do {
 		int fd = connected(address, port);
 
-		if (send(fd, buffer, size, 0) != size)
-			die("send");
-		if (recv(fd, buffer, sizeof buffer, 0) != size)
-			die("recv");
+		exchange(fd, size);
 		close(fd);
 		count++;
 	} while (now() - begin < seconds * 1e9);
@@ -184,6 +202,8 @@ int main(int argc, char **argv)
 		ask(connected(argv[2], argv[3]), atoi(argv[4]), atoi(argv[5]), atoi(argv[6]));
 	else if (argc == 6 && !strcmp(argv[1], "renew"))
 		renew(argv[2], argv[3], atoi(argv[4]), atof(argv[5]));
+	else if (argc == 6 && !strcmp(argv[1], "ping"))
+		ping(connected(argv[2], argv[3]), atoi(argv[4]), atof(argv[5]));
 	else if (argc == 4 && !strcmp(argv[1], "sink"))
 		sink(bound(argv[2], argv[3]));
 	else if (argc == 6 && !strcmp(argv[1], "flood"))

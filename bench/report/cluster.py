@@ -6,7 +6,7 @@ from ..harness.lab import Lab
 from ..harness.record import Run
 from ..harness.stats import Results, quantile, ratio
 from . import delay
-from .tables import beside, figure, gaps, made, reflow, spread, table
+from .tables import LATE_CLOSE, beside, figure, gaps, made, reflow, spread, table
 
 NATIVE, OWN = "native", Lab.APPSWITCH
 PLACEMENTS = ("one core", "unpinned")
@@ -77,7 +77,7 @@ def _connections(results: Results) -> str:
 The switch adds no round trip to a connect. Afterwards the program has its own TCP socket, and AppSwitch is not in the
 data path. *One core*: all processes, including those of both switches, share one processor. *Unpinned*: the scheduler
 places them. *Without the core*: both switches run without the [compiled
-core](../guides/operating.md#check-the-compiled-core); the brackets show the ratio to native.
+core](../guides/operating.md#check-the-compiled-core); the brackets show the ratio to native. {LATE_CLOSE}
 """
 
 

@@ -8,7 +8,7 @@ from ..harness import traps
 from ..harness.record import Run
 from ..harness.stats import Results, ratio
 from . import charts
-from .tables import figure, gaps, made, reflow, span, spread, table, trap_counts
+from .tables import LATE_CLOSE, figure, gaps, made, reflow, span, spread, table, trap_counts
 
 NAME = "container-benchmarks"
 BRIDGE, APPSWITCH = "bridge", "AppSwitch"
@@ -35,6 +35,7 @@ its server by name, and TIME_WAIT is off. Processor time is that of the whole ma
 The plot shows the rate of iperf 2 for each size of its writes.
 It repeats Figure 3 of [the paper](../concepts.md#terms-of-the-paper), which finds
 "several times" the bridge's rate. Here it is {span(_ratio(results, THROUGHPUT, size) for size in SIZES)} times.
+{LATE_CLOSE}
 
 ![Rate and processor time by the size of a write]({NAME}.svg)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ..harness.record import Run
 from ..harness.stats import ratio
-from .tables import figure, gaps, made, reflow, spread, table
+from .tables import LATE_CLOSE, figure, gaps, made, reflow, spread, table
 
 NAME = "gateway-benchmarks"
 FILE = "cluster-benchmarks.md"
@@ -45,7 +45,7 @@ A client outside reaches iperf 2 and nginx on an inner host. The traffic passes 
 TCP mode with one thread and `splice-auto`. HAProxy forwards to
 plain servers, or to servers under AppSwitch with `--expose`.
 *Without the core*: the server's host runs without the compiled
-core. The gateway itself never uses it.
+core. The gateway itself never uses it. {LATE_CLOSE}
 {made(run, "make bench-gateway", NAME)}
 ### Speed
 

@@ -39,6 +39,7 @@ def markdown(run: Run) -> str:
     notes = [f"The tunnel was served by **{about[WIREGUARD]}**, with an MTU of {about[MTU]}."]
     if about[WIREGUARD] != KERNEL:
         notes.append("It copies each packet through a process, so these rates do not apply to the kernel's WireGuard.")
+        notes.append("Debian 13's version is several times as fast as Debian 12's, which lacks segmentation offload.")
     section = f"""
 ## Encryption
 

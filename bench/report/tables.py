@@ -16,6 +16,8 @@ IDLE_CORES = "idle cores"
 TRAPS_LEGEND = """*Traps* are the system calls that the switch answered. Those *in Python* left the
 [compiled core](../guides/operating.md#check-the-compiled-core), as did the *other events*, such as a connect that
 failed. The relay's work on datagrams and forwarded lookups is in neither count."""
+LATE_CLOSE = """The server of iperf 2 sometimes closes a second late, with or without AppSwitch, and its client counts
+that second. Such a run is repeated, on every network alike."""
 
 
 def figure(value: float | None, digits: int | None = None) -> str:

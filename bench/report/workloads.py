@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from ..harness import traps
 from ..harness.record import Run
@@ -16,6 +16,8 @@ CASE, SWITCH_TIME, KERNEL_SHARE = "workloads", "workloads switch time", "workloa
 NATIVE, BRIDGE, FLOOR, APPSWITCH, USER, KERNEL = "native", "bridge", "floor", "AppSwitch", "user", "kernel"
 CACHED, CACHED_KERNEL = "hosts-cache", "kernel-hosts-cache"
 NETWORKS = NATIVE, BRIDGE, FLOOR, APPSWITCH, USER, KERNEL, CACHED, CACHED_KERNEL
+#: The networks in the table of rates.
+COLUMNS = BRIDGE, USER, APPSWITCH, KERNEL, FLOOR, NATIVE
 #: The workloads that look up a name for most requests. Only they are measured with `--hosts-cache`.
 BY_NAME = "php", "requests", "redis-name", "lookup"
 #: The workloads and networks that `run` refuses to combine.
@@ -47,8 +49,6 @@ WORKLOADS = {
     "udp": ("UDP, new socket each time", "A C program opens a socket, exchanges 100 bytes and closes, one at a time."),
     "nginx-new": ("nginx, new connections", "wrk connects for each request."),
     "nginx-kept": ("nginx, kept connections", "wrk keeps its connections."),
-    "iperf-1k": ("iperf, writes of 1 KiB", "iperf 2 sends one stream. Each write counts as a request."),
-    "iperf-128k": ("iperf, writes of 128 KiB", "The same with larger writes."),
 }
 
 
@@ -60,9 +60,8 @@ def is_measured(workload: str, network: str) -> bool:
 def files(run: Run) -> dict[str, str]:
     """Return the section and its plot, by file name. They show the workloads and networks that the run included."""
     results = run.results
-    included = [(cell, network) for case, cell, network in results.figures if case == CASE]
-    cells = [cell for cell in WORKLOADS if cell in dict(included)]
-    networks = [network for network in NETWORKS if any(network == one for _, one in included)]
+    cells = [cell for cell in WORKLOADS if cell in results.cells(CASE)]
+    networks = results.variants(CASE)
     text = f"""
 ## Ordinary workloads
 
@@ -77,7 +76,7 @@ connect and accept, and lets the call continue. It shows what a switch would cos
 
 ![The rate of each workload, divided by the bridge's]({PLOT})
 
-{_rates(results, cells, networks)}
+{rates(results, "requests a second", {cell: WORKLOADS[cell][0] for cell in cells})}
 
 {_cached(results, cells) if {CACHED, CACHED_KERNEL} & {*networks} else ""}
 
@@ -106,8 +105,9 @@ To repeat one comparison without writing this section:
     return {f"{NAME}.md": reflow(text) + "\n", PLOT: _plot(results, cells)}
 
 
-def _rates(results: Results, cells: Sequence[str], networks: Sequence[str]) -> str:
-    """Return the table of ratios to the bridge, or of plain rates if the run has no bridge."""
+def rates(results: Results, unit: str, cells: Mapping[str, str]) -> str:
+    """Return the table of ratios to the bridge, or of plain rates if the run has no bridge. `cells` has the titles."""
+    networks = results.variants(CASE)
 
     def value(cell: str, network: str) -> str:
         if (cell, network) in REFUSED:
@@ -116,10 +116,10 @@ def _rates(results: Results, cells: Sequence[str], networks: Sequence[str]) -> s
             return spread(results.get(CASE, cell, network), 0)
         return spread(results.ratios(CASE, cell, network, BRIDGE), 2)
 
-    columns = [each for each in (BRIDGE, USER, APPSWITCH, KERNEL, FLOOR, NATIVE) if each in networks]
+    columns = [each for each in COLUMNS if each in networks]
     titles = [each if each == BRIDGE or BRIDGE not in networks else f"{each} ÷ {BRIDGE}" for each in columns]
-    rows = [[WORKLOADS[cell][0], *(value(cell, each) for each in columns)] for cell in cells]
-    return table(["requests a second", *titles], rows)
+    rows = [[title, *(value(cell, each) for each in columns)] for cell, title in cells.items()]
+    return table([unit, *titles], rows)
 
 
 def _cached(results: Results, cells: Sequence[str]) -> str:

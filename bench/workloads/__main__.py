@@ -2,93 +2,22 @@
 
 from __future__ import annotations
 
-import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
 from functools import partial
-from operator import sub
 
-from appswitch.linux.process import procfs
-
-from ..harness import machine, page, traps
-from ..harness.cpu import process_times
-from ..harness.lab import Lab
-from ..harness.procs import Unavailable
-from ..harness.stats import Load
-from ..harness.switch import Switch
+from ..harness import page
 from ..report import workloads as report
-from . import applications, stacks
-from .networks import NETWORKS, Network, Switched
-from .stacks import PYTHON, Stack, php_fpm
+from . import applications, runner, stacks
 
 WORKLOADS = applications.WORKLOADS | stacks.WORKLOADS
-
-
-def measure(lab: Lab, workloads: Sequence[str]) -> None:
-    """Measure one workload after the other. Only the servers of the current one are running."""
-    if os.geteuid() != 0:
-        raise Unavailable("the workloads need root, for their namespaces and NAT: run this with sudo")
-    lab.machine |= _versions(workloads)
-    with ExitStack() as cleanup:
-        networks = {name: NETWORKS[name](lab, cleanup) for name in lab.networks or NETWORKS}
-        for workload in workloads:
-            lab.say(workload)
-            chosen = {name: network for name, network in networks.items() if report.is_measured(workload, name)}
-            _compare(lab, workload, chosen)
-
-
-def _versions(workloads: Sequence[str]) -> dict[str, str]:
-    """Return the versions of the programs whose defaults decide how these workloads use the network."""
-    commands = {
-        "wordpress": ["php", "-r", "require '/usr/share/wordpress/wp-includes/version.php'; echo $wp_version;"],
-        "django": [PYTHON, "-I", "-m", "django", "--version"],
-        "gunicorn": ["gunicorn", "--version"],
-        "php": [php_fpm(), "--version"],
-        "go": ["go", "version"],
-        "node": ["node", "--version"],
-        "requests": [PYTHON, "-I", "-c", "import requests; print(requests.__version__)"],
-    }
-    return {name: machine.version_number(argv) for name, argv in commands.items() if name in workloads}
-
-
-def _compare(lab: Lab, workload: str, networks: Mapping[str, Network]) -> None:
-    """Measure a workload on each network in turn, and count the switch's work over all rounds."""
-
-    def start(name: str, cleanup: ExitStack) -> Callable[[str], Load]:
-        client = WORKLOADS[workload](Stack(networks[name], f"{workload}-{name}", cleanup))
-        return lambda _cell: client()
-
-    def keep(cell: str, name: str, loads: list[Load]) -> None:
-        lab.results.put(report.CASE, cell, name, [load.rate for load in loads])
-        if name in switches:
-            requests = sum(load.requests for load in loads)
-            (counters, seconds), (counters_after, seconds_after) = before[name], _work(switches[name])
-            if name == report.APPSWITCH:
-                traps.record(lab.results, report.CASE, cell, counters, counters_after, requests)
-            # An idle worker may have exited, and another one started.
-            spent = [map(sub, times, seconds.get(pid, (0, 0, 0))) for pid, times in seconds_after.items()]
-            used, user, system = map(sum, zip(*spent, strict=True))
-            lab.results.put(report.SWITCH_TIME, cell, name, [1e6 * used / requests])
-            lab.results.put(report.KERNEL_SHARE, cell, name, [100 * system / max(1, user + system)])
-
-    switches = {name: network.switch for name, network in networks.items() if isinstance(network, Switched)}
-    with ExitStack() as stack:
-        clients: dict[str, Callable[[str], Load]] = {}
-        for name in networks:
-            lab.offer(clients, report.CASE, [workload], name, partial(start, name), stack)
-        before = {name: _work(switch) for name, switch in switches.items()}
-        lab.alternate(report.CASE, [workload], clients, keep)
-
-
-def _work(switch: Switch) -> tuple[traps.Counters, dict[int, tuple[float, ...]]]:
-    """Return the switch's counters, and for each process its seconds of running, and its user and system ticks."""
-    status = switch.status()
-    pids = [row["pid"] for row in status["processes"]]
-    return status["counters"], {pid: (process_times(pid).running, *procfs.stat_numbers(pid, 14, 15)) for pid in pids}
-
-
-PAGE = page.Page(report.NAME, list(WORKLOADS), measure, report.files, networks=list(NETWORKS))
+PAGE = page.Page(
+    report.NAME,
+    list(WORKLOADS),
+    partial(runner.measure, WORKLOADS, report.NETWORKS),
+    report.files,
+    networks=report.NETWORKS,
+    switches=runner.switches_among(report.NETWORKS),
+)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

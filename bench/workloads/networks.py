@@ -24,7 +24,7 @@ NOBODY = 65534
 UPLINK = "uplink"
 
 _ADDRESSES = dict(zip(PROGRAMS, bridge.ADDRESSES, strict=True))
-_UPLINK_ADDRESS, _OUTSIDE_ADDRESS = "198.51.100.1", "198.51.100.2"
+UPLINK_ADDRESS, _OUTSIDE_ADDRESS = "198.51.100.1", "198.51.100.2"
 _LOOPBACK = "127.0.0.1"
 _MASQUERADE = "table ip nat { chain out { type nat hook postrouting priority srcnat; oifname uplink masquerade; }; }"
 
@@ -39,7 +39,7 @@ class Network(ABC):
         self.lab, self.host = lab, host
         self._outside = Namespace(lab.procs)
         host.ip(f"link add uplink type veth peer name uplink netns {self._outside.pid}")
-        for namespace, address in ((host, _UPLINK_ADDRESS), (self._outside, _OUTSIDE_ADDRESS)):
+        for namespace, address in ((host, UPLINK_ADDRESS), (self._outside, _OUTSIDE_ADDRESS)):
             namespace.ip(f"addr add {address}/24 dev uplink")
             namespace.ip("link set uplink up")
             _disable_time_wait(namespace)
@@ -123,9 +123,12 @@ class Switched(Network):
     def _switch_of(self, program: str) -> Switch:
         return self.switch
 
+    def _generator_of(self, program: str) -> str:
+        return self._generator
+
     def _command(self, program: str, argv: Sequence[str], allowed: str) -> list[str]:
         options = ["--ip", self.address(program), *(["--egress-allow", allowed] if allowed else [])]
-        options += ["--generator", self._generator, *self._further_options]
+        options += ["--generator", self._generator_of(program), *self._further_options]
         switch = self._switch_of(program)
         variables = [f"{name}={value}" for name, value in switch.env.items()]
         return ["env", *variables, *switch.run(*argv, name=program, transport=self._transport, options=options)]

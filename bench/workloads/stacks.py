@@ -10,7 +10,6 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from ..harness import throughput
 from ..harness.lab import Lab, need, parse_load
 from ..harness.procs import Unavailable, brief, until
 from ..harness.stats import Load
@@ -244,16 +243,6 @@ def _nginx(stack: Stack, *, keep_alive: bool) -> Client:
     return _wrk(stack, WEB, keep_alive=keep_alive)
 
 
-def _iperf(stack: Stack, *, size: int) -> Client:
-    """Return a client that counts each write as a request."""
-    address = stack.network.address(APP)
-    stack.serve(APP, ["iperf", "-s", "-p", str(_APP_PORT)])
-    stack.wait_for_port(APP, _APP_PORT)
-    seconds = stack.lab.settings.transfer_s
-    argv = ["iperf", "-c", address, "-p", str(_APP_PORT), "-l", str(size), "-t", f"{seconds:g}", "-y", "C"]
-    return lambda: throughput.parse_writes(stack.run(argv), size)
-
-
 #: The workloads, by the names that `--only` takes. report/workloads.py describes them.
 WORKLOADS: dict[str, Callable[[Stack], Client]] = {
     "gunicorn": _gunicorn,
@@ -269,6 +258,4 @@ WORKLOADS: dict[str, Callable[[Stack], Client]] = {
     "udp": _udp,
     "nginx-new": partial(_nginx, keep_alive=False),
     "nginx-kept": partial(_nginx, keep_alive=True),
-    "iperf-1k": partial(_iperf, size=1 << 10),
-    "iperf-128k": partial(_iperf, size=128 << 10),
 }

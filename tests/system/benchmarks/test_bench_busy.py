@@ -1,4 +1,4 @@
-"""The benchmark of busy servers and of traffic to the outside."""
+"""The benchmarks of busy servers, and of UDP and DNS that leave the host."""
 
 import os
 import sys
@@ -8,12 +8,14 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
-from bench.busy import cases
+from bench.busy import cases, datagrams, runner
 from bench.busy.__main__ import PAGE
 from bench.harness.lab import FULL, Lab, Settings
-from bench.harness.procs import Procs
+from bench.harness.procs import Procs, Unavailable
 from bench.harness.record import Run
+from bench.harness.stats import Load
 from bench.report import busy as report
+from bench.report.beside_pasta import ATTEMPTS, BRIDGE, PASTA, ROOT
 
 from support.needs import need
 
@@ -31,8 +33,8 @@ def test_the_page_divides_by_the_bridge_and_by_the_rate_without_idle_clients():
     without, with_idle = report.ROWS["go"]
     run = Run("2000-01-02", {"AppSwitch": "9.8.7"}, FULL)
     for row, network, rate in (
-        (without, report.BRIDGE, 1000),
-        (with_idle, report.BRIDGE, 800),
+        (without, BRIDGE, 1000),
+        (with_idle, BRIDGE, 800),
         (without, report.USER, 500),
         (with_idle, report.USER, 200),
     ):
@@ -40,7 +42,37 @@ def test_the_page_divides_by_the_bridge_and_by_the_rate_without_idle_clients():
     text = PAGE.write(run)[PAGE.file]
     assert rows(text, without) == [["0.50"], ["0.80", "0.40"], ["1,000", "500"]]
     assert rows(text, with_idle) == [["0.25"], ["800", "200"]]
-    assert not rows(text, "UDP upload"), "a case that was not run has no row"
+    assert not rows(text, "Go to the outside"), "a case that was not run has no row"
+
+
+def test_the_page_compares_a_kernel_server_with_a_default_one_and_a_proxy_with_its_bound():
+    default, kernel = report.ROWS["kernel-server"]
+    _, proxy = report.ROWS["proxy-outside"]
+    run = Run("2000-01-02", {"AppSwitch": "9.8.7"}, FULL)
+    run.results.put(report.CASE, default, ROOT, [500])
+    run.results.put(report.CASE, kernel, ROOT, [400])
+    run.results.put(report.CASE, proxy, report.USER, [150])
+    run.results.put(report.LISTING, "proxy-outside", "", [5])
+    text = PAGE.write(run)[PAGE.file]
+    assert rows(text, default)[0] == ["0.80", ""], "an ordinary user has no kernel generator"
+    assert rows(text, proxy)[-1] == ["5.00", "200", "150", "0.75"]
+
+
+def test_a_failed_run_is_repeated_and_named_on_the_page(tmp_path):
+    run = Run("2000-01-02", {"AppSwitch": "9.8.7"}, FULL)
+    lab = Lab(Procs(), tmp_path, FULL, run.results)
+    outcomes = iter([None, Load(1, 70), *[None] * ATTEMPTS])
+
+    def client():
+        if load := next(outcomes):
+            return load
+        raise Unavailable("no answer")
+
+    assert runner.sample(lab, "UDP upload", PASTA, client) == 70
+    for benchmark in (PAGE, datagrams.PAGE):
+        assert "1 for *pasta* in *UDP upload*" in " ".join(benchmark.write(run)[PAGE.file].split())
+    with pytest.raises(Unavailable, match="no answer"):
+        runner.sample(lab, "UDP upload", PASTA, client)
 
 
 @pytest.mark.extended
@@ -50,8 +82,8 @@ def test_datagrams_and_lookups_reach_the_outside(tmp_path, monkeypatch):
     for program in ("dnsmasq", "ip"):
         need(program)
     with Procs() as procs:
-        lab = Lab(procs, tmp_path, Settings(rounds=1, transfer_s=0.05), networks=[report.ROOT])
-        PAGE.measure(lab, ["udp", "lookup"])
+        lab = Lab(procs, tmp_path, Settings(rounds=1, transfer_s=0.05), networks=[ROOT])
+        datagrams.measure(lab, ["udp", "lookup"])
     assert not list(lab.results.gaps())
-    for row in (*report.ROWS["udp"], *report.ROWS["lookup"]):
-        assert lab.results.median(report.CASE, row, report.ROOT)
+    for row in (*datagrams.report.ROWS["udp"], *datagrams.report.ROWS["lookup"]):
+        assert lab.results.median(report.CASE, row, ROOT)

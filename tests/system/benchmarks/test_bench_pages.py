@@ -5,6 +5,7 @@ import signal
 import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -13,6 +14,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from bench import __main__ as host
+from bench.busy import datagrams
 from bench.features import udp
 from bench.harness import cpu, machine, page
 from bench.harness.lab import FULL, Lab
@@ -97,6 +99,48 @@ def test_a_partial_run_is_printed_and_saved_separately(
     assert measured == ["other"]
     assert row(capsys.readouterr().out, CELL)[2] == "3"
     assert [path.name for path in (tmp_path / "kept").iterdir()] == ["benchmarks-part.json"]
+
+
+def test_comparisons_get_their_own_switches_and_are_not_published(measured, tmp_path, capsys):
+    other = tmp_path / "earlier/.venv/bin/appswitch"
+    other.parent.mkdir(parents=True)
+    other.touch(0o755)
+
+    def rate(lab, variant):
+        with lab.using(variant):
+            switch = lab.switch()
+        return 100 if switch.executable == str(other) else 200 if switch.without == "core" else 400
+
+    def measure(lab, cases):
+        chosen = [variant for variant in lab.variants(["bridge", "root"]) if variant.runs("udp")]
+        clients = {variant.name: lambda _, variant=variant: rate(lab, variant) for variant in chosen}
+        lab.alternate("busy", ["UDP upload"], clients, lambda *figure: lab.results.put("busy", *figure))
+        lab.skip("busy", ["UDP download"], chosen[-1].name, "the comparison broke")
+
+    variants = f"root checkout={tmp_path}/earlier", "root without=core only=udp", "root without=tun only=lookup"
+    options = [f"--compare={variant}" for variant in variants]
+    page.main(replace(datagrams.PAGE, measure=measure), [*options, "--rounds=1", f"--write={tmp_path}"])
+    printed = [row(line, "UDP upload")[1:] for line in capsys.readouterr().out.splitlines() if "upload" in line]
+    assert printed == [["4.00", "0.25", "1.00"], ["2.00", "0.50", "1.00"]]
+    text = (tmp_path / datagrams.PAGE.file).read_text()
+    assert "AppSwitch 9.8.7" in text
+    assert not [words for words in ("/earlier", "without core", "comparison broke") if words in text]
+
+
+@pytest.mark.parametrize(
+    ("variant", "words"),
+    [
+        ("bridge without=core", "no network with a switch"),
+        ("root", "changes nothing"),
+        ("root core", "not understood"),
+        ("root without=core only=tcp", "'tcp' is unknown"),
+        ("root checkout=/nonexistent", "run `make bpf`"),
+    ],
+)
+def test_a_wrong_comparison_is_refused(variant, words, capsys):
+    with pytest.raises(SystemExit):
+        page.main(datagrams.PAGE, ["--again", "--no-write", "--compare", variant])
+    assert words in capsys.readouterr().err
 
 
 def test_missing_results_are_reported(measured: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,0 +1,33 @@
+"""Renders the section of docs/results/workload-benchmarks.md on the throughput of one TCP stream."""
+
+from __future__ import annotations
+
+from ..harness.record import Run
+from . import workloads
+from .tables import LATE_CLOSE, gaps, made, reflow
+
+NAME = "stream-benchmarks"
+FILE = f"{workloads.NAME}.md"
+NETWORKS = workloads.COLUMNS
+#: The bytes of one write, by the names that `--only` takes.
+SIZES = {"iperf-1k": 1 << 10, "iperf-128k": 128 << 10}
+
+
+def files(run: Run) -> dict[str, str]:
+    """Return the section, by file name. It shows the sizes and networks that the run included."""
+    results = run.results
+    titles = {cell: f"iperf, writes of {SIZES[cell] >> 10} KiB" for cell in results.cells(workloads.CASE)}
+    text = f"""
+## One stream
+
+This section measures an open connection within a host, on the networks of the [workloads](#ordinary-workloads).
+
+{made(run, "make bench WHAT=streams", NAME)}
+
+{workloads.rates(results, "writes a second", titles)}
+
+Each run of iperf 2 sends one stream for {run.settings.transfer_s:g} s. {LATE_CLOSE}
+
+{gaps(results)}
+"""
+    return {FILE: reflow(text) + "\n"}
