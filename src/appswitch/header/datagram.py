@@ -46,10 +46,13 @@ FIRST, REST = 0x40, 0x80
 _KINDS = frozenset({*range(6), *(kind | part for kind in (DATA, ANSWER) for part in (FIRST, REST))})
 INCARNATION_SIZE = 8
 _HEAD = struct.Struct("!BBB4s")
-_PROOF_OFFSET, _BODY_OFFSET = _HEAD.size, _HEAD.size + MAC_SIZE
+PROOF_OFFSET = _HEAD.size
+BODY_OFFSET = PROOF_OFFSET + MAC_SIZE
+COUNTER_OFFSET = BODY_OFFSET + 2 * INCARNATION_SIZE
+INSTANCE_OFFSET = COUNTER_OFFSET + 8
 _BODY = struct.Struct("!8s8sQQ16s16sHHH")
 #: The size of a datagram without tags and payload, in bytes.
-HEADER_SIZE = _BODY_OFFSET + _BODY.size
+HEADER_SIZE = BODY_OFFSET + _BODY.size
 #: The largest UDP payload over IPv4.
 MAX_SIZE = 65507
 
@@ -82,20 +85,27 @@ class DatagramCounters:
         self.incarnation, self._start = random(INCARNATION_SIZE), start
         self._counters: dict[bytes, int] = {}
 
-    def next(self, to: bytes) -> int:
-        """Return the counter for the next datagram to the relay incarnation `to`."""
-        count = self._counters[to] = self._counters.get(to, self._start) + 1
-        return count
+    def next(self, to: bytes, count: int = 1) -> int:
+        """Take the counters for the next `count` datagrams to the relay incarnation `to`, and return the first."""
+        last = self._counters.get(to, self._start)
+        self._counters[to] = last + count
+        return last + 1
 
 
 def encode(datagram: Datagram, ring: KeyRing) -> bytes:
     """Encode a datagram, authenticated with the ring's first key. Raises ValueError if the tags are too long."""
-    kind, traffic_class, *fixed, tags, payload, party = datagram
+    header = encode_header(datagram, ring)
+    head = header[:PROOF_OFFSET]
+    body = header[BODY_OFFSET:] + datagram.payload
+    return head + ring.first.mac(head + body) + body
+
+
+def encode_header(datagram: Datagram, ring: KeyRing) -> bytes:
+    """Return what `encode` puts before the payload, but with zeros in place of the proof."""
+    kind, traffic_class, *fixed, tags, _, party = datagram
     text = tags_text(tags)
-    key = ring.first
-    head = _HEAD.pack(VERSION if party is None else WITH_PARTY, kind, traffic_class, key.id)
-    body = b"".join((_BODY.pack(*fixed, len(text)), text, party_field(party), payload))
-    return head + key.mac(head + body) + body
+    head = _HEAD.pack(VERSION if party is None else WITH_PARTY, kind, traffic_class, ring.first.id)
+    return b"".join((head, bytes(MAC_SIZE), _BODY.pack(*fixed, len(text)), text, party_field(party)))
 
 
 def party_field(party: Party | None) -> bytes:
@@ -112,8 +122,8 @@ def verify(data: bytes, ring: KeyRing, incarnation: bytes, windows: Windows) -> 
     version, kind, traffic_class, key_id = _HEAD.unpack_from(data)
     if version not in (VERSION, WITH_PARTY) or kind not in _KINDS:
         raise MalformedHeader("not a datagram of this version")
-    body = data[_BODY_OFFSET:]
-    if not ring.is_authentic(key_id, data[:_PROOF_OFFSET] + body, data[_PROOF_OFFSET:_BODY_OFFSET]):
+    body = data[BODY_OFFSET:]
+    if not ring.is_authentic(key_id, data[:PROOF_OFFSET] + body, data[PROOF_OFFSET:BODY_OFFSET]):
         raise Unauthenticated("the datagram is not authenticated by a key of this cluster")
     to, sender, counter, instance, source, destination, source_port, port, length = _BODY.unpack_from(body)
     if len(body) < _BODY.size + length:

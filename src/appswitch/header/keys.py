@@ -34,6 +34,9 @@ class HeaderKey:
         state.update(data)
         return state.digest()[:MAC_SIZE]
 
+    def is_authentic(self, data: bytes, mac: bytes) -> bool:
+        return hmac.compare_digest(self.mac(data), mac)
+
 
 class KeyRing:
     """A cluster's header keys. Headers are written with the first and verified with any, which allows key rotation."""
@@ -49,4 +52,4 @@ class KeyRing:
             self._by_id.setdefault(each.id, []).append(each)
 
     def is_authentic(self, key_id: bytes, data: bytes, mac: bytes) -> bool:
-        return any(hmac.compare_digest(key.mac(data), mac) for key in self._by_id.get(key_id, ()))
+        return any(key.is_authentic(data, mac) for key in self._by_id.get(key_id, ()))

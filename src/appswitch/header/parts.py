@@ -16,23 +16,16 @@ from appswitch.linux.events.timers import Timers
 MAX_WAITING, TIMEOUT = 64, 1.0
 
 
-def should_split(whole: Datagram, size: int, max_whole: int, max_part: int) -> bool:
-    """Return whether to send a datagram in parts, given its encoded `size`.
+def split(kind: int, header_size: int, payload: bytes, max_whole: int, max_part: int) -> list[tuple[int, bytes]]:
+    """Return the parts in which to send a payload, each after the flag for its kind. A whole one has the flag 0.
 
-    Above `max_whole` bytes it risks IP fragments. Splitting helps only if each part then has at most `max_part`.
+    A packet of more than `max_whole` bytes risks IP fragments. Splitting helps only if each has at most `max_part`.
     """
-    if whole.kind not in (DATA, ANSWER):
-        return False
-    return size > MAX_SIZE or (size > max_whole and size - len(whole.payload) // 2 <= max_part)
-
-
-def split(whole: Datagram, counter: int) -> tuple[Datagram, Datagram]:
-    """Return the two parts of a datagram. `counter` is that of the second part."""
-    half = len(whole.payload) // 2
-    return (
-        whole._replace(kind=whole.kind | FIRST, payload=whole.payload[:half]),
-        whole._replace(kind=whole.kind | REST, payload=whole.payload[half:], counter=counter),
-    )
+    size = header_size + len(payload)
+    half = len(payload) // 2
+    if kind in (DATA, ANSWER) and (size > MAX_SIZE or (size > max_whole and size - half <= max_part)):
+        return [(FIRST, payload[:half]), (REST, payload[half:])]
+    return [(0, payload)]
 
 
 class PartReassembler:

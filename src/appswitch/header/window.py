@@ -40,6 +40,10 @@ class Window:
         self._gaps = gaps
         self._words = memoryview(bytearray(_WINDOW_BYTES) if memory is None else memory).cast("Q")
 
+    @property
+    def highest(self) -> int:
+        return self._words[0]
+
     def add(self, counter: int) -> bool:
         """Record a counter (1 to 2^64 - 1). Return False if it was seen before, or is too old to check."""
         words = self._words
@@ -112,6 +116,10 @@ class Windows:
                 return False
             window = self._by_sender[sender] = self._new_window(sender)
         return window.add(counter)
+
+    def highest(self, sender: bytes) -> int:
+        """Return the highest counter of a sender that has been added before."""
+        return self._by_sender[sender].highest
 
     def _new_window(self, sender: bytes) -> Window:
         if self._memory is None:

@@ -21,6 +21,9 @@ CORE, LAUNCHER = "core", "launcher"
 #: Fast paths of the worker (trap/inspection/epoll_probe.py and features/kernel/worker/direct.py).
 EPOLL_PROBE = "epoll-probe"
 KERNEL_DIRECT = "kernel-direct"
+#: Fast paths for datagrams between hosts (relay/other_hosts/). The second builds on the first.
+UDP_BATCHES = "udp-batches"
+UDP_CORE = "udp-core"
 
 
 class Feature:
@@ -95,9 +98,8 @@ FEATURES = {
     ),
 }
 #: Features that can be disabled, but are reported separately or not at all.
-_UNREPORTED = frozenset(
-    {VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE, KERNEL_DIRECT, DNS_REPEATS}
-)
+_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE, KERNEL_DIRECT})
+_UNREPORTED |= {UDP_BATCHES, UDP_CORE, DNS_REPEATS}
 _left_out: frozenset[str] = frozenset()
 
 

@@ -29,7 +29,7 @@ def watch_socket(loop: EventLoop, stats: Stats, sock: _socket.socket, on_readabl
     loop.watch(sock.fileno(), select.EPOLLIN, on_events)
 
 
-def count_send_error(stats: Stats, error: OSError) -> None:
-    """Count a datagram that could not be sent, if the reason is a full queue."""
+def count_send_error(stats: Stats, error: OSError, count: int = 1) -> None:
+    """Count datagrams that could not be sent, if the reason is a full queue."""
     if error.errno in QUEUE_FULL:
-        stats.add("udp_dropped")
+        stats.add("udp_dropped", count)

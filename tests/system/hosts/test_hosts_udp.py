@@ -163,10 +163,10 @@ def test_the_largest_datagrams_arrive_over_veth_pairs(hosts: Callable[..., Hosts
 
 @pytest.mark.parametrize(("server_ip", "client_ip"), [("10.40.2.1", "10.40.2.2"), ("2001:db8:40:2::1", "10.40.2.2")])
 def test_a_batch_is_segmented_between_hosts(pair: Hosts, udp_on: Start, server_ip: str, client_ip: str) -> None:
-    """UDP_SEGMENT (udp(7)): a datagram to another host is one, also for a socket that would take a batch whole."""
+    """UDP_SEGMENT (udp(7)): a socket without UDP_GRO gets each datagram by itself."""
     here, there = pair
     server = udp_on(there, ip=server_ip)
-    server(f"s = udp(4000, '{'::' if ':' in server_ip else '0.0.0.0'}'); s.setsockopt(IPPROTO_UDP, 104, 1)")
+    server(f"s = udp(4000, '{'::' if ':' in server_ip else '0.0.0.0'}')")
     here.wait_service(server_ip, 4000)
     client = udp_on(here, ip=client_ip)
     client(f"c = udp(host='{server_ip}'); c.setsockopt(IPPROTO_UDP, 103, 1000)")

@@ -4,11 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.header import datagram
+from appswitch.header import datagram, parts
 from appswitch.header.connection import tags_text
 from appswitch.header.datagram import FIRST, HEADER_SIZE, MAX_SIZE, NOBODY, REST, Datagram, encode, verify
 from appswitch.header.keys import KeyRing
-from appswitch.header.parts import MAX_WAITING, TIMEOUT, PartReassembler, should_split, split
+from appswitch.header.parts import MAX_WAITING, TIMEOUT, PartReassembler
 from appswitch.header.refused import MalformedHeader
 from appswitch.header.window import Windows
 from appswitch.linux.events.timers import Timers
@@ -27,6 +27,14 @@ def made(counter: int, payload: bytes, sender: bytes = b"a sender", **changes: o
         *((("group", "1"),), payload),
     )
     return good._replace(**changes)  # type: ignore[arg-type]
+
+
+def split(whole: Datagram, rest_counter: int) -> list[Datagram]:
+    halves = parts.split(whole.kind, HEADER_SIZE, whole.payload, 0, MAX_SIZE)
+    return [
+        whole._replace(kind=whole.kind | flag, payload=half, counter=counter)
+        for (flag, half), counter in zip(halves, (whole.counter, rest_counter), strict=True)
+    ]
 
 
 class Joining(PartReassembler):
@@ -88,7 +96,7 @@ def test_pending_parts_are_limited_in_number_and_age() -> None:
 
 
 def is_split(whole: Datagram, limit: int = MAX_SIZE) -> bool:
-    return should_split(whole, len(encode(whole, RING)), limit, limit)
+    return len(parts.split(whole.kind, len(datagram.encode_header(whole, RING)), whole.payload, limit, limit)) == 2
 
 
 def test_a_datagram_is_split_only_if_that_avoids_fragments() -> None:

@@ -5,6 +5,7 @@ import select
 import socket
 from contextlib import ExitStack, closing
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -35,11 +36,10 @@ class Process:
         self.kept = KeptSockets(self.loop, self.control)
         self.payloads = []
         self.published_epochs = []
-        self.counted = set()
         self.relays = PeerRelays(
             self.loop,
             table,
-            self.counted,
+            SimpleNamespace(add=lambda *_: None),
             self.kept,
             lambda received, _: self.payloads.append(received.payload),
             lambda: self.published_epochs.append(self.relays.epoch),

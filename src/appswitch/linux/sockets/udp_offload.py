@@ -6,7 +6,7 @@ import _socket
 import errno
 import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -27,6 +27,22 @@ def batch_capacity(size: int) -> int:
     return max(1, min(MAX_BATCH_COUNT, MAX_BATCH_BYTES // size)) if size else 1
 
 
+def group(payloads: Sequence[bytes], max_size: int) -> Iterator[Sequence[bytes]]:
+    """Divide datagrams into batches for `send`, in their order. Those of more than `max_size` bytes stay single."""
+    start = 0
+    while start < len(payloads):
+        size = len(payloads[start])
+        end = start + 1
+        if end < len(payloads) and size <= max_size:
+            limit = min(len(payloads), start + batch_capacity(size))
+            while end < limit and len(payloads[end]) == size:
+                end += 1
+            if end < limit and 0 < len(payloads[end]) < size:
+                end += 1
+        yield payloads[start:end]
+        start = end
+
+
 def send(sock: _socket.socket, payloads: Sequence[bytes], address: Any) -> None:
     """Send one datagram, or a batch in which only the last may be shorter than the first. Raises OSError."""
     if len(payloads) == 1:
@@ -37,10 +53,10 @@ def send(sock: _socket.socket, payloads: Sequence[bytes], address: Any) -> None:
         )
 
 
-def receive_batches(sock: _socket.socket) -> None:
+def receive_batches(sock: _socket.socket, *, is_allowed: bool = True) -> None:
     """Allow the kernel to join the datagrams for a socket. Only `receive` can tell them apart again."""
     with suppress(OSError):  # the kernel lacks the option
-        sock.setsockopt(socket.IPPROTO_UDP, _UDP_GRO, 1)
+        sock.setsockopt(socket.IPPROTO_UDP, _UDP_GRO, is_allowed)
 
 
 def receive(sock: _socket.socket) -> tuple[bytes, int, Any]:

@@ -11,19 +11,23 @@ import logging
 import os
 import socket
 import time
-from collections.abc import Callable
+from collections import defaultdict, deque
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
 from appswitch.dns.forward import Stats
 from appswitch.header import datagram
+from appswitch.header.batches import BatchVerifier, encode_batch
 from appswitch.header.datagram import Datagram, DatagramCounters
 from appswitch.header.keys import KeyRing
-from appswitch.header.parts import PartReassembler, should_split, split
+from appswitch.header.parts import PartReassembler, split
 from appswitch.header.refused import HeaderRefused, Unauthenticated
 from appswitch.header.window import Windows
+from appswitch.linux import features
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.sockets import udp_offload
 from appswitch.linux.sockets.ports import bind_in
 from appswitch.linux.sockets.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DO, PMTUDISC_DONT
 from appswitch.model.address import ANY
@@ -34,13 +38,14 @@ from appswitch.model.secure import tunnel
 from appswitch.model.service import PeerEndpoint
 from appswitch.peer.listening import PersistentWindows
 from appswitch.peer.source_check import check_source
-from appswitch.relay.other_hosts.path_limits import SAFE_SIZE, PathLimits
+from appswitch.relay.other_hosts.path_limits import SAFE_SIZE, PathLimit, PathLimits
 from appswitch.relay.recovery.kept_sockets import PREFIX, KeptSockets
 from appswitch.relay.socket_queue import count_send_error, watch_socket
 from appswitch.table.store import Table
 
 #: How many datagrams are read before the event loop serves this host's programs again.
 _READS_PER_EVENT = 64
+_ANY_PATH = PathLimit(SAFE_SIZE, SAFE_SIZE, 0.0)
 _KEY = f"{PREFIX}peers"
 
 log = logging.getLogger("appswitch.relay")
@@ -87,6 +92,8 @@ class PeerRelays:
     """Sends datagrams to other hosts' relays, and passes each verified one to `on_datagram` with its source address.
 
     `on_new_epoch` is called when this process has started a new epoch by itself, which must then be published.
+    `on_batch` is first offered consecutive datagrams with one header, as the first and the payloads of all. It returns
+    whether it has taken them.
     """
 
     def __init__(
@@ -97,9 +104,12 @@ class PeerRelays:
         kept: KeptSockets,
         on_datagram: Callable[[Datagram, tuple[str, int]], None],
         on_new_epoch: Callable[[], None],
+        on_batch: Callable[[Datagram, list[bytes], tuple[str, int]], bool] = lambda *_: False,
     ) -> None:
         self._loop, self._table, self._stats, self._kept = loop, table, stats, kept
         self._on_datagram, self._on_new_epoch = on_datagram, on_new_epoch
+        self._on_batch = on_batch
+        self._uses_batches = not features.left_out(features.UDP_BATCHES)
         self._node = LocalNode()  # this host's addresses and keys in the cluster
         self._ring: KeyRing | None = None
         self._socket: socket.socket | None = None
@@ -195,46 +205,56 @@ class PeerRelays:
     def _watch(self, sock: socket.socket) -> None:
         self._socket = sock
         _set_mtu_discovery(sock, PMTUDISC_DONT)  # let the kernel fragment what exceeds the path MTU
+        udp_offload.receive_batches(sock, is_allowed=self._uses_batches)
         watch_socket(self._loop, self._stats, sock, self._on_readable)
 
     def close(self) -> None:
         if self._socket is not None:
             self._loop.forget(self._socket.fileno())
+            udp_offload.receive_batches(self._socket, is_allowed=False)  # an older version may inherit the socket
             self._socket.close()
             self._socket = None
 
     def send(self, peer: RemotePeer, payload: bytes, traffic_class: int = 0, kind: int | None = None) -> None:
         """Send a datagram to a remote peer, in two parts if its header makes it too long for the path."""
-        if self._socket is None or self._ring is None:
+        self.send_all(peer, (payload,), traffic_class, kind)
+
+    def send_all(
+        self, peer: RemotePeer, payloads: Sequence[bytes], traffic_class: int = 0, kind: int | None = None
+    ) -> None:
+        """Send datagrams as `send` does, but in batches. None may be longer than the first."""
+        if self._socket is None or self._ring is None or not payloads:
             return  # dropped, as on a network that is down
-        whole = Datagram(
-            peer.kind if kind is None else kind,
-            traffic_class,
-            peer.epoch,
-            self._sender.incarnation,
-            self._sender.next(peer.epoch),
-            peer.instance,
-            peer.source,
-            peer.destination,
-            peer.source_port,
-            peer.port,
-            peer.tags,
-            payload,
-            peer.party,
-        )
-        packets = [datagram.encode(whole, self._ring)]
-        if (size := len(packets[0])) > SAFE_SIZE:
-            # The second part needs the very next counter, so take that before a probe does.
-            next_counter = self._sender.next(peer.epoch)
-            path = self._paths.get(peer.address[0], self._loop.now(), partial(self._probe_path, peer))
-            if should_split(whole, size, path.confirmed, path.allowed):
-                packets = [datagram.encode(part, self._ring) for part in split(whole, next_counter)]
+        kind = peer.kind if kind is None else kind
+        epochs = peer.epoch, self._sender.incarnation
+        endpoints = peer.source, peer.destination, peer.source_port, peer.port
+        fields = Datagram(kind, traffic_class, *epochs, 0, peer.instance, *endpoints, peer.tags, b"", peer.party)
+        header = datagram.encode_header(fields, self._ring)
+        path = self.path_to(peer) if len(header) + len(payloads[0]) > SAFE_SIZE else _ANY_PATH
+        parts = []
+        for payload in payloads:
+            parts += split(kind, len(header), payload, path.confirmed, path.allowed)
+        packets = encode_batch(header, parts, self._sender.next(peer.epoch, len(parts)), self._ring)
+        for batch in udp_offload.group(packets, path.allowed if self._uses_batches else 0):
+            self._send_packets(self._socket, batch, peer.address)
+        self._stats.add("udp_sent", len(payloads))
+
+    def _send_packets(self, sock: socket.socket, batch: Sequence[bytes], address: tuple[str, int]) -> None:
         try:
-            for packet in packets:
-                self._socket.sendto(packet, socket.MSG_DONTWAIT, peer.address)
-        except OSError as error:  # dropped: the queue is full, or the network is down
-            count_send_error(self._stats, error)
-        self._stats.add("udp_sent")
+            udp_offload.send(sock, batch, address)
+        except OSError as error:
+            if len(batch) > 1 and error.errno in udp_offload.REFUSALS:
+                for packet in batch:
+                    self._send_packets(sock, (packet,), address)
+            else:  # dropped: the queue is full, or the network is down
+                count_send_error(self._stats, error, len(batch))
+        else:
+            if len(batch) > 1:
+                self._stats.add("udp_batched", len(batch))
+
+    def path_to(self, peer: RemotePeer) -> PathLimit:
+        """Return the limits of the path to a peer's host. This may send a probe, which takes a counter."""
+        return self._paths.get(peer.address[0], self._loop.now(), partial(self._probe_path, peer))
 
     def _probe_path(self, peer: RemotePeer, size: int) -> None:
         """Send `size` bytes that must not be fragmented. The peer ignores them, as the answer to an unknown query."""
@@ -257,30 +277,59 @@ class PeerRelays:
         check_source(self._table, source, received.party, opens=received.kind & ~datagram.FIRST == datagram.DATA)
 
     def _on_readable(self, _events: int) -> None:
-        for _ in range(_READS_PER_EVENT):
-            if self._socket is None:
-                return
-            try:
-                data, address = self._socket.recvfrom(1 << 16)
-            except BlockingIOError:
-                return
-            except OSError:
-                continue
-            if self._ring is None:
-                continue
-            try:
-                received = datagram.verify(data, self._ring, self._sender.incarnation, self._windows)
-                self._check_source(received, address[0])
-            except HeaderRefused as refused:
-                self._stats.add(f"udp_{refused.reason}")
-                continue
-            if self._windows.full:  # no sender's window may be evicted, so start a new epoch and publish it
-                self._new_epoch()
-                self._on_new_epoch()
-            whole = self._parts.join(received) if received.kind & (datagram.FIRST | datagram.REST) else received
-            if whole is not None:
-                self._stats.add("udp_arrived")
-                self._on_datagram(whole, (address[0], address[1]))
+        if self._socket is not None:
+            for address, packets in _read_packets(self._socket).items():
+                while packets:
+                    self.receive(packets.popleft(), address, packets if self._uses_batches else None)
+
+    def receive(self, packet: bytes, address: tuple[str, int], later: deque[bytes] | None = None) -> Datagram | None:
+        """Verify a packet and pass it on, together with the leading ones of `later` that repeat its header.
+
+        Return it in decoded form, unless it is refused.
+        """
+        if self._ring is None:
+            return None
+        try:
+            received = datagram.verify(packet, self._ring, self._sender.incarnation, self._windows)
+            self._check_source(received, address[0])
+        except HeaderRefused as refused:
+            self._stats.add(f"udp_{refused.reason}")
+            return None
+        if self._windows.full:  # no sender's window may be evicted, so start a new epoch and publish it
+            self._new_epoch()
+            self._on_new_epoch()
+            later = None
+        whole = self._parts.join(received) if received.kind & (datagram.FIRST | datagram.REST) else received
+        if whole is not None:
+            payloads = [whole.payload]
+            if later and whole.kind in (datagram.DATA, datagram.ANSWER):
+                header = packet[: len(packet) - len(received.payload)]
+                payloads += BatchVerifier(whole, header, self._ring, self._windows).take(later)
+            self._pass_on(whole, payloads, address)
+        return received
+
+    def _pass_on(self, first: Datagram, payloads: list[bytes], address: tuple[str, int]) -> None:
+        self._stats.add("udp_arrived", len(payloads))
+        if len(payloads) == 1:
+            self._on_datagram(first, address)
+        elif not self._on_batch(first, payloads, address):
+            for payload in payloads:
+                self._on_datagram(first._replace(payload=payload), address)
+
+
+def _read_packets(sock: socket.socket) -> dict[tuple[str, int], deque[bytes]]:
+    """Return the waiting packets for one turn of the event loop, by their source address."""
+    by_source: dict[tuple[str, int], deque[bytes]] = defaultdict(deque)
+    budget = _READS_PER_EVENT
+    while budget > 0:
+        try:
+            data, size, address = udp_offload.receive(sock)
+        except OSError:  # usually none is left; otherwise the next turn continues
+            break
+        packets = [data[start : start + size] for start in range(0, len(data), size)] if size else [data]
+        by_source[address[:2]].extend(packets)
+        budget -= len(packets)
+    return by_source
 
 
 def _set_mtu_discovery(sock: socket.socket, mode: int) -> None:

@@ -10,7 +10,7 @@ DENIED), or a query for a receiver (ASK), to which TELL is the response.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import islice
 from math import inf
@@ -20,6 +20,7 @@ from appswitch.dns.forward import Stats
 from appswitch.header import datagram, scoped_loopback
 from appswitch.header.datagram import Datagram
 from appswitch.header.scoped_loopback import is_within_vip
+from appswitch.linux.sockets import udp_offload
 from appswitch.model.address import is_loopback, is_v4
 from appswitch.model.containers.engine_tags import has_rules, isolation_reason
 from appswitch.model.identity import vip_behind
@@ -166,15 +167,34 @@ class RemoteConversations:
                 return
         elif isinstance(hop.flow.peer, RemotePeer):
             hop.flow.peer.address = address
-        if (rewrite := hop.rewrite) is None:  # a cached denial
+        if hop.rewrite is None:  # a cached denial
             self.relays.send(hop.flow.peer, b"", kind=datagram.DENIED)
-            return
-        packet = packets.udp(*rewrite, received.payload, received.traffic_class, with_checksum=False)
+        else:
+            self._deliver(hop, (received.payload,), received.traffic_class)
+
+    def on_batch(self, first: Datagram, payloads: list[bytes], address: tuple[str, int], now: float) -> bool:
+        """Deliver datagrams that have the header of `first`. Return False if each needs `on_datagram` instead."""
+        if (hop := self.established_hop(first, address, now)) is None:
+            return False
+        for batch in udp_offload.group(payloads, hop.to.max_segment):
+            self._deliver(hop, batch, first.traffic_class)
+        return True
+
+    def established_hop(self, received: Datagram, address: tuple[str, int], now: float) -> Hop | None:
+        """Return the hop of DATA or an ANSWER, if `on_datagram` would only deliver it."""
+        hop = self._flows.find(REMOTE_OWNER, _key_of(received), now)
+        if hop is None or hop.rewrite is None or hop.flow.peer.address != address:
+            return None
+        return None if _has_failed_over(received, hop) or hop.has_lost_receiver() else hop
+
+    def _deliver(self, hop: Hop, batch: Sequence[bytes], traffic_class: int) -> None:
+        assert hop.rewrite is not None
+        packet = packets.udp(*hop.rewrite, b"".join(batch), traffic_class, with_checksum=False)
         if packet is None:  # sent over IPv6, which allows longer datagrams, but received over IPv4
             self._stats.add("udp_too_long")
             return
-        self._stats.add("datagrams")
-        hop.to.write(packet, packets.deferred_checksum(packet))
+        self._stats.add("datagrams", len(batch))
+        hop.to.write(packet, packets.deferred_checksum(packet, len(batch[0]) if len(batch) > 1 else 0))
 
     def _on_error(self, error: Datagram, key: bytes, hop: Hop | None, now: float) -> None:
         """End the conversation of a refused datagram. Route that again if it came back, or else tell its sender."""

@@ -62,8 +62,7 @@ class Datagrams:
             new = hop.rewrite
             to.write(packet.raw if new is None or new == packet.four_tuple else rewrite(packet, new), packet.offload)
         elif isinstance(to, RemotePeer):
-            for payload in packet.payloads:
-                self._relays.send(to, payload, packets.traffic_class(packet))
+            self._relays.send_all(to, packet.payloads, packets.traffic_class(packet))
         elif isinstance(to, OutsidePeer):
             self._egress.send(hop, packet.payloads, packets.traffic_class(packet), now)
         elif isinstance(to, Reason):  # a cached denial

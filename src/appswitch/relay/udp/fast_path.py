@@ -145,12 +145,23 @@ class FastPath:
             return 1
         if can_coalesce is None or type(to) is not RemotePeer:
             return 0
-        udp_offset = ip_offset + (_V4 if first_byte == _PLAIN_V4 else _V6)
-        has_exact_length = frame[udp_offset + 4 : udp_offset + 6] == (len(frame) - udp_offset).to_bytes(2, "big")
-        if not has_exact_length or not self._remote.is_current(to) or to.failing:
+        return self._forward_remote(frame, hop, now, more_follow)
+
+    def _forward_remote(self, frame: bytes, hop: Hop, now: float, more_follow: bool) -> int:
+        """Send a datagram to another host, or buffer it until `flush`. Return the cost as `forward` does."""
+        udp_offset = self._ip_offset + (_V4 if frame[self._ip_offset] == _PLAIN_V4 else _V6)
+        if frame[udp_offset + 4 : udp_offset + 6] != (len(frame) - udp_offset).to_bytes(2, "big"):
             return 0
-        flow.last_seen = now
-        self._remote.relays.send(to, frame[udp_offset + _UDP_HEADER :], self._traffic_class(frame))
+        if hop is self._hop and len(self._buffered) < self._max_batch and self._fits_batch(frame):
+            self._buffered.append(frame)
+            return 1
+        self.flush()
+        to = hop.to
+        if not self._remote.is_current(to) or to.failing:
+            return 0
+        hop.flow.last_seen = now
+        if not (more_follow and self._start_batch(frame, hop)):
+            self._remote.relays.send(to, frame[udp_offset + _UDP_HEADER :], self._traffic_class(frame))
         return 1
 
     def _forward_outside(self, frame: bytes, hop: Hop, now: float) -> int:
@@ -202,9 +213,12 @@ class FastPath:
         self._buffered, self._hop = [], None
         ip_size = _V4 if buffered[0][self._ip_offset] == _PLAIN_V4 else _V6
         udp_offset = self._ip_offset + ip_size
-        if type(hop.to) is OutsidePeer:
+        if type(hop.to) is not RelayProgram:
             payloads = [frame[udp_offset + _UDP_HEADER :] for frame in buffered]
-            self._egress.send(hop, payloads, self._traffic_class(buffered[0]), hop.flow.last_seen)
+            if type(hop.to) is RemotePeer:
+                self._remote.relays.send_all(hop.to, payloads, self._traffic_class(buffered[0]))
+            else:
+                self._egress.send(hop, payloads, self._traffic_class(buffered[0]), hop.flow.last_seen)
             return
         self._stats.add("datagrams", len(buffered))
         buffered[0] = self._addressed(buffered[0], hop.to)

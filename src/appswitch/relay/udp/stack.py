@@ -146,7 +146,9 @@ class UdpStack:
         stats = self._stats
         self._loopback: Loopback = Loopback(loop, table, self._programs.by_vip)
         self._local = LocalConversations(self.flows, self._loopback, self.offload, stats)
-        self._relays = PeerRelays(loop, table, stats, kept, self._on_remote_datagram, self._publish_endpoint)
+        self._relays = PeerRelays(
+            loop, table, stats, kept, self._on_remote_datagram, self._publish_endpoint, self._on_remote_batch
+        )
         self._reclaimer: Reclaimer = Reclaimer(loop, self.flows, self._relays)
         last_query = time.monotonic_ns()  # above the previous process's, whose answers may still arrive
         self._host_queries = RelayQueries(loop, self._relays, table, stats, last_query)
@@ -296,6 +298,9 @@ class UdpStack:
             self._reclaimer.queries.on_answer(received)
         else:
             self._host_queries.on_answer(received)
+
+    def _on_remote_batch(self, first: Datagram, payloads: list[bytes], address: tuple[str, int]) -> bool:
+        return self._remote.on_batch(first, payloads, address, time.monotonic())
 
     def close(self) -> None:
         self._egress.close()

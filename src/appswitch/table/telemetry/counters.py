@@ -108,6 +108,7 @@ DESCRIPTIONS = {
     "dns_offloaded": "DNS queries that the kernel answered with an earlier reply",
     "dns_dropped": "DNS queries failed: too many of their program's were waiting",
     "udp_dropped": "datagrams dropped: a queue of the switch was full",
+    "udp_batched": "packets sent to other hosts in batches",
 }
 INDEX = {name: index for index, name in enumerate(DESCRIPTIONS)}
 _FILE_SIZE = 4096
