@@ -161,8 +161,7 @@ static void for_each(struct loop *loop, const struct epoll_event *ready, int cou
 {
     for (int at = 0; at < count; at++) {
         loop->event = ready[at];
-        if (!in_scope(body, loop))
-            leave_scope();
+        scoped(body, loop);
     }
 }
 

@@ -1,4 +1,5 @@
 /* The extension appswitch.trap._core; trap/_core.pyi describes its functions. */
+#include "datagrams/datagrams.h"
 #include "loop.h"
 
 _Static_assert(sizeof(long) == sizeof(uint64_t), "the core is for 64-bit machines");
@@ -33,6 +34,18 @@ static Object arrive(Object arguments)
     return Py_None;
 }
 
+static Object send_datagrams(Object arguments)
+{
+    return integer(datagrams_send(item(arguments, 0), item(arguments, 1), as_int(item(arguments, 2))));
+}
+
+static Object receive_datagrams(Object arguments) { return unsigned_integer(datagrams_receive(item(arguments, 0))); }
+
+static Object poll_relay(Object arguments)
+{
+    return datagrams_poll(item(arguments, 0), (int)as_int(item(arguments, 1)), item(arguments, 2));
+}
+
 struct entry {
     Object (*function)(Object);
     Object arguments, result;
@@ -41,12 +54,14 @@ struct entry {
 static void enter(void *argument)
 {
     struct entry *entry = argument;
-    if (!core.worker && entry->function != attach)
+    bool needs_worker = entry->function == run || entry->function == answer || entry->function == arrive;
+    if (needs_worker && !core.worker)
         keep(PyErr_Format(PyExc_RuntimeError, "the core is attached to no worker"));
     entry->result = new_reference(entry->function(entry->arguments));
 }
 
-#define FUNCTIONS(X) X(attach) X(run) X(answer) X(arrive)
+#define FUNCTIONS(X) \
+    X(attach) X(run) X(answer) X(arrive) X(send_datagrams) X(receive_datagrams) X(poll_relay) X(verify_relay)
 #define WITH_SCOPE(name) \
     static Object name##_with_scope(Object Py_UNUSED(module), Object arguments) \
     { \
@@ -74,6 +89,13 @@ static void verify_layout(void *Py_UNUSED(argument))
 static Object verify(Object Py_UNUSED(module), Object Py_UNUSED(arguments))
 {
     return in_scope(verify_layout, NULL) ? new_reference(Py_None) : NULL;
+}
+
+static Object verify_relay(Object arguments)
+{
+    const char *layout = RELAY_LAYOUT(CLASS_TEXT, NAME_TEXT, POSITION_TEXT);
+    Object support = keep(PyImport_ImportModule("appswitch.trap.core_support"));
+    return keep(PyObject_CallMethod(support, "verify", "sO", layout, item(arguments, 0)));
 }
 
 FUNCTIONS(WITH_SCOPE)

@@ -111,10 +111,34 @@
         X(CROWDED) X(MANY_EPOLLS) X(SLOW_EPOLLS) X(SLOW_EPOLL_SEARCH) X(correct_registration) X(may_dial_gates) \
         X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue) X(queued_answers) X(take_back) X(Translate)
 
+/* The same for the relay, whose classes are in CLASSES of relay/other_hosts/core_forwarder.py. */
+#define RELAY_LAYOUT(CLASS, X, AT) \
+    CLASS(CoreForwarder) X(admit) X(begin_reading) X(budget) X(counter_indexes) X(counter_values) X(encode_party) \
+        X(encode_tags) X(frame_formats) X(hops) X(link_headers) X(peer_type) X(queues) X(relays) X(remote_owner) \
+        X(write) \
+    CLASS(AdmittedHeader) AT(AdmittedHeader, header, 0) AT(AdmittedHeader, version, 1) AT(AdmittedHeader, address, 2) \
+        AT(AdmittedHeader, source, 3) \
+    CLASS(FrameFormat) AT(FrameFormat, has_vnet_header, 0) AT(FrameFormat, link_size, 1) \
+    CLASS(RelayProgram) X(fd) X(further_macs) X(id) X(kind) X(mac) X(max_segment) X(mtu) X(offload_deadline) \
+        X(sends_to_hosts) \
+    CLASS(DeviceQueue) X(_program) X(frames) X(on_burst) X(put_back) X(read) \
+    CLASS(UdpFlow) X(checked_version) X(last_seen) X(peer) X(within_vip) \
+    CLASS(Hop) X(admitted) X(flow) X(has_lost_receiver) X(rewrite) X(to) \
+    CLASS(FourTuple) AT(FourTuple, source, 0) AT(FourTuple, source_port, 1) AT(FourTuple, destination, 2) \
+        AT(FourTuple, port, 3) \
+    CLASS(RemotePeer) X(address) X(destination) X(epoch) X(failing) X(host) X(instance) X(is_egress_gateway) X(kind) \
+        X(party) X(port) X(provisional) X(row) X(source) X(source_port) X(tags) X(version) \
+    CLASS(PeerRelays) X(_ring) X(_sender) X(_fd) X(_windows) X(count_drops) X(path_to) X(receive) \
+    CLASS(PathLimit) AT(PathLimit, allowed, 0) AT(PathLimit, confirmed, 1) \
+    CLASS(DatagramCounters) X(_counters) X(incarnation) \
+    CLASS(HeaderKey) X(hmac_state) X(id) \
+    CLASS(Windows) X(_by_sender) \
+    CLASS(Window) X(_words) X(add)
+
 #define SKIP(...)
 /* The strings that the core interns: attributes, and the transports of flows. A name may occur several times. */
-#define NAMES(X) LAYOUT(SKIP, SKIP, X, SKIP) X(kernel) X(remote) X(tcp) X(unix)
+#define NAMES(X) LAYOUT(SKIP, SKIP, X, SKIP) RELAY_LAYOUT(SKIP, X, SKIP) X(kernel) X(remote) X(tcp) X(unix)
 /* clang-format on */
 
 #define AS_POSITION(class, field, index) class##_##field = index,
-enum { LAYOUT(SKIP, SKIP, SKIP, AS_POSITION) };
+enum { LAYOUT(SKIP, SKIP, SKIP, AS_POSITION) RELAY_LAYOUT(SKIP, SKIP, AS_POSITION) };

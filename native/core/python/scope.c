@@ -36,6 +36,12 @@ bool in_scope(void (*body)(void *), void *argument)
 
 void leave_scope(void) { _longjmp(*exit_point, 1); }
 
+void scoped(void (*body)(void *), void *argument)
+{
+    if (!in_scope(body, argument))
+        leave_scope();
+}
+
 void raise_overflow(const char *what)
 {
     PyErr_Format(PyExc_OverflowError, "too many %s for the core", what);

@@ -30,6 +30,8 @@ NAMES(DECLARE_NAME)
 
 /* Run `body` in a new scope. Return false if it raised an exception, which is then set. */
 bool in_scope(void (*body)(void *), void *argument);
+/* Run `body` in a new scope, and pass its exception on. */
+void scoped(void (*body)(void *), void *argument);
 _Noreturn void leave_scope(void);
 _Noreturn void raise_overflow(const char *what);
 /* Clear the exception that is set, and return it. */
@@ -116,3 +118,8 @@ void store(Object dictionary, Object key, Object value);
 void delete (Object dictionary, Object key);
 /* Delete the key if it is present. This also works for an OrderedDict. */
 void discard(Object dictionary, Object key);
+
+/* Compute a HeaderKey's MAC of a bytes object, and compare two MACs in constant time (mac.c). */
+enum { MAC_SIZE = 16 };
+void mac_compute(uint8_t mac[MAC_SIZE], Object key, Object data);
+bool macs_equal(const uint8_t one[MAC_SIZE], const uint8_t other[MAC_SIZE]);

@@ -4,7 +4,7 @@
  */
 #include "transports.h"
 
-enum { FAMILY_AT = 13, LENGTH_AT = 14, FIXED = 16, TCP4 = 0x11, MAC_SIZE = 16 };
+enum { FAMILY_AT = 13, LENGTH_AT = 14, FIXED = 16, TCP4 = 0x11 };
 /* The counter's offset from the client's port: two ports, a field header, and the instance, epoch and sender. */
 enum { COUNTER_AFTER_PORT = 4 + 3 + 3 * 8 };
 
@@ -15,21 +15,6 @@ static void fill_in(uint8_t *header, uint16_t port, uint64_t counter)
     counter = htobe64(counter);
     memcpy(header + port_at(header), &port, sizeof port);
     memcpy(header + port_at(header) + COUNTER_AFTER_PORT, &counter, sizeof counter);
-}
-
-static Object hash(Object start, Object data)
-{
-    Object state = C_METHOD(start, copy);
-    C_METHOD(state, update, data);
-    return C_METHOD(state, digest);
-}
-
-/* Compute the MAC as HeaderKey.mac() does. */
-static void authenticate(uint8_t mac[MAC_SIZE], Object ring, const uint8_t *data, size_t size)
-{
-    Object key = GET(ring, first);
-    size_t digest_size;
-    memcpy(mac, as_bytes(hash(GET(key, outer), hash(GET(key, inner), bytes_of(data, size))), &digest_size), MAC_SIZE);
 }
 
 /* Write the next header for the attempt's instance, and return its size. Return 0 if Python must, as for the first one.
@@ -47,19 +32,15 @@ size_t header_write(uint8_t header[MAX_HEADER_SIZE], const struct attempt *attem
     uint64_t counter = as_unsigned(last) + 1;
     store(counters, epoch, unsigned_integer(counter));
     fill_in(header, attempt->note.client.port, counter);
-    authenticate(header + size, ring, header, size);
+    mac_compute(header + size, GET(ring, first), bytes_of(header, size));
     return size + MAC_SIZE;
 }
 
-/* Verify the MAC in constant time. */
 static bool is_authentic(Object ring, const uint8_t *data, size_t size)
 {
     uint8_t mac[MAC_SIZE];
-    volatile uint8_t difference = 0;
-    authenticate(mac, ring, data, size);
-    for (size_t at = 0; at < MAC_SIZE; at++)
-        difference |= mac[at] ^ data[size + at];
-    return !difference;
+    mac_compute(mac, GET(ring, first), bytes_of(data, size));
+    return macs_equal(mac, data + size);
 }
 
 /* Return whether the table is unchanged since Python admitted this pattern. Any write may have changed the policy. */

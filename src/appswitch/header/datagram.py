@@ -81,6 +81,8 @@ class DatagramCounters:
     A process that continues an incarnation must give a `start` that is above all counters of its predecessors.
     """
 
+    __slots__ = ("_counters", "_start", "incarnation")
+
     def __init__(self, random: Callable[[int], bytes], start: int = 0) -> None:
         self.incarnation, self._start = random(INCARNATION_SIZE), start
         self._counters: dict[bytes, int] = {}

@@ -6,6 +6,8 @@ import hashlib
 import hmac
 from collections.abc import Sequence
 
+from appswitch.header import libcrypto
+
 KEY_SIZE, ID_SIZE, MAC_SIZE = 32, 4, 16
 _BLOCK_SIZE = 64
 
@@ -18,16 +20,16 @@ def _expand(key: bytes, info: bytes) -> bytes:
 class HeaderKey:
     """A key for HMAC-SHA256 (RFC 2104), truncated to 16 bytes (section 5). `id` identifies the key in a header."""
 
-    __slots__ = ("_hmac", "id", "inner", "outer")
+    __slots__ = ("_hmac", "hmac_state", "id", "inner", "outer")
 
     def __init__(self, key: bytes) -> None:
         self.id = _expand(key, b"id")[:ID_SIZE]
         secret = _expand(key, b"mac")
         self._hmac = hmac.new(secret, digestmod="sha256")
+        blocks = [bytes(byte ^ pad for byte in secret.ljust(_BLOCK_SIZE, b"\0")) for pad in (0x36, 0x5C)]
         #: The HMAC's inner and outer hashes after their first block. The C extension (native/core/) uses them directly.
-        self.inner, self.outer = (
-            hashlib.sha256(bytes(byte ^ pad for byte in secret.ljust(_BLOCK_SIZE, b"\0"))) for pad in (0x36, 0x5C)
-        )
+        self.inner, self.outer = map(hashlib.sha256, blocks)
+        self.hmac_state = libcrypto.hmac_state(*blocks)
 
     def mac(self, data: bytes) -> bytes:
         state = self._hmac.copy()  # faster than processing the key again
@@ -40,6 +42,8 @@ class HeaderKey:
 
 class KeyRing:
     """A cluster's header keys. Headers are written with the first and verified with any, which allows key rotation."""
+
+    __slots__ = ("_by_id", "first")
 
     def __init__(self, keys: Sequence[bytes]) -> None:
         """`keys` are random secrets used only for headers. Raises ValueError if there is none, or a short one."""

@@ -27,6 +27,8 @@ _COUNT_INTERVAL = 0.25
 class DeviceQueue:
     """The waiting frames of one program. `serve` is called while some wait here, because epoll does not report them."""
 
+    __slots__ = ("__dict__", "_program", "frames")  # the compiled core reads slots faster
+
     def __init__(self, timers: Timers, stats: Stats, program: RelayProgram, serve: Callback) -> None:
         self._stats = stats
         self._program = program
@@ -48,16 +50,21 @@ class DeviceQueue:
         if not self.frames:
             return device.read_frame(self._program.fd)
         self._size -= len(self.frames[0])
-        if not self._serve_timer.pending:
+        if len(self.frames) > 1 and not self._serve_timer.pending:
             self._serve_timer.start(0)
         return self.frames.popleft()
+
+    def put_back(self, frame: bytes) -> None:
+        """Make a frame that was just read the oldest again. The caller must `read` it in the same turn."""
+        self.frames.appendleft(frame)
+        self._size += len(frame)
 
     def is_empty(self) -> bool:
         poll = select.poll()
         poll.register(self._program.fd, select.POLLIN)
         return not self.frames and not poll.poll(0)
 
-    def on_burst(self, frame_size: int, *, is_drained: bool) -> None:
+    def on_burst(self, frame_size: int, is_drained: bool) -> None:
         """Call this after a turn in which several packets were waiting, with the size of the last frame."""
         if not self._count_timer.pending:
             self._count_timer.start(_COUNT_INTERVAL)

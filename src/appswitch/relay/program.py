@@ -58,6 +58,20 @@ class Socket(NamedTuple):
 class RelayProgram:
     """A program that is attached to the relay. Without an `identity` (name, virtual IP, tags), it gets only DNS."""
 
+    # The compiled core reads these for each datagram, which is faster from slots.
+    __slots__ = (
+        "__dict__",
+        "fd",
+        "further_macs",
+        "id",
+        "kind",
+        "mac",
+        "max_segment",
+        "mtu",
+        "offload_deadline",
+        "sends_to_hosts",
+    )
+
     def __init__(self, message: messages.AttachDevice) -> None:
         """Take over the message's descriptors. If it is invalid, close them and raise ValueError or OSError."""
         self.id = message.number
@@ -96,6 +110,8 @@ class RelayProgram:
         self.dont_fragment = DontFragmentOptions()
         #: Whether its health check is failing.
         self.failing = False
+        #: Whether its last datagrams went to other hosts, so that the compiled core reads its device first.
+        self.sends_to_hosts = False
         #: The last iteration of the event loop in which it sent packets.
         self.last_iteration = -1
         #: Conversations move into the kernel (`offload/`) once its device has no packets queued, or at this time at the

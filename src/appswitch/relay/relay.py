@@ -14,6 +14,7 @@ import select
 import socket
 import time
 from functools import partial
+from types import ModuleType
 from typing import NoReturn
 
 from appswitch.channel import codec, messages, ping
@@ -75,13 +76,14 @@ class Relay:
         filters_all: bool = False,
         outside_addresses: tuple[str, ...] = (),
         containers: type[ContainerHooks] = ContainerHooks,
+        core: ModuleType | None = None,
     ) -> None:
         """Raises OSError if a socket cannot be created, and ValueError if an upstream is not an address.
 
         `directory` has the DNS names of the service table `table`. `virtual_range` is in CIDR notation. `run_dir`
         receives the socket for DNS over TCP, and the resolv.conf that programs see. `upstreams` are numeric addresses
         to query instead of the resolvers in `host_file`, the host's resolv.conf, which is reread when it changes.
-        `filters_all` is the setting `--dns-forward allowed`.
+        `filters_all` is the setting `--dns-forward allowed`. `core` is the compiled core, if it is to be used.
         """
         self._control = control
         self._stats = stats
@@ -104,6 +106,7 @@ class Relay:
             self._programs.owner_for,
             containers,
         )
+        self._core = None if core is None else self._udp.use_core(core, PACKET_BUDGET)
         self._datagrams = self._udp.datagrams
         self._containers = self._udp.containers
 
@@ -253,6 +256,8 @@ class Relay:
         """Serve a network namespace as this program. It was served as `predecessor` until that exited."""
         serve = partial(self._read_packets, program, PACKET_BUDGET)
         queue = self._queues[program] = DeviceQueue(self._loop, self._stats, program, serve)
+        if self._core is not None:
+            self._core.queues[program.fd] = queue
         if predecessor is not None or not self._restart.has_resumed:
             queue.ignore_earlier_drops()
         self._loop.watch(program.fd, select.EPOLLIN, partial(self._on_device, program))
@@ -290,6 +295,8 @@ class Relay:
     def _drop_device(self, program: RelayProgram) -> None:
         if queue := self._queues.pop(program, None):
             queue.close()
+        if self._core is not None:
+            self._core.queues.pop(program.fd, None)
         if program.fd >= 0:
             self._loop.forget(program.fd)
             os.close(program.fd)
@@ -307,6 +314,8 @@ class Relay:
         """Handle a program's waiting packets, until their cost has reached the budget."""
         queue = self._queues[program]
         is_full_turn = budget == PACKET_BUDGET
+        if program.sends_to_hosts and self._core is not None:
+            budget = self._core.send(queue, budget)
         frame = b""
         fast_path = self._udp.fast_paths.get(program.id)
         now = time.monotonic()

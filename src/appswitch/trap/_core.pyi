@@ -29,3 +29,15 @@ def answer(program: TrappedProgram, call: Call, /) -> bool:
 
 def arrive(arrivals: Arrivals, worker: Worker, listener: Listener, /) -> None:
     """Accept one connection at a real port, in place of `Arrivals.take`."""
+
+def verify_relay(support: ModuleType, /) -> None:
+    """Raise ImportError unless the relay's classes match names.h. `support` is relay.other_hosts.core_forwarder."""
+
+def send_datagrams(forwarder: object, queue: object, budget: int, /) -> int:
+    """Forward a program's datagrams to other hosts. Return 0, or the budget with which Python must continue."""
+
+def poll_relay(forwarder: object, epoll: int, timeout: float | None, max_events: int, /) -> list[tuple[int, int]]:
+    """Forward datagrams between hosts until there are other events, and return those, in place of `EventLoop.poll`."""
+
+def receive_datagrams(forwarder: object, events: int, /) -> int:
+    """Handle the waiting packets of other hosts, in place of `PeerRelays.on_readable`. Return the number of reads."""

@@ -1,4 +1,4 @@
-"""Loads the compiled core, an optional C extension (native/core/) that speeds up the worker, or says why it cannot."""
+"""Loads the compiled core, an optional C extension (native/core/) for the worker and the relay, or says why not."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import importlib
 import sys
 import zlib
 from pathlib import Path
+from types import ModuleType
 
 from appswitch.linux import features
 
@@ -52,6 +53,13 @@ def load() -> str | None:
     except (ImportError, OSError) as error:
         return _CANNOT_LOAD.format(error)
     return None
+
+
+def for_relay() -> ModuleType | None:
+    """Return the core if the relay is to use it."""
+    if features.left_out(features.UDP_CORE) or features.left_out(features.UDP_BATCHES) or unavailable_reason():
+        return None
+    return importlib.import_module(MODULE)
 
 
 def document() -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""The compiled core under sanitizers, fed with made-up calls (hostile/fuzz.py) and with damaged headers.
+"""The compiled core under sanitizers, fed with made-up calls (hostile/fuzz.py), damaged headers and datagrams.
 
 python -m system.core.fuzz [SECONDS [SEED]]
 """
@@ -180,13 +180,13 @@ def fuzz(seconds, first):
         bench.close()
 
 
-def under_sanitizers(seconds, seed):
-    """The exit code of a process that fuzzes."""
+def under_sanitizers(seconds, seed, module="fuzz"):
+    """The exit code of a process that runs the function `fuzz` of a module in this folder."""
     sources = [path for path in build_core.SOURCES if path.name != "notify.c"]
     with tempfile.TemporaryDirectory(prefix="as-core-") as place:
         env = os.environ | sanitizers.install(Path(place), [*sources, Path(__file__).parent / "src/made_up_notify.c"])
         env["PYTHONPATH"] = os.pathsep.join([place, *map(os.path.abspath, sys.path)])
-        script = f"from system.core.fuzz import fuzz; fuzz({seconds}, {seed})"
+        script = f"from system.core.{module} import fuzz; fuzz({seconds}, {seed})"
         network = f'ip link set lo up && ip address add {_OUTSIDE} dev lo && exec "$@"'
         isolated = ["unshare", "--net", *(["--map-root-user"] if os.geteuid() else []), "sh", "-c", network, "sh"]
         return subprocess.call([*isolated, sys.executable, "-c", script], env=env)
@@ -194,4 +194,5 @@ def under_sanitizers(seconds, seed):
 
 if __name__ == "__main__":
     seconds = float(sys.argv[1]) if sys.argv[1:] else 60.0
-    sys.exit(under_sanitizers(seconds, int(sys.argv[2]) if sys.argv[2:] else random.randrange(1 << 32)))
+    seed = int(sys.argv[2]) if sys.argv[2:] else random.randrange(1 << 32)
+    sys.exit(under_sanitizers(seconds, seed) or under_sanitizers(seconds, seed, "fuzz_datagrams"))

@@ -22,6 +22,11 @@ def test_made_up_calls_and_damaged_headers_under_sanitizers():
     assert fuzz.under_sanitizers(0, 1) == 0
 
 
+@pytest.mark.security
+def test_datagrams_fare_alike_with_and_without_the_fast_paths_under_sanitizers():
+    assert fuzz.under_sanitizers(0, 1, "fuzz_datagrams") == 0
+
+
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 @pytest.mark.parametrize(("without", "reason"), [("", None), ("core", "APPSWITCH_WITHOUT names core")])
 def test_status_and_version_show_which_core_runs(new_switch, actor_on, without, reason):

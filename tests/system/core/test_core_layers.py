@@ -14,7 +14,7 @@ from support.needs import need
 pytestmark = pytest.mark.slow
 
 #: The folders of native/core, from the bottom.
-LAYERS = ("python", "worker", "seccomp", "transports", "calls", ".")
+LAYERS = ("python", "worker", "seccomp", "transports", "calls", "datagrams", ".")
 
 #: For each file, the other files that it uses, and one symbol of each.
 Uses = dict[Path, dict[Path, str]]

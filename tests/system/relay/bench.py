@@ -4,6 +4,7 @@ import itertools
 import socket
 from collections import Counter
 from pathlib import Path
+from types import ModuleType
 
 from appswitch.channel import codec, messages
 from appswitch.model.address import pack
@@ -12,6 +13,7 @@ from appswitch.relay.packets import packets
 from appswitch.relay.relay import Relay
 from appswitch.table import store
 from appswitch.table.store import Table
+from appswitch.table.telemetry.counters import Counters
 from support.program import DEADLINE
 
 
@@ -34,12 +36,12 @@ class NoNames:
 class Bench:
     """A relay with a table; programs that take every datagram, for nobody can be asked."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, stats: Counters | None = None, core: ModuleType | None = None) -> None:
         (directory / "table").mkdir()
         store.make(str(directory / "table"))
         self.table = Table(str(directory / "table"))
         self.control, self.theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self.stats = Counts()
+        self.stats = stats or Counts()
         self.relay = Relay(
             self.theirs,
             NoNames(),
@@ -49,6 +51,7 @@ class Bench:
             run_dir=str(directory),
             upstreams=["127.0.0.1:9"],
             stats=self.stats,
+            core=core,
         )
         self.numbers = itertools.count(1)
 

@@ -36,7 +36,7 @@ _DETAIL_COUNTERS = {
     *("gossip_sent", "gossip_received", "gossip_compared", "gossip_whole", "serf_sent", "serf_received"),
     *("serf_messages", "datagrams", "udp_sent", "udp_arrived", "udp_asked", "offloaded", "datagrams_offloaded"),
     *("gateway_bytes", "datagrams_refused", "core_assisted", "python_events", "dns_offloaded"),
-    "udp_batched",
+    *("udp_batched", "core_datagrams"),
 }
 
 

@@ -20,6 +20,8 @@ class EventLoop(Timers):
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__(clock)
         self._epoll = select.epoll()
+        #: Waits for events. A replacement may handle some itself, and return the others.
+        self.poll: Callable[[float | None, int], list[tuple[int, int]]] = self._epoll.poll
         self._callbacks: dict[int, EventCallback] = {}
 
     def fileno(self) -> int:
@@ -49,7 +51,7 @@ class EventLoop(Timers):
         next_timer = self.next_timeout() if self._timers else None
         if next_timer is not None and (timeout is None or next_timer < timeout):
             timeout = next_timer
-        ready_fds = self._epoll.poll(timeout, 256)
+        ready_fds = self.poll(timeout, 256)
         for fd, events in ready_fds:
             if (callback := self._callbacks.get(fd)) is not None:
                 self.call(callback, events)

@@ -1,7 +1,8 @@
 """Exchanges datagrams with the relays of other hosts, and asks them about ports that the service table lacks.
 
 Start with `remote_conversations.py`, which has both ends of a conversation between hosts. `peer_relays.py` sends and
-receives its datagrams, each with a header.
+receives its datagrams, each with a header, and in batches where it can. Once a conversation is established,
+`core_forwarder.py` lets the compiled core forward it.
 
 **A port is not in the table yet.** `host_queries.py` asks the hosts of its virtual IP: for UDP by
 `receiver_queries.py`, which holds the datagrams meanwhile, and for a worker's TCP connect by `listener_queries.py`.

@@ -11,7 +11,7 @@ import logging
 import os
 import socket
 import time
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -26,7 +26,7 @@ from appswitch.header.parts import PartReassembler, split
 from appswitch.header.refused import HeaderRefused, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.linux import features
-from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.events.event_loop import EventCallback, EventLoop
 from appswitch.linux.sockets import udp_offload
 from appswitch.linux.sockets.ports import bind_in
 from appswitch.linux.sockets.sockopt import IP_MTU_DISCOVER, IPV6_MTU_DISCOVER, PMTUDISC_DO, PMTUDISC_DONT
@@ -96,6 +96,8 @@ class PeerRelays:
     whether it has taken them.
     """
 
+    __slots__ = ("__dict__", "_fd", "_ring", "_sender", "_windows")  # the compiled core reads slots faster
+
     def __init__(
         self,
         loop: EventLoop,
@@ -109,10 +111,14 @@ class PeerRelays:
         self._loop, self._table, self._stats, self._kept = loop, table, stats, kept
         self._on_datagram, self._on_new_epoch = on_datagram, on_new_epoch
         self._on_batch = on_batch
+        #: Reads the socket. The compiled core replaces it before the socket is opened.
+        self.on_readable: EventCallback = self._on_readable
+        self.count_drops: Callable[[], object] = lambda: None
         self._uses_batches = not features.left_out(features.UDP_BATCHES)
         self._node = LocalNode()  # this host's addresses and keys in the cluster
         self._ring: KeyRing | None = None
         self._socket: socket.socket | None = None
+        self._fd = -1  # the socket's, for the compiled core
         self._sender = DatagramCounters(os.urandom)
         self._windows = Windows()  # against replays, one for each sender
         self._paths = PathLimits()
@@ -204,9 +210,10 @@ class PeerRelays:
 
     def _watch(self, sock: socket.socket) -> None:
         self._socket = sock
+        self._fd = sock.fileno()
         _set_mtu_discovery(sock, PMTUDISC_DONT)  # let the kernel fragment what exceeds the path MTU
         udp_offload.receive_batches(sock, is_allowed=self._uses_batches)
-        watch_socket(self._loop, self._stats, sock, self._on_readable)
+        self.count_drops = watch_socket(self._loop, self._stats, sock, self.on_readable)
 
     def close(self) -> None:
         if self._socket is not None:
@@ -214,6 +221,7 @@ class PeerRelays:
             udp_offload.receive_batches(self._socket, is_allowed=False)  # an older version may inherit the socket
             self._socket.close()
             self._socket = None
+            self._fd = -1
 
     def send(self, peer: RemotePeer, payload: bytes, traffic_class: int = 0, kind: int | None = None) -> None:
         """Send a datagram to a remote peer, in two parts if its header makes it too long for the path."""
@@ -278,7 +286,7 @@ class PeerRelays:
 
     def _on_readable(self, _events: int) -> None:
         if self._socket is not None:
-            for address, packets in _read_packets(self._socket).items():
+            for address, packets in _read_packets(self._socket):
                 while packets:
                     self.receive(packets.popleft(), address, packets if self._uses_batches else None)
 
@@ -317,9 +325,9 @@ class PeerRelays:
                 self._on_datagram(first._replace(payload=payload), address)
 
 
-def _read_packets(sock: socket.socket) -> dict[tuple[str, int], deque[bytes]]:
-    """Return the waiting packets for one turn of the event loop, by their source address."""
-    by_source: dict[tuple[str, int], deque[bytes]] = defaultdict(deque)
+def _read_packets(sock: socket.socket) -> list[tuple[tuple[str, int], deque[bytes]]]:
+    """Return the waiting packets for one turn of the event loop. Consecutive ones share their source address."""
+    by_source: list[tuple[tuple[str, int], deque[bytes]]] = []
     budget = _READS_PER_EVENT
     while budget > 0:
         try:
@@ -327,7 +335,10 @@ def _read_packets(sock: socket.socket) -> dict[tuple[str, int], deque[bytes]]:
         except OSError:  # usually none is left; otherwise the next turn continues
             break
         packets = [data[start : start + size] for start in range(0, len(data), size)] if size else [data]
-        by_source[address[:2]].extend(packets)
+        if by_source and by_source[-1][0] == address[:2]:
+            by_source[-1][1].extend(packets)
+        else:
+            by_source.append((address[:2], deque(packets)))
         budget -= len(packets)
     return by_source
 

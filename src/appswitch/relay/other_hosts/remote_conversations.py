@@ -174,15 +174,16 @@ class RemoteConversations:
 
     def on_batch(self, first: Datagram, payloads: list[bytes], address: tuple[str, int], now: float) -> bool:
         """Deliver datagrams that have the header of `first`. Return False if each needs `on_datagram` instead."""
-        if (hop := self.established_hop(first, address, now)) is None:
+        if (hop := self.established_hop(first, address)) is None:
             return False
+        hop.flow.last_seen = now
         for batch in udp_offload.group(payloads, hop.to.max_segment):
             self._deliver(hop, batch, first.traffic_class)
         return True
 
-    def established_hop(self, received: Datagram, address: tuple[str, int], now: float) -> Hop | None:
+    def established_hop(self, received: Datagram, address: tuple[str, int]) -> Hop | None:
         """Return the hop of DATA or an ANSWER, if `on_datagram` would only deliver it."""
-        hop = self._flows.find(REMOTE_OWNER, _key_of(received), now)
+        hop = self._flows.hops(REMOTE_OWNER).get(_key_of(received))
         if hop is None or hop.rewrite is None or hop.flow.peer.address != address:
             return None
         return None if _has_failed_over(received, hop) or hop.has_lost_receiver() else hop

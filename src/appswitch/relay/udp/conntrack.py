@@ -87,6 +87,7 @@ class Hop:
     rewrite: FourTuple | None
     any_port: bool = False
     is_reply: bool = False  # it holds a source port of a pool
+    admitted: object = None  # the header of another host whose repeats the compiled core delivers
 
     def has_lost_receiver(self) -> bool:
         """Return whether it leads to a program of this host within one virtual IP, whose socket is closed."""

@@ -52,6 +52,7 @@ class FastPath:
         try_offload: Callable[[UdpFlow, int], None],
         table_version: Callable[[], int],
     ) -> None:
+        self._program = program
         self._egress = egress
         self._table_version = table_version
         self._hops, self._remote, self._stats, self._try_offload = hops, remote, stats, try_offload
@@ -143,9 +144,10 @@ class FastPath:
             except OSError:
                 pass  # the device's queue is full, so the datagram is dropped
             return 1
-        if can_coalesce is None or type(to) is not RemotePeer:
+        if type(to) is not RemotePeer:
             return 0
-        return self._forward_remote(frame, hop, now, more_follow)
+        self._program.sends_to_hosts = True
+        return 0 if can_coalesce is None else self._forward_remote(frame, hop, now, more_follow)
 
     def _forward_remote(self, frame: bytes, hop: Hop, now: float, more_follow: bool) -> int:
         """Send a datagram to another host, or buffer it until `flush`. Return the cost as `forward` does."""

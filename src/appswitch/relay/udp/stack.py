@@ -5,12 +5,14 @@ No datagram is handled here: `datagrams.py` is where they arrive.
 
 from __future__ import annotations
 
+import logging
 import random
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import cached_property
+from types import ModuleType
 from typing import TYPE_CHECKING
 
 from appswitch.dns.forward import Stats
@@ -28,7 +30,7 @@ from appswitch.relay.container_hooks import ContainerHooks, RelayContext
 from appswitch.relay.egress.conversations import EgressConversations
 from appswitch.relay.egress.gateways import DatagramGateways
 from appswitch.relay.offload.offload import Offload
-from appswitch.relay.other_hosts import socket_queries
+from appswitch.relay.other_hosts import core_forwarder, socket_queries
 from appswitch.relay.other_hosts.host_queries import RelayQueries
 from appswitch.relay.other_hosts.listener_queries import ListenerQueries
 from appswitch.relay.other_hosts.moved_clients import MovedClients
@@ -65,10 +67,13 @@ from appswitch.table.cluster import gateways, records
 from appswitch.table.policy import CUT
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
+from appswitch.table.telemetry.counters import Counters
 from appswitch.table.telemetry.outcomes import Outcomes
 
 if TYPE_CHECKING:
     from appswitch.relay.udp.faults import DatagramFaults
+
+log = logging.getLogger("appswitch.relay")
 
 
 class UdpStack:
@@ -267,6 +272,18 @@ class UdpStack:
             self.offload,
             self.outcomes,
             self._stats,
+        )
+
+    def use_core(self, core: ModuleType, budget: int) -> core_forwarder.CoreForwarder | None:
+        """Let the compiled core forward between hosts, if it fits this code. Call this before `join`."""
+        assert isinstance(self._stats, Counters)
+        try:
+            core.verify_relay(core_forwarder)
+        except ImportError as error:
+            log.warning("the relay works without the compiled core (%s): reinstall AppSwitch", error)
+            return None
+        return core_forwarder.CoreForwarder(
+            core, self._loop, budget, self._table, self._stats, self.flows, self._remote
         )
 
     @cached_property

@@ -109,6 +109,7 @@ DESCRIPTIONS = {
     "dns_dropped": "DNS queries failed: too many of their program's were waiting",
     "udp_dropped": "datagrams dropped: a queue of the switch was full",
     "udp_batched": "packets sent to other hosts in batches",
+    "core_datagrams": "datagrams to and from other hosts that the compiled core forwarded",
 }
 INDEX = {name: index for index, name in enumerate(DESCRIPTIONS)}
 _FILE_SIZE = 4096

@@ -25,6 +25,7 @@ from appswitch.table.connections.inventory import KernelSocketInventory
 from appswitch.table.names import TableDirectory
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import Counters
+from appswitch.trap import core
 from appswitch.trap import loop as trap_loop
 from appswitch.trap.extension import NewExtension
 from appswitch.trap.options import WorkerSettings
@@ -96,6 +97,7 @@ class Roles:
             stats=Counters(f"{self._run_dir.stats}/relay"),
             filters_all=self._settings.dns_forward == "allowed",
             containers=self._relay_extension,
+            core=core.for_relay(),
         ).run()
 
     def _run_router(self, channel: socket.socket) -> NoReturn:
