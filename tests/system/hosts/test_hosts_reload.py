@@ -17,7 +17,9 @@ from system.kernel.using import await_transport, need_hooks, real_port
 
 pytestmark = pytest.mark.slow
 
-DIRECT_PATH = pytest.mark.not_in("owners", reason="tests the kernel generator's direct path, which owners turn off")
+#: In these settings, the kernel generator takes the fallback between hosts.
+FALLBACK_SETTINGS = ("owners", "ipv6")
+DIRECT_PATH = pytest.mark.not_in(*FALLBACK_SETTINGS, reason="tests the kernel generator's direct path")
 GENERATORS = ["seccomp", "ptrace", "kernel"]
 GATEWAY = "10.78.0.1"
 _numbers = itertools.count(1)
@@ -65,7 +67,7 @@ class Service:
         generator = generator or self.generator
         actor = self._actor_on(host, tags=tags, options=["--generator", generator])
         wait_until(lambda: self.hears(actor) == "old", lambda: str(host.services()))
-        if generator == "kernel" and not settings.is_active("owners"):  # with owners, it takes the fallback
+        if generator == "kernel" and not any(map(settings.is_active, FALLBACK_SETTINGS)):
             await_transport(host, actor, self.ip, "kernel")
         return lambda: self.hears(actor)
 

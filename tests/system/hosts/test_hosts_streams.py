@@ -58,8 +58,9 @@ def test_a_connection_is_the_program_s_own_socket(pair: Hosts, actor_on: Start) 
     one, two = pair
     server, client = actor_on(two, "web", ip="10.9.8.7"), actor_on(one, ip="10.9.8.8")
     server("l = listen(80)")
-    [row] = one.wait_service("web", 80)
+    one.wait_service("web", 80)
     client("s = call('web', 80)")
+    [row] = one.services("web")
     server("c, where = take(l)")
     # Both tell the same virtual story.
     own, peer = client("story(s)")
