@@ -97,6 +97,7 @@ def test_a_gateway_that_is_not_entitled_stops_serving(hosts, udp_on):
 
 
 @pytest.mark.not_in("user", reason="the kernel generator needs root")
+@pytest.mark.not_in("ipv6", reason="the kernel generator's direct path needs IPv4")
 def test_kernel_programs_cross_hosts_only_with_a_header(hosts, kernel_on):
     one, two = lab = hosts(2)
     lab.up("--workers", "1")
