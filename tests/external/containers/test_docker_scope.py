@@ -354,6 +354,10 @@ def test_one_project_on_two_hosts(docker: Machine, hosts: Hosts) -> None:
         assert ask(docker, "shop-proxy-1", vip) == ["EACCES"]
         assert len(ask(far, "shop-cache-1", "db")) == 2
         assert ask(far, "shop-db-1", "127.0.0.1") == ["ECONNREFUSED"]
+        far.sh("docker exec -d shop-cache-1 probe echo 9")
+        docker.wait_service("cache.shop", 3)
+        assert docker.sh("docker exec shop-app-1 probe ask_long cache 9") == "whole"
+        assert docker.ask("status")["counters"]["core_datagrams"]
         far.sh("appswitch leave --force || appswitch down --force")
 
 

@@ -35,13 +35,14 @@ from appswitch.relay.other_hosts.path_limits import PathLimit
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.packets import batches, packets
 from appswitch.relay.packets.packets import FourTuple, packed
+from appswitch.relay.relay import PACKET_BUDGET
 from appswitch.relay.udp import conntrack
 from appswitch.table.telemetry import counters
 from appswitch.trap import core
 from support.program import DEADLINE
 from system.relay.bench import Bench
 
-_MIN_SEEDS = 12
+_MIN_SEEDS = 8  # each kind of device with each IP version
 _STEPS = 60
 _FAR_EPOCH = b"far host"
 _FAR_PORT = 1000
@@ -203,7 +204,15 @@ class History:
         for batch in udp_offload.group(sent, rng.choice((0, 9000))):
             udp_offload.send(self.sockets[self.rarely(1, 0)], batch, self.relays.address)
 
+    def send_answer(self, epoch: bytes, port: int = _CLIENT_PORT) -> None:
+        self.counter += 1
+        answer = Datagram(ANSWER, 0, epoch, _FAR_EPOCH, self.counter, 0, self.far, self.near, _FAR_PORT, port, (), b"")
+        self.sockets[0].sendto(datagram.encode(answer, KeyRing(self.keys)), self.relays.address)
+
     # ---- Output ----
+
+    def counts(self) -> dict[str, int]:
+        return counters.read(str(self.folder / "counters"))
 
     def settle(self) -> tuple[list, ...]:
         """Let the relay handle its input. Return what the program and each socket of the other host have received."""
@@ -256,11 +265,57 @@ def play(seed: int, without: str) -> tuple[list, dict[str, int]]:
             received = history.settle()
             used_flows = [flow.keys[0] for flow in history.udp.flows.all() if flow.peer and flow.last_seen >= started]
             results.append([*chain(*map(enumerate, received)), used_flows])
-        return results, counters.read(str(history.folder / "counters"))
+        return results, history.counts() | {"denied": 0}  # a denial is cached for a time
+
+
+def check_fairness() -> None:
+    """However much waits in either direction, the core returns to the event loop after one turn's worth."""
+    features.leave_out("")
+    with ExitStack() as stack:
+        history = History(stack, 4)
+        for count in (3, 2 * PACKET_BUDGET):
+            history.settle()
+            before = history.counts()["core_datagrams"]
+            for _ in range(count):
+                history.device.send(packets.udp(*history.four_tuple(_CLIENT_PORT), b""))
+                history.send_answer(history.relays.epoch)
+            history.bench.turn()
+        assert PACKET_BUDGET <= history.counts()["core_datagrams"] - before <= 2 * PACKET_BUDGET
+
+
+def check_other_source() -> None:
+    """An admitted header counts only from the address that Python has checked."""
+    features.leave_out("")
+    with ExitStack() as stack:
+        history = History(stack, 4)
+        for _ in history.sockets:
+            history.send_answer(history.relays.epoch)
+            history.send_answer(history.relays.epoch)
+            history.settle()
+            history.sockets.reverse()
+        assert history.counts()["core_datagrams"] == 2
+
+
+def check_new_epoch() -> None:
+    """An admitted header is stale in the next epoch, even if its sender has a window there."""
+    features.leave_out("")
+    with ExitStack() as stack:
+        history = History(stack, 4)
+        old_epoch = history.relays.epoch
+        history.send_answer(old_epoch)
+        history.settle()
+        history.relays._new_epoch()
+        history.send_answer(history.relays.epoch, port=9)
+        history.send_answer(old_epoch)
+        history.settle()
+        assert history.counts()["udp_stale"] == 1
 
 
 def fuzz(seconds: float, first: int) -> None:
     os.sched_setaffinity(0, [random.choice(list(os.sched_getaffinity(0)))])
+    check_fairness()
+    check_other_source()
+    check_new_epoch()
     seed = first
     until = time.monotonic() + seconds
     totals = {"": Counter(), features.UDP_CORE: Counter()}

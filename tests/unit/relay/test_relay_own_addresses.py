@@ -27,7 +27,8 @@ DATAGRAM = Datagram(DATA, 0, b"", b"", 1, 0, OWN_LOOPBACK, OWN_LOOPBACK, 1000, 8
 def program() -> RelayProgram:
     made = RelayProgram.__new__(RelayProgram)
     identity = Identity("web", VIP, (), 0)
-    vars(made).update(id=1, balance="", since=0.0, weight=1, identity=identity, diag=None, container=None)
+    made.id = 1
+    vars(made).update(balance="", since=0.0, weight=1, identity=identity, diag=None, container=None)
     return made
 
 

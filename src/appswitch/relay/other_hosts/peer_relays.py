@@ -234,9 +234,21 @@ class PeerRelays:
         if self._socket is None or self._ring is None or not payloads:
             return  # dropped, as on a network that is down
         kind = peer.kind if kind is None else kind
-        epochs = peer.epoch, self._sender.incarnation
-        endpoints = peer.source, peer.destination, peer.source_port, peer.port
-        fields = Datagram(kind, traffic_class, *epochs, 0, peer.instance, *endpoints, peer.tags, b"", peer.party)
+        fields = Datagram(
+            kind,
+            traffic_class,
+            peer.epoch,
+            self._sender.incarnation,
+            0,
+            peer.instance,
+            peer.source,
+            peer.destination,
+            peer.source_port,
+            peer.port,
+            peer.tags,
+            b"",
+            peer.party,
+        )
         header = datagram.encode_header(fields, self._ring)
         path = self.path_to(peer) if len(header) + len(payloads[0]) > SAFE_SIZE else _ANY_PATH
         parts = []
