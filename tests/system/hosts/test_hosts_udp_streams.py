@@ -3,8 +3,10 @@
 system/core/fuzz_datagrams.py compares these paths packet by packet.
 """
 
+import os
+import signal
 import socket
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -105,6 +107,28 @@ def test_a_conversation_in_the_core_leaves_an_unhealthy_instance(hosts, udp_on):
     sites[first]("site.status = 503")
     await_states(here, "web", *("unhealthy" if label == first else "up" for label in sites), port=700)
     assert first not in client(exchanges)
+
+
+@contextmanager
+def stopped_relay(host):
+    pid = host.role("relay")
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+@pytest.mark.extended
+def test_the_core_counts_what_overflows_a_device_or_its_socket(hosts, udp_on):
+    here, there = lab = hosts(2, env={"APPSWITCH_WITHOUT": ""})
+    lab.up()
+    client, _ = connect(lab, udp_on)
+    with stopped_relay(there):
+        with stopped_relay(here):
+            client("for _ in range(10000): s.send(bytes(2000))")
+        wait_until(lambda: sum(map(here.counters().get, ("udp_sent", "udp_dropped"))) >= 10000 + LENGTH, here.describe)
+    wait_until(lambda: there.counters()["udp_dropped"], there.describe)
 
 
 @pytest.mark.extended
