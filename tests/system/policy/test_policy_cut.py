@@ -253,8 +253,7 @@ def test_a_kernel_generator_server_finds_a_client_that_has_lost_its_name(hosts, 
     two.up("--join", one.token())
     db = actor_on(one, "db", options=KERNEL)
     db("l = listen(80)")
-    for tags in ([], ["is=ok"]):
-        actor_on(one, "web", tags=tags)("pass")
+    actor_on(one, "web")("pass")
     loser = actor_on(two, "web")
     loser("l = listen(80)")
     two.wait_service("db")
@@ -264,5 +263,6 @@ def test_a_kernel_generator_server_finds_a_client_that_has_lost_its_name(hosts, 
     owners = owner("name = 'web'", "host = 'one'")
     apply(one, owners)
     wait_until(lambda: not one.services("web"), one.describe)
-    assert cut(one, DENY + rule("allow", "tag = 'is=ok'") + owners)["unjudged"] == []
+    assert cut(one, owners)["unjudged"] == []
+    assert "that were cut: 1" in one.describe()  # so it does not depend on the client's host, which cuts later
     assert db(OPEN) == [False]

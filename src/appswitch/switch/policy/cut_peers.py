@@ -69,6 +69,7 @@ class PeerResolver:
             # A host on standby has left the cluster because its switch is down, but still runs its programs.
             if member_list.is_switch(member) and (member["state"] != "left" or member.get("standby")):
                 self._hosts_at[_pack_address(member["address"])].append(_THIS_HOST if member["own"] else name)
+        self._all_hosts = [_THIS_HOST, *other_hosts.names(table)]
         endpoints = [each.connections.address for each in gateways.gateways(table.records, "") if each.connections]
         self._egress_gateways = {(_pack_address(address), port) for address, port in endpoints}
         #: Programs by host and number. The value is None for a host that has not replied.
@@ -143,9 +144,11 @@ class PeerResolver:
         if end.kind in (INGRESS, EGRESS) or (is_remote_client and self._leads_outside(end)):
             return self._outside(end)
         hosts = self._possible_hosts(vip, real_peer) if end.kind == REMOTE else [_THIS_HOST]
-        if thorough and end.kind == REMOTE:
-            holders = self._holders(hosts, end, vip) or self._holders(self._unclaimed_hosts(real_peer), end, vip)
-            hosts = holders or hosts
+        if end.kind == REMOTE and not (real_peer and real_peer[0] in self._hosts_at):
+            # The claims are only a hint, because they lack the programs that a policy's owners have cut off.
+            hosts = self._holders(hosts, end, vip) or self._holders(self._all_hosts, end, vip) or hosts
+        elif thorough and len(hosts) > 1:
+            hosts = self._holders(hosts, end, vip) or hosts
         peers = [peer for host in hosts for peer in self._on_host(host, end, vip, real_peer, thorough)]
         peers = peers or [PeerCandidate(Party(address=_unambiguous(vip)), EXITED)]
         # A connection that a release up to 0.6.0 has made may lead outside although it lacks the flag.
@@ -175,20 +178,15 @@ class PeerResolver:
         hosts = (
             self._hosts_at.get(real_peer[0] if real_peer else b"")
             or sorted({claim.host for claim in self._table.claims(vip)})
-            or [_THIS_HOST, *other_hosts.names(self._table)]
+            or self._all_hosts
         )
         self._load_programs(hosts)
         return hosts
 
-    def _unclaimed_hosts(self, real_peer: Address | None) -> list[str]:
-        """Return the hosts that may have the peer without a claim, which a policy's owners may have withdrawn."""
-        if real_peer is not None and real_peer[0] in self._hosts_at:
-            return []
-        return [_THIS_HOST, *other_hosts.names(self._table)]
-
     def _holders(self, hosts: list[str], end: End, vip: bytes) -> list[str]:
         """Return those of the hosts that have the opposite end."""
         self._load_programs(hosts)
+        self._load_ends([host for host in hosts if self._programs[host] is not None])
         return [host for host in hosts if self._has_other_end(host, end, vip)]
 
     def _has_other_end(self, host: str, end: End, vip: bytes) -> bool:
@@ -226,13 +224,17 @@ class PeerResolver:
 
     def _remote_peers(self, host: str, end: End) -> set[int]:
         """Return the numbers of the programs on `host` that hold the opposite end. The host is asked only once."""
-        if host not in self._remote_ends:
-            owners = self._remote_ends[host] = defaultdict(set)
-            for row in self._ask([host], ListPrograms(connections=True)).get(host, ()):
+        self._load_ends([host])
+        return self._remote_ends[host][show(*self._peer_of(end)), show(*end.local), not end.server]
+
+    def _load_ends(self, hosts: list[str]) -> None:
+        unasked = [host for host in hosts if host not in self._remote_ends]
+        self._remote_ends.update({host: defaultdict(set) for host in unasked})
+        for host, rows in self._ask(unasked, ListPrograms(connections=True)).items():
+            for row in rows:
                 match row:
                     case {"program": int(number), "local": str(local), "peer": str(peer), "side": side}:
-                        owners[local, self._without_instance(peer), side == "server"].add(number)
-        return self._remote_ends[host][show(*self._peer_of(end)), show(*end.local), not end.server]
+                        self._remote_ends[host][local, self._without_instance(peer), side == "server"].add(number)
 
     def _without_instance(self, endpoint: str) -> str:
         """Return another host's ADDRESS:PORT with the virtual IP in place of an instance address."""
