@@ -19,7 +19,9 @@ _SOCKET = "__import__('os').fstat({}.fileno()).st_ino"
 
 def user_on(host: Host, inode: int) -> int:
     """Whose a TCP socket of this host is (proc_net(5))."""
-    lines = [line.split() for line in host.namespace.do("cat", "/proc/net/tcp").splitlines()[1:]]
+    lines = [
+        line.split() for line in host.namespace.do("tail", "-qn+2", "/proc/net/tcp", "/proc/net/tcp6").splitlines()
+    ]
     [uid] = {int(fields[7]) for fields in lines if int(fields[9]) == inode}
     return uid
 
