@@ -45,8 +45,9 @@ table ip {name} {{
 }}
 """
 #: These rules avoid connection tracking, which would slow all of the host's traffic: the set `asked` admits the replies
-#: to its UDP clients. A SYN with AppSwitch's TCP option may be for a listener that is about to be added, so it is left
-#: to be repeated. Other connects get a reset, which is also the answer that 0.3.0 probes for.
+#: to its UDP clients. A SYN with AppSwitch's TCP option that finds a listener is left to be repeated, because its port
+#: may be about to be added. Other connects get a reset, which is also the answer that 0.3.0 probes for.
+#: One for a listener that has just closed must pass, to be refused or to reach its successor, or its client would hang.
 #: `socket wildcard` matches neither 0 nor 1 if a SYN is repeated, or meets an earlier connection in TIME_WAIT. So TCP
 #: in the ranges is admitted unless it finds a wildcard listener; if there is no listener, the kernel sends the reset.
 _OWN_PORTS = """
@@ -65,7 +66,7 @@ _OWN_PORTS = """
         ip daddr != {address} drop
         {accepted}
         ip saddr . udp sport . udp dport @asked accept
-        tcp option 253 exists drop
+        tcp option 253 exists socket wildcard 1 drop
         meta l4proto tcp socket wildcard 1 reject with tcp reset
         {in_ranges}
         meta l4proto tcp reject with tcp reset
