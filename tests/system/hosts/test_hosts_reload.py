@@ -164,7 +164,7 @@ def test_policy_is_decided_for_the_new_listener(lab, actor_on, generator):
         apply(lab[1], "default = 'group'\n")
 
 
-@pytest.mark.parametrize("generator", ["seccomp", pytest.param("kernel", marks=DIRECT_PATH)])
+@pytest.mark.parametrize("generator", ["seccomp", pytest.param("kernel", marks=[DIRECT_PATH, pytest.mark.also_secure])])
 def test_the_old_port_refuses_once_no_listener_is_left(lab, actor_on, generator):
     """Only a refusal makes a client try another host."""
     web = Service(lab, actor_on, generator)
@@ -177,6 +177,19 @@ def test_the_old_port_refuses_once_no_listener_is_left(lab, actor_on, generator)
         new.close()
         web.await_rows(0)
         assert any(hear() == "ECONNREFUSED" for _ in range(2))
+
+
+@DIRECT_PATH
+@pytest.mark.extended
+def test_an_adopted_listener_of_the_kernel_generator_passes_its_clients_on(lab, actor_on):
+    web = Service(lab, actor_on, "kernel")
+    old = web.start("old")
+    lab[1].restart()
+    greeting = web.client(lab[0])
+    with paused(lab[0], "router"):
+        web.start("new")
+        old("close()")
+        assert greeting() == "new"
 
 
 @DIRECT_PATH

@@ -120,6 +120,7 @@ def stopped_relay(host):
 
 
 @pytest.mark.extended
+@pytest.mark.not_in("secure", reason="wireguard-go drops the burst before it reaches the relay")
 def test_the_core_counts_what_overflows_a_device_or_its_socket(hosts, udp_on):
     here, there = lab = hosts(2, env={"APPSWITCH_WITHOUT": ""})
     lab.up()

@@ -27,6 +27,7 @@ from appswitch.switch.standby import access
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import read_ends
 from appswitch.table.store import Table
+from appswitch.trap.addresses import reserved_ports
 from appswitch.trap.answering import waiting_calls
 from appswitch.trap.recovery import inheritance, touched_log
 
@@ -44,7 +45,7 @@ class Snapshot:
     program/NUMBER       the program's entry, as in the fd store
     state/NUMBER         {"rows": services, "marks": health, "ends": connections, "threads": with unanswered calls,
                          "touched": the options that were set on unconnected sockets}
-    socket/NUMBER/KEY    the descriptor that the program's worker had stored under KEY
+    socket/NUMBER/KEY    the descriptors that the program's worker had stored under KEY
     """
 
     items: FdStore = field(default_factory=dict)
@@ -85,8 +86,10 @@ class Snapshot:
             items[f"state/{number}"] = StoredItem(state)
         for key, item in with_prefix(fd_store, "worker/").items():
             if f"program/{(number := item.document['number'])}" in items:
+                own_key = key.partition("/")[2]
                 # A listener's other descriptors belong to its TCP port for other hosts.
-                items[f"socket/{number}/{key.partition('/')[2]}"] = StoredItem({}, item.fds[:1])
+                fds = item.fds[:1] if own_key.startswith(reserved_ports.KEY_PREFIX) else item.fds[:]
+                items[f"socket/{number}/{own_key}"] = StoredItem({}, fds)
         return cls(items)
 
     @property

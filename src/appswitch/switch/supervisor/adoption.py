@@ -38,6 +38,7 @@ from appswitch.switch.supervisor.programs.programs import Programs
 from appswitch.table import store
 from appswitch.table.store import Table
 from appswitch.trap import loop as trap_loop
+from appswitch.trap.addresses import reserved_ports
 from appswitch.trap.inbound import real_port
 from appswitch.trap.options import WorkerSettings
 
@@ -109,8 +110,9 @@ def _close_host_ports(context: SupervisorContext) -> None:
     """Close the host ports now: the keeper's copies stay open a moment longer, and would block the next switch."""
     for entry in entries_of(context.keeper.stored):
         published_ports.release(entry, ())
-    for item in with_prefix(context.keeper.stored, "worker/").values():
-        if len(item.fds) > 1:  # a listener's second descriptor is its TCP port for other hosts
+    for key, item in with_prefix(context.keeper.stored, "worker/").items():
+        is_listener = key.partition("/")[2].startswith(reserved_ports.KEY_PREFIX)
+        if is_listener and len(item.fds) > 1:  # a listener's second descriptor is its TCP port for other hosts
             real_port.close(os.dup(item.fds[1]))
 
 

@@ -27,6 +27,8 @@ from appswitch.trap.supervisor_link import SupervisorLink
 
 log = logging.getLogger("appswitch.worker")
 
+KEY_PREFIX = "native-"
+
 
 class _Closing(NamedTuple):
     """A closed listener whose copy the supervisor still holds, with the callbacks that wait for its port."""
@@ -118,7 +120,7 @@ def reserve_with(native: View, program: TrappedProgram, listener: Listener) -> N
 
 def key_of(cookie: int) -> str:
     """Return the key under which the supervisor stores a listener's native socket."""
-    return f"native-{cookie}"
+    return f"{KEY_PREFIX}{cookie}"
 
 
 def cookie_in(key: str) -> int:
