@@ -134,7 +134,7 @@ def test_connections_wait_for_the_gateway_process(host, actor_on):
     await_greeting(client, host.ipv4, 8080)
     assert client(f"outcome({host.ipv4!r}, 8080)") == "hello"  # the process starts on demand
     with shortage(host, "gateway"):
-        client.begin(f"hear({host.ipv4!r}, 8080)")
+        client.begin(f"outcome({host.ipv4!r}, 8080)")
         await_log(host, "open files")
     assert client.end() == "hello"
 
