@@ -266,3 +266,22 @@ def test_a_kernel_generator_server_finds_a_client_that_has_lost_its_name(hosts, 
     assert cut(one, owners)["unjudged"] == []
     assert "that were cut: 1" in one.describe()  # so it does not depend on the client's host, which cuts later
     assert db(OPEN) == [False]
+
+
+@pytest.mark.extended
+def test_a_kernel_generator_client_keeps_an_allowed_server_whose_switch_is_down(hosts, actor_on):
+    need_hooks()
+    one, two = lab = hosts(2)
+    lab.up()
+    db = actor_on(two, "db", tags=["is=ok"])
+    db("l = listen(80)")
+    actor_on(one, "db")("pass")
+    web = actor_on(one, "web", options=KERNEL)
+    one.wait_service("db")
+    wait_until(lambda: web.errno("cs = [call('db', 80)]") is None, one.describe)
+    db("kept = take(l)[0]")
+    two.cli("down", "--force")
+    wait_until(lambda: not one.services("db"), one.describe)
+    assert cut(one, DENY + rule("allow", "", "tag = 'is=ok'"), status=3)["cut"] == 0
+    assert web(OPEN) == [True]
+    assert cut(one, DENY, status=3)["cut"] == 1

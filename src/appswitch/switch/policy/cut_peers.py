@@ -69,7 +69,6 @@ class PeerResolver:
             # A host on standby has left the cluster because its switch is down, but still runs its programs.
             if member_list.is_switch(member) and (member["state"] != "left" or member.get("standby")):
                 self._hosts_at[_pack_address(member["address"])].append(_THIS_HOST if member["own"] else name)
-        self._all_hosts = [_THIS_HOST, *other_hosts.names(table)]
         endpoints = [each.connections.address for each in gateways.gateways(table.records, "") if each.connections]
         self._egress_gateways = {(_pack_address(address), port) for address, port in endpoints}
         #: Programs by host and number. The value is None for a host that has not replied.
@@ -145,8 +144,7 @@ class PeerResolver:
             return self._outside(end)
         hosts = self._possible_hosts(vip, real_peer) if end.kind == REMOTE else [_THIS_HOST]
         if end.kind == REMOTE and not (real_peer and real_peer[0] in self._hosts_at):
-            # The claims are only a hint, because they lack the programs that a policy's owners have cut off.
-            hosts = self._holders(hosts, end, vip) or self._holders(self._all_hosts, end, vip) or hosts
+            hosts = self._search_hosts(hosts, end, vip)
         elif thorough and len(hosts) > 1:
             hosts = self._holders(hosts, end, vip) or hosts
         peers = [peer for host in hosts for peer in self._on_host(host, end, vip, real_peer, thorough)]
@@ -178,10 +176,20 @@ class PeerResolver:
         hosts = (
             self._hosts_at.get(real_peer[0] if real_peer else b"")
             or sorted({claim.host for claim in self._table.claims(vip)})
-            or self._all_hosts
+            or [_THIS_HOST, *other_hosts.names(self._table)]
         )
         self._load_programs(hosts)
         return hosts
+
+    def _search_hosts(self, claiming: list[str], end: End, vip: bytes) -> list[str]:
+        """Return the hosts that have the opposite end, or else those that may have it.
+
+        The claims are only a hint. They lack the programs of absent hosts, and those that a policy's owners cut off.
+        """
+        members = [host for hosts in self._hosts_at.values() for host in hosts]
+        if holders := self._holders(claiming, end, vip) or self._holders(members, end, vip):
+            return holders
+        return claiming + [host for host in members if self._programs[host] is None and host not in claiming]
 
     def _holders(self, hosts: list[str], end: End, vip: bytes) -> list[str]:
         """Return those of the hosts that have the opposite end."""
