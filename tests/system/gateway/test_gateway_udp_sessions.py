@@ -129,7 +129,7 @@ def await_offloaded(service, count):
     def look():
         return service.heard() and service.edge.a.counters()["offloaded"] >= count
 
-    service.heard()
+    service.labels()  # this starts the conversations, also where the kernel takes none over
     if kernel_has_tcx() and service.edge.a.mode.switch_owner.uid == 0:
         wait_until(look, service.edge.a.describe)
 
