@@ -64,6 +64,8 @@ Between the processes of one host:
     notices for a runner     0.4.0                       channel/notices.py
     a command and its runner 0.3.0                       features/apps/runner/server.py
     a sandbox and its runner 0.5.0                       features/apps/runner/sandbox_requests.py
+    a forwarder's job        0.7.0                       features/forward/job.py
+    its health reports       0.7.0                       model/options/health.py
     container runtime        0.2.0   CONTAINER_RUNTIME   features/containers/runtime/operations.py
 
 Between hosts:
@@ -81,6 +83,7 @@ Between hosts:
     query for open sockets   0.6.0                       relay/other_hosts/socket_queries.py
     refusal leases           0.6.0                       model/cluster/refusal_lease.py
     egress handshake         0.2.0                       header/egress.py
+    a forwarder's tunnel     0.7.0   FORWARD_TUNNEL      features/forward/protocol.py
     signed statements        0.3.0   STATEMENT_LEVEL     features/secure/trust/statements.py
 
 Two formats without a number have changed. Since 0.2.0, the connection header has the client's `Party`. Since 0.4.0,
@@ -136,3 +139,5 @@ DATAGRAM = 1
 DATAGRAM_WITH_PARTY = 2
 #: 0.3.0 has level 1. Level 2, since 0.4.0, adds checkpoints, revocations and proposals.
 STATEMENT_LEVEL = 2
+#: In the greeting of `appswitch forward --via`, since 0.7.0. Both ends must have the same.
+FORWARD_TUNNEL = 1

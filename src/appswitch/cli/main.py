@@ -37,6 +37,7 @@ COMMANDS = {
     "inspect": "show the details of one service or program",
     "resolve": "show what a connection to a name would do, and why",
     "wait": "wait until a service is up",
+    "forward": "reach a service from outside, or name an outside server",
     "drain": "stop sending new connections to a program or host",
     "undrain": "send it new connections again",
     "stop": "drain a program, then terminate it",

@@ -15,6 +15,7 @@ from appswitch.model.capabilities import (
     EGRESS_PROXY,
     EXCLUSIVE_PORTS,
     FORWARD,
+    FORWARDERS,
     HEALTH_CUT,
     HOST_PORTS,
     KERNEL_BIND,
@@ -41,12 +42,14 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
     needed = {f"--{name.replace('_', '-')}": "health" for name in options if name.startswith("health")}
     # A Procfile implies --exclusive-ports, and must still start under a switch up to 0.4.0. `app up` warns instead.
     is_part = any(tag.startswith("app.part=") for tag in request.get("tags") or ())
+    is_forwarder = options.get("health") == "reported" or "forward.localhost=machine" in (request.get("tags") or ())
     for used, option, capability in (
         (request["hostname"] is not None, "--hostname", "hostname"),
         ("weight" in options, "--weight", "balancing"),
         (options.get("balance") in ("least-connections", "hash"), f"--balance {options.get('balance')}", "balancing"),
         (options.get("exclusive_ports") and not is_part, "--exclusive-ports", EXCLUSIVE_PORTS),
         ("health_cut" in options, "--health-cut", HEALTH_CUT),
+        (is_forwarder, "parts with `outside`", FORWARDERS),
         (options["at"], "--at", "gateways"),
         (options.get("open"), "--open", "apps"),
         (options.get("host_port"), "--host-port", HOST_PORTS),

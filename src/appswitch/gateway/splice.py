@@ -43,10 +43,21 @@ _UNWATCHED = -1  # in place of epoll events, for a socket that is not registered
 Pipe = tuple[int, int]
 
 
+def prepare(sock: _socket.socket) -> None:
+    """Set the options of a socket whose data is to be forwarded."""
+    sock.setblocking(False)
+    # If this process dies, peers must get a reset, so that they do not mistake a truncated stream for a whole one.
+    sock.setsockopt(SOL_SOCKET, SO_LINGER, RESET_AT_CLOSE)
+    sock.setsockopt(SOL_SOCKET, socket.SO_OOBINLINE, 1)
+    sock.setsockopt(SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    sock.setsockopt(IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE)
+    sock.setsockopt(IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+
 class Splices:
     """The `count` pairs of sockets between which data is forwarded. They share a pool of pipes."""
 
-    def __init__(self, loop: EventLoop, counters: Counters, pipes: int = MAX_PIPES) -> None:
+    def __init__(self, loop: EventLoop, counters: Counters | None = None, pipes: int = MAX_PIPES) -> None:
         self.loop, self.counters = loop, counters
         self.count = 0
         self.free_pipes: list[Pipe] = []
@@ -114,13 +125,7 @@ class _Side:
     other: _Side
 
     def __init__(self, splices: Splices, sock: _socket.socket) -> None:
-        sock.setblocking(False)
-        # If this process dies, peers must get a reset, so that they do not mistake a truncated stream for a whole one.
-        sock.setsockopt(SOL_SOCKET, SO_LINGER, RESET_AT_CLOSE)
-        sock.setsockopt(SOL_SOCKET, socket.SO_OOBINLINE, 1)
-        sock.setsockopt(SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        sock.setsockopt(IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE)
-        sock.setsockopt(IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        prepare(sock)
         self.splices, self.sock, self.fd = splices, sock, sock.fileno()
         self.pipe: Pipe | None = None
         self.buffered, self.blocked, self.ended, self.fresh = 0, False, False, True
@@ -205,7 +210,8 @@ class _Side:
 
     def _count_forwarded(self, size: int) -> None:
         """Count forwarded bytes. After its first bytes, a pair can no longer be evicted or retried."""
-        self.splices.counters.add("gateway_bytes", size)
+        if self.splices.counters is not None:
+            self.splices.counters.add("gateway_bytes", size)
         if self.fresh:
             self.fresh = self.other.fresh = False
             self.splices.unused.pop(self, None)

@@ -22,6 +22,7 @@ from appswitch.linux import libc
 from appswitch.linux.isolation import program_cgroup
 from appswitch.linux.process import companion, pidfd, procfs, subreaper
 from appswitch.linux.sockets.view import View, view
+from appswitch.model.options.health import SOCKET_VARIABLE
 
 #: A request holds the run's sequence number and its timeout in seconds.
 REQUEST = struct.Struct("=Qd")
@@ -93,6 +94,18 @@ class CheckRunner:
             if self._program_pidfd < 0:  # a process may have forked and exited during the search, as daemons do
                 self._program_pidfd = _find_program_process()
         return False
+
+
+class ReportSocket:
+    """Takes the place of a `CheckRunner` for a program that reports its health itself, and so inherits the socket."""
+
+    def __init__(self) -> None:
+        self._socket_fd, self.fd = (end.detach() for end in socket.socketpair(type=socket.SOCK_SEQPACKET))
+
+    def start(self, environment: dict[bytes, bytes]) -> None:
+        """Pass the socket on through `environment`."""
+        os.set_inheritable(self._socket_fd, True)
+        environment[SOCKET_VARIABLE.encode()] = b"%d" % self._socket_fd
 
 
 def is_descendant(pid: int) -> bool:

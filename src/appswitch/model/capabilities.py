@@ -24,6 +24,8 @@ EGRESS_REPORT = "egress-report"
 WAIT_IN_BACKGROUND = "wait-in-background"
 HOSTS_CACHE = "hosts-cache"
 HEALTH_CUT = "health-cut"
+#: The tags, the health reports and the private ports of `appswitch forward`.
+FORWARDERS = "forwarders"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
 _ADDED_IN_0_5 = (
@@ -37,7 +39,7 @@ _ADDED_IN_0_5 = (
     EGRESS_REPORT,
 )
 _ADDED_IN_0_6 = (WAIT_IN_BACKGROUND, HOSTS_CACHE)
-_ADDED_IN_0_7 = (HEALTH_CUT,)
+_ADDED_IN_0_7 = (HEALTH_CUT, FORWARDERS)
 CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, *_ADDED_IN_0_5, *_ADDED_IN_0_6, *_ADDED_IN_0_7)
 
 

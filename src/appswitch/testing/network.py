@@ -7,7 +7,6 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -22,6 +21,7 @@ from appswitch.control.requests import AddFault, ListFlows, ManagePolicy
 from appswitch.features.apps import logs
 from appswitch.features.apps.plan import OPTIONAL_PORTS_VARIABLE
 from appswitch.features.apps.state import StateDir
+from appswitch.features.forward.job import Forward, Job
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.telemetry.flow import MAX_LIMIT
 from appswitch.switch.api import documents
@@ -276,10 +276,10 @@ class Network:
         if self.is_inside:
             return name, port
         if (name, port) not in self._addresses:
-            forwarder = [sys.executable, "-I", "-S", str(Path(__file__).with_name("forwarder.py")), name, str(port)]
+            forwarder = Job([Forward(0, name, port)], listeners=[[0]]).command()
             with socket.create_server(("127.0.0.1", 0)) as listener:
-                listener.setblocking(True)
-                spec = self._program(forwarder, None, "/", {}, with_defaults=False)._replace(stdin=listener.fileno())
+                spec = self._program(forwarder, None, "/", {"transport": "tcp"}, with_defaults=False)
+                spec = spec._replace(stdin=listener.fileno())
                 wait_until_ready(
                     self._manager.run_dir, self._spawn(spec), "start", has_check=False, timeout=_READY_TIMEOUT
                 )

@@ -32,7 +32,7 @@ from appswitch.model.sandbox.request import AppliedProfile, SandboxRequest
 
 if TYPE_CHECKING:
     from appswitch.features.sandbox.launch.enter import Sandbox
-    from appswitch.launch.check_runner import CheckRunner
+    from appswitch.launch.check_runner import CheckRunner, ReportSocket
     from appswitch.linux.process.user import UserAccount
 
 #: Seconds that a switch may take to start.
@@ -79,7 +79,7 @@ def _run(values: Values, profile: AppliedProfile | None) -> int:
         ptrace_filter = confine.ptrace_filter_for(generator, sandbox=spec.sandbox)
         if ptrace_filter is not None:
             spec.given[ProgramSpec.generator] = "ptrace"
-        request = RegisterProgram(**spec.request(), argv=run_arguments.shortened(argv))
+        request = RegisterProgram(**spec.request(), argv=run_arguments.shortened(_shown(argv)))
         _describe_proxies(request, values.one(_PASSWORD_FILE))
         if user:
             request.user = user.uid
@@ -124,6 +124,15 @@ def _run(values: Values, profile: AppliedProfile | None) -> int:
         return print_stderr(str(error), execution.EXIT_NOT_EXECUTABLE)
     except (confine.LaunchError, sandbox_request.SandboxError) as error:
         raise SwitchError(str(error)) from None
+
+
+def _shown(argv: list[str]) -> list[str]:
+    """Return a command line as `appswitch ps` shows it."""
+    if argv[:2] != [sys.executable, "-IS"]:
+        return argv
+    from appswitch.features.forward.job import shown_command
+
+    return shown_command(argv)
 
 
 def _check_combinations(values: Values) -> None:
@@ -208,13 +217,13 @@ def _plan_sandbox(
     return Sandbox(request, environment, program, switch.run_dir.path, open_descriptors())
 
 
-def _health_runner(spec: ProgramSpec) -> CheckRunner | None:
-    """Return the runner of the health check for --health cmd:COMMAND, or None without that option."""
-    if (command := run_arguments.health_command(spec)) is None:
+def _health_runner(spec: ProgramSpec) -> CheckRunner | ReportSocket | None:
+    """Return the program's own side of its health check, or None if the check has none."""
+    if (command := run_arguments.health_command(spec)) is None and not run_arguments.reports_health(spec):
         return None
-    from appswitch.launch.check_runner import CheckRunner
+    from appswitch.launch.check_runner import CheckRunner, ReportSocket
 
-    return CheckRunner(command)
+    return ReportSocket() if command is None else CheckRunner(command)
 
 
 def _register(

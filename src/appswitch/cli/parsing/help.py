@@ -23,7 +23,7 @@ ABOUT = (
 FIRST_STEPS = ("appswitch run --name web -- python3 -m http.server 80", "appswitch run -- curl http://web/")
 #: The commands, grouped by task.
 GROUPS = {
-    "Run programs": ("run", "profile", "app", "wait", "ps", "tag", "drain", "undrain", "stop"),
+    "Run programs": ("run", "profile", "app", "forward", "wait", "ps", "tag", "drain", "undrain", "stop"),
     "See services and traffic": ("services", "inspect", "flows", "events", "top", "ui"),
     "Control access": ("policy", "allow", "denials", "resolve", "fault"),
     "Operate the switch": ("up", "down", "status", "config", "logs", "doctor", "daemon"),
@@ -41,6 +41,7 @@ EXAMPLES = {
         "--name api --health http:/ready --expose 8080:80 -- ./api",
     ),
     "app": ("up -d", "run -- pytest", "logs -f api", "down"),
+    "forward": ("db:5432", "15432:db:5432 --via staging", "--name db pg.corp.example:5432"),
     "wait": ("db:5432", "--timeout 10s db web"),
     "ps": ("", "--connections", "--port 80"),
     "tag": ("web tier=front", "web tier- --all-hosts"),

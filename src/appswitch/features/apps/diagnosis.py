@@ -7,10 +7,10 @@ may have been killed. A *copy* is one running application, identified by its dig
 from __future__ import annotations
 
 from appswitch.features.apps import status
-from appswitch.features.apps.file.document import COMMAND_PART
 from appswitch.features.apps.readiness import Observation, ObservedProgram
 from appswitch.features.apps.state import CopyRecord
 from appswitch.features.apps.status import InstanceStatus
+from appswitch.model.apps.app_tags import COMMAND_PART
 from appswitch.model.apps.url_names import localhost_url
 from appswitch.model.states import DENIED, DRAINING, UNHEALTHY
 

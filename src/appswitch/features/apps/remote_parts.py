@@ -15,11 +15,12 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import AskHosts, ControlRequest, GetApp, GetPartHosts, ListPrograms
 from appswitch.features.apps import readiness, status
-from appswitch.features.apps.file.document import COMMAND_PART, ONCE
+from appswitch.features.apps.file.document import ONCE
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.readiness import Observation
 from appswitch.model import states
 from appswitch.model.apps import app_tags
+from appswitch.model.apps.app_tags import COMMAND_PART
 
 
 class RemoteInstance(NamedTuple):

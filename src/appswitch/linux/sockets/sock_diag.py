@@ -26,6 +26,7 @@ _ALL_STATES = 0xFFFFFFFF
 LISTEN = 1 << 10
 _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT = 1 << 2, 1 << 6, 1 << 8
 _CLOSE = 1 << 7
+_FIN_WAIT1 = 1 << 4
 _UNFINISHED = 1 << 1 | 1 << 3 | 1 << 8  # ESTABLISHED, SYN_RECV, CLOSE_WAIT
 _RECEIVE_SHUT = 1
 _DIAG_SHUTDOWN = 6  # UNIX_DIAG_SHUTDOWN
@@ -50,6 +51,9 @@ _UNIX_ANSWER_SIZE, _INET_ANSWER_SIZE = 16, 72
 _DIAG_INFO = 2
 _LAST_ACK_MS = slice(56, 60)
 _DIAG_V6ONLY = 11  # INET_DIAG_SKV6ONLY
+_DIAG_TOS = 5  # INET_DIAG_TOS
+#: DSCP 43, which RFC 2474 reserves for local use. Unlike SO_MARK, any user can set it and see it.
+_PRIVATE_TOS = 43 << 2
 
 
 def open_socket() -> socket.socket:
@@ -221,34 +225,57 @@ def tcp_ports_connected(netlink: socket.socket) -> set[int]:
     return {int.from_bytes(body[_PORT]) for body in _inet_sockets(netlink, socket.IPPROTO_TCP, _UNFINISHED)}
 
 
-def tcp_owner(local: tuple[bytes, int], peer: tuple[bytes, int]) -> int | None:
-    """Return the uid of the socket with exactly these endpoints (addresses as IPv6) in this namespace, or None."""
-    body = _receiver(local, peer)
-    # If there is no such connection, the kernel returns a listener on that port. A closed socket has no inode.
-    if not body or _peer(body) != peer or not any(body[_INODE]):
+def tcp_owner(local: tuple[bytes, int], peer: tuple[bytes, int], netlink: socket.socket | None = None) -> int | None:
+    """Return the uid of the socket with exactly these endpoints (addresses as IPv6), or None if that is unknown.
+
+    A closed socket has no inode. Since Linux 6.17 it keeps its uid until its FIN is acknowledged, and earlier shows 0.
+    """
+    body = _receiver(local, peer, netlink=netlink)
+    if not body or _peer(body) != peer:  # without such a connection, the kernel returns a listener on that port
         return None
-    return _number(body, _UID)
+    uid = _number(body, _UID)
+    is_known = any(body[_INODE]) or (1 << body[1] == _FIN_WAIT1 and (uid != 0 or _keeps_uid_after_close()))
+    return uid if is_known else None
+
+
+def _keeps_uid_after_close() -> bool:
+    numbers = os.uname().release.replace("-", ".").split(".")[:2]
+    return [int(number) if number.isdecimal() else 0 for number in numbers] >= [6, 17]
+
+
+def mark_as_private(listener: socket.socket) -> None:
+    """Mark a listener of the machine's loopback, so that no switch leads a program's host port to it."""
+    listener.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, _PRIVATE_TOS)
 
 
 class ListeningSocket(NamedTuple):
     cookie: int
     inode: int
     uid: int
+    is_private: bool  # see `mark_as_private`
 
 
 def loopback_listener(address: bytes, port: int) -> ListeningSocket | None:
     """Return the listener of this namespace that would get a connection to a loopback address (as IPv6), or None."""
     body = _receiver((address, port), (address, 0), _LOOPBACK_INDEX)  # no connection has a peer with port 0
-    return ListeningSocket(_number(body, _COOKIE), _number(body, _INODE), _number(body, _UID)) if body else None
+    if not body:
+        return None
+    is_private = frames.attributes(body, _INET_ANSWER_SIZE).get(_DIAG_TOS) == bytes([_PRIVATE_TOS])
+    return ListeningSocket(_number(body, _COOKIE), _number(body, _INODE), _number(body, _UID), is_private)
 
 
-def _receiver(local: tuple[bytes, int], peer: tuple[bytes, int], interface: int = 0) -> bytes:
+def _receiver(
+    local: tuple[bytes, int], peer: tuple[bytes, int], interface: int = 0, netlink: socket.socket | None = None
+) -> bytes:
     """Return the inet_diag_msg of the TCP socket that would receive a segment from `peer` at `local`, or b""."""
     family = socket.AF_INET if local[0].startswith(_V4_MAPPED_PREFIX) else socket.AF_INET6
     addresses = (address[12:] if family == socket.AF_INET else address for address, _ in (local, peer))
     socket_id = struct.pack("!HH16s16s4s8s", local[1], peer[1], *addresses, struct.pack("=I", interface), _ANY_COOKIE)
-    with open_socket() as netlink:
-        return _lookup(netlink, _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _ALL_STATES, socket_id))
+    request = _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 1 << (_DIAG_TOS - 1), 0, _ALL_STATES, socket_id)
+    if netlink is not None:
+        return _lookup(netlink, request)
+    with open_socket() as own:
+        return _lookup(own, request)
 
 
 class SocketWithStorage(NamedTuple):

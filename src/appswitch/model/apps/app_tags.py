@@ -26,6 +26,8 @@ SINGLETON = "app.singleton"
 #: Marks a part that runs without those ports of `open` and `expose` that are in use outside its switch.
 OPTIONAL_PORTS = "app.optional-ports"
 KEYS = (PART, NEEDS, FILE, MANAGED, PRIVATE, SINGLETON, OPTIONAL_PORTS)
+#: The part name under which listings and policies see a command of `app run`.
+COMMAND_PART = "app-run"
 #: The process name of a runner, which is the parent of the programs that `app up` starts.
 RUNNER = "appswitch-app"
 

@@ -8,9 +8,15 @@ from typing import NamedTuple
 from appswitch.model.identity import Refusal
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.states import STARTING, UNHEALTHY, UP
+from appswitch.text import diagnostics
 from appswitch.text.number import whole
 
 TCP, HTTP, COMMAND = "tcp", "http", "cmd"
+#: A forwarder is not probed, but reports its health on the socket whose number is in this variable. It sends a report
+#: after each change, and when it gets a byte.
+REPORTED = "reported"
+SOCKET_VARIABLE = "APPSWITCH_HEALTH_SOCKET"
+MAX_REPORT_SIZE = 400
 _MAX_CHECK_LENGTH = 2000
 #: The failures with which Django, Rails and Vite refuse an unknown Host header. They all accept ACCEPTED_HOST.
 HOST_REFUSALS, ACCEPTED_HOST = ("HTTP status 400", "HTTP status 403"), "localhost"
@@ -64,6 +70,8 @@ def _parse_check(text: str) -> tuple[str, int, str]:
     """Parse the value of --health into kind, port and target. Raises Refusal if it is invalid."""
     if len(text) > _MAX_CHECK_LENGTH or re.search("[\0\ud800-\udfff]", text):
         raise Refusal(f"--health takes at most {_MAX_CHECK_LENGTH} characters of UTF-8: put a command into a script")
+    if text == REPORTED:
+        return REPORTED, 0, ""
     kind, _, rest = text.strip().partition(":")
     kind = kind.lower()
     if kind == COMMAND and rest.strip():
@@ -77,6 +85,16 @@ def _parse_check(text: str) -> tuple[str, int, str]:
     raise Refusal(
         f"--health takes tcp[:PORT], http[:PORT]:/PATH or cmd:COMMAND, such as http:8080:/ready, not {text[:80]!r}"
     )
+
+
+def encode_report(failure: str) -> bytes:
+    """Return the report of a failure, or of health if it is ""."""
+    return f"{failure}\n".encode()[:MAX_REPORT_SIZE]
+
+
+def decode_report(report: bytes) -> str:
+    """Return the failure in an untrusted report as printable text, or "" if it has none."""
+    return diagnostics.one_line(report.removesuffix(b"\n").decode(errors="replace"))
 
 
 def http_request(check: Check, host: str, port: int) -> bytes:

@@ -36,6 +36,11 @@ def health_command(spec: ProgramSpec) -> str | None:
     return command if kind.lower() == "cmd" else None
 
 
+def reports_health(spec: ProgramSpec) -> bool:
+    """Return whether the program's check is `health.REPORTED`. That module is slow to import."""
+    return spec.health == "reported"
+
+
 def _hostname(values: Values) -> str | None:
     """Return the program's own hostname, if any. Raises UsageError for a bare --hostname without --name."""
     given = values.one("--hostname")

@@ -15,6 +15,7 @@ from appswitch.model.apps.app_tags import from_different_files, strict_denial
 from appswitch.model.capabilities import CURRENT
 from appswitch.model.containers.engine_tags import is_reserved, isolation_reason
 from appswitch.model.identity import Identity, Tags, link_local, vip_behind
+from appswitch.model.options import forwarder_tags
 from appswitch.model.policy.groups import GROUP, Verdict, check
 from appswitch.model.policy.owners import NO_OWNERS, Owners
 from appswitch.model.policy.party import Party
@@ -24,6 +25,7 @@ from appswitch.model.service import Service
 
 _MAX_CACHED_VERDICTS = 10_000
 _ITSELF = Verdict(True, "a program may always reach itself")
+_NOT_ITS_USER = Verdict(False, "it forwards through an ssh login, so it serves only its own user on its own host")
 _OUTSIDE = Verdict(True, "groups do not apply to the outside")
 
 
@@ -42,14 +44,16 @@ def decide(
 ) -> Verdict:
     """Return the verdict of the first matching rule, or else the default. Without a policy, the group rule decides.
 
-    No rule can admit a program that claims what it does not own, override an application's `strict`, or connect
-    containers that their engine's networks separate. The last check is skipped if `routed`: the destination is then an
-    engine's address, and its networks are checked elsewhere.
+    No rule can admit a program that claims what it does not own, lend a user's ssh login, override an application's
+    `strict`, or connect containers that their engine's networks separate. The last check is skipped if `routed`: the
+    destination is then an engine's address, and its networks are checked elsewhere.
     """
     is_itself = client == server and client.host is not None
     owners = NO_OWNERS if policy is None or is_itself else policy.owners
     if owners and (denial := owners.refusal(client) or owners.refusal(server)):
         return denial
+    if forwarder_tags.PRIVATE in server.tags and (client.uid, client.host) != (server.uid, server.host):
+        return _NOT_ITS_USER
     outside = client.outside or server.outside
     if not outside and (reason := strict_denial(client.name, client.tags, server.name, server.tags)) is not None:
         return Verdict(False, reason)
@@ -144,7 +148,8 @@ class Access:
 
 def _built_in(server: Party) -> Party:
     """Return a server with only those tags that `decide` reads by itself, without a rule."""
-    tags = (tag for tag in server.tags if tag[0] in (GROUP, *app_tags.KEYS) or is_reserved(tag[0]))
+    keys = (GROUP, *forwarder_tags.KEYS, *app_tags.KEYS)
+    tags = (tag for tag in server.tags if tag[0] in keys or is_reserved(tag[0]))
     return server._replace(tags=tuple(tags))
 
 

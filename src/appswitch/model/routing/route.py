@@ -17,6 +17,7 @@ from appswitch.model.containers import detours, engine_dns, engine_namespace
 from appswitch.model.containers.container import Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Identity
+from appswitch.model.options import forwarder_tags
 from appswitch.model.options.proxy import NO_PROXIES, Proxies
 from appswitch.model.options.proxy_warnings import for_destination
 from appswitch.model.policy.by_name import has_domains
@@ -43,7 +44,7 @@ from appswitch.model.routing.sandbox_other_programs import SandboxedClient
 from appswitch.model.secure.reservation import refusal_reason
 from appswitch.model.service import TCP, UDP, Service
 from appswitch.model.stand_ins import is_stand_in
-from appswitch.model.telemetry.flow import NO_OWNER
+from appswitch.model.telemetry.flow import NO_LISTENER, NO_OWNER
 
 EGRESS_DENIED = Deny("this program was started with --egress deny", OUTSIDE, outside=True)
 NO_GATEWAY = Deny(NO_EGRESS_GATEWAY, OUTSIDE, outside=True)
@@ -162,6 +163,8 @@ def route_address(caller: Caller, to: Lookup, access: Access) -> Decision:
 
 def _to_virtual_ip(caller: Caller, to: Lookup, access: Access) -> Decision:
     """Decide for a virtual IP: by the policy, and then for a sandbox, by the programs that its list names."""
+    if forwarder_tags.means_machine(caller.identity, to.address):
+        return Refuse(NO_LISTENER)  # `host_loopback` decides next
     decision = resolve(caller.identity, to.address, to.port, to.rows, access)
     if (sandbox := caller.sandbox) is None or not isinstance(decision, Reach):
         return decision

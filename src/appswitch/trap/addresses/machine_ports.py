@@ -16,6 +16,7 @@ from appswitch.linux.sockets import sock_diag, wrapped
 from appswitch.model.address import is_loopback, unpack
 from appswitch.model.apps import app_tags, focus
 from appswitch.model.identity import Identity
+from appswitch.model.options import forwarder_tags
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.routing.host_loopback import MACHINE, NOBODY, SWITCH, MachinePort
 from appswitch.model.routing.resolve import vip_and_destination
@@ -51,6 +52,8 @@ class MachinePorts:
             return None
         if listener == MACHINE and self._is_optional_port(address, port):
             listener = SWITCH  # as if the port had been free, so that another copy never answers for a test's own
+        if forwarder_tags.means_machine(client, destination):
+            return MachinePort(address, port, listener)
         # The rows come first, because a port is recorded as its row is deleted.
         if rows := self._table.lookup(vip, port, client=client)[0]:
             return MachinePort(address, port, listener, rows[0].label or client.label)
@@ -61,6 +64,8 @@ class MachinePorts:
         """Return who would accept a connection to this address of the machine. Raises OSError."""
         if (found := sock_diag.loopback_listener(address, port)) is None:
             return NOBODY
+        if found.is_private:  # a port of `appswitch forward`
+            return SWITCH
         if found.cookie not in self._holders:
             # Root's switch also holds sockets of other users, such as the backstop of a kernel generator's listener.
             is_ours = os.geteuid() in (0, found.uid) and _is_held_by_switch(found.inode)

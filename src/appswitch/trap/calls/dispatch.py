@@ -20,6 +20,7 @@ from typing import NoReturn
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import is_link_local6, is_loopback
+from appswitch.model.options import forwarder_tags
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.cluster_ip import Address, Choice, Translate
 from appswitch.model.routing.resolve import resolve, vip_and_destination
@@ -91,6 +92,11 @@ def dispatch(connect: Connect, destination: bytes, port: int, stage: ConnectStag
 
     # 4. An injected fault may refuse the connect, or hold it. It takes none that is denied.
     if _is_held_by_fault(connect, destination, port, stage):
+        return
+
+    # A forwarder's connect to the machine's localhost skips the next steps, which look for programs.
+    if isinstance(decision, Refuse) and forwarder_tags.means_machine(program.identity, destination):
+        _start(connect, destination, port, decision)
         return
 
     # 5. A connect to localhost may be for `NAME.localhost`. Its request chooses the server, and is judged then.

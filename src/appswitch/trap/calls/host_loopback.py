@@ -12,6 +12,7 @@ from functools import partial
 
 from appswitch.launch import check_runner
 from appswitch.model.apps import app_tags
+from appswitch.model.options import forwarder_tags
 from appswitch.model.options.health import COMMAND
 from appswitch.model.routing import host_loopback
 from appswitch.model.routing.host_loopback import NOBODY, SWITCH, MachinePort
@@ -96,14 +97,19 @@ def _may_use(worker: Worker, program: TrappedProgram, to: MachinePort, decision:
             return False
     except OSError:
         return False
-    use = worker.table.own_ports.get(program.identity, to.port)
-    if use is None:
-        with suppress(OSError):  # only the warning depends on it
-            use = worker.table.own_ports.add(program.identity, to.port, USED)
-    if use is not None and use.kind != USED:
+    if not forwarder_tags.means_machine(program.identity, to.address) and not _note_use(worker, program, to.port):
         return False
     worker.flows.audit_decision(decision, program.number, (to.address, to.port))
     return True
+
+
+def _note_use(worker: Worker, program: TrappedProgram, port: int) -> bool:
+    """Record that the program uses the machine's port. Return False if a program of its virtual IP has bound it."""
+    use = worker.table.own_ports.get(program.identity, port)
+    if use is None:
+        with suppress(OSError):  # only the warning depends on it
+            use = worker.table.own_ports.add(program.identity, port, USED)
+    return use is None or use.kind == USED
 
 
 def note_bind(worker: Worker, program: TrappedProgram, port: int) -> None:

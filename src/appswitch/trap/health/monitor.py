@@ -11,12 +11,12 @@ import time
 
 from appswitch.channel import messages
 from appswitch.model.marks import CHECK, DRAIN, Mark
-from appswitch.model.options.health import COMMAND, Check, HealthState
+from appswitch.model.options.health import COMMAND, REPORTED, Check, HealthState
 from appswitch.model.service import TCP
 from appswitch.model.serving.health_cut import CutSchedule, has_alternative
 from appswitch.model.states import STARTING, STOPPING, UNHEALTHY, UP
 from appswitch.table.changes import Watcher
-from appswitch.trap.health.probes import CommandProbe, ConnectionProbe
+from appswitch.trap.health.probes import CommandProbe, ConnectionProbe, ReportProbe
 from appswitch.trap.health.queues import QueueSampler
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -37,16 +37,24 @@ class HealthChecks:
         self._worker, self._program, self._check, self._runner = worker, program, check, runner
         self._supervisor = supervisor
         self._cuts: CutSchedule | None = None
-        self._probe = (
-            CommandProbe(worker, check, runner, self._on_result)
-            if check.kind == COMMAND
-            else ConnectionProbe(worker, program, check, self._on_result)
-        )
+        self._probe = self._new_probe()
         self._marked = worker.table.marks.of(program.number).get(CHECK)
         self._health = HealthState(self._marked.state if self._marked else STARTING)
         self._delay, self._started_at, self._awaiting_result = _FIRST_DELAY, time.monotonic(), False
         self._timer = worker.events.call_at(self._started_at + self._delay, self._start_check)
         self._mark(self._marked or Mark(STARTING))
+
+    def _new_probe(self) -> CommandProbe | ConnectionProbe | ReportProbe:
+        if self._check.kind == COMMAND:
+            return CommandProbe(self._worker, self._check, self._runner, self._on_result)
+        if self._check.kind == REPORTED:
+            return ReportProbe(self._worker, self._runner, self._on_result, self._check_soon)
+        return ConnectionProbe(self._worker, self._program, self._check, self._on_result)
+
+    def _check_soon(self) -> None:
+        """Bring the next check forward, but not so far that a program could keep this worker busy."""
+        self._worker.events.cancel(self._timer)
+        self._timer = self._worker.events.call_at(self._started_at + _FIRST_DELAY, self._start_check)
 
     def close(self) -> None:
         self._worker.events.cancel(self._timer)
@@ -78,7 +86,8 @@ class HealthChecks:
         if not self._awaiting_result:
             return
         previous = self._health
-        if not (failure and previous.state == STARTING and self._delay < self._check.interval):
+        is_early = previous.state == STARTING and self._delay < self._check.interval
+        if not (failure and is_early) or (isinstance(self._probe, ReportProbe) and self._probe.failure):
             self._health = previous.after(self._check, passed=not failure)
         self._schedule_next()
         state, label = self._health.state, f"{self._program.identity.label} (program {self._program.number})"

@@ -15,7 +15,16 @@ from contextlib import ExitStack, suppress
 from appswitch.launch.check_runner import MAX_MESSAGE_SIZE, REQUEST, RESULT
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import is_any, loopback_like
-from appswitch.model.options.health import ACCEPTED_HOST, HOST_REFUSALS, HTTP, Check, http_failure, http_request
+from appswitch.model.options.health import (
+    ACCEPTED_HOST,
+    HOST_REFUSALS,
+    HTTP,
+    MAX_REPORT_SIZE,
+    Check,
+    decode_report,
+    http_failure,
+    http_request,
+)
 from appswitch.model.service import TCP, Service
 from appswitch.peer import handoff, tcp
 from appswitch.table.connections.ends import INGRESS, UNIX
@@ -34,6 +43,8 @@ _MAX_HEAD, _MAX_RESPONSE = 4096, 1 << 20
 _MAX_TRIES = 8
 #: The name is tried again after this many answers of 4xx for `localhost`, and whenever their number has doubled.
 _FIRST_NAME_RETRY = 8
+#: The most reports of a forwarder that one check reads.
+_MAX_REPORTS = 64
 _NO_RUNNER = "the process that runs the command (appswitch-check) has exited: restart the program"
 
 
@@ -76,6 +87,47 @@ class CommandProbe:
 
     def stop(self) -> None:
         self._events.unwatch(self._runner, self._handle)
+
+
+class ReportProbe:
+    """Repeats what a forwarder last said on the untrusted socket `fd`. It calls `on_news` when a report arrives."""
+
+    timeout_reason = "it did not report its health"
+
+    def __init__(self, worker: Worker, fd: int, report: Report, on_news: Callable[[], None]) -> None:
+        self._events = worker.events
+        self._fd = fd
+        self._report = report
+        self._on_news = on_news
+        self._handle = 0
+        #: None until the first report.
+        self.failure: str | None = None
+
+    def start(self) -> None:
+        if self._fd < 0:
+            return
+        self._handle = self._events.watch(self._fd, self._on_readable)
+        self.read()
+        if self.failure is None:
+            with suppress(OSError):
+                view(self._fd).send(b"?", _NONBLOCKING)
+
+    def _on_readable(self, _events: int) -> None:
+        self.stop()
+        self._on_news()
+
+    def read(self) -> None:
+        with suppress(OSError):  # nothing more has arrived
+            for _ in range(_MAX_REPORTS if self._fd >= 0 else 0):
+                if not (data := view(self._fd).recv(MAX_REPORT_SIZE, _NONBLOCKING)):
+                    self.stop()  # it is exiting
+                    break
+                self.failure = decode_report(data)
+        if self.failure is not None:
+            self._report(self.failure)
+
+    def stop(self) -> None:
+        self._events.unwatch(self._fd, self._handle)
 
 
 class ConnectionProbe:

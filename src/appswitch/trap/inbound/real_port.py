@@ -21,6 +21,7 @@ from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets.sockopt import NO_DEVICE, SO_BINDTOIFINDEX
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
+from appswitch.model.options import forwarder_tags
 from appswitch.model.service import Service
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.listening import TUNNEL_OVERLAP, ConnectionWindows, PersistentWindows, enters_tunnel, listen
@@ -58,6 +59,8 @@ class RealPorts:
 
     def _needs_port(self, row: Service) -> bool:
         """In a cluster even a loopback listener (`own_only`) needs one, because its virtual IP may span hosts."""
+        if forwarder_tags.PRIVATE in row.tags:  # other hosts then never get its row
+            return False
         has_identity = not row.alone
         return has_identity and bool(self.hosts.node.host or not row.own_only)
 

@@ -25,6 +25,7 @@ from appswitch.features.apps import discovery, listing, logs
 from appswitch.features.apps.file.document import EXTERNAL
 from appswitch.features.apps.session import Session
 from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.features.forward.job import shown_command
 from appswitch.model.apps.url_names import localhost_url
 from appswitch.text.number import whole
 
@@ -194,7 +195,9 @@ def check(values: Values, _: list[str]) -> int:
             "needs": part.needs,
             "links": [localhost_url(part.host, port) for port in part.opens],
             "folder": None if part.kind == EXTERNAL else part.folder,
-            "command": part.command[2] if part.command[:2] == ["/bin/sh", "-c"] else shlex.join(part.command),
+            "command": part.command[2]
+            if part.command[:2] == ["/bin/sh", "-c"]
+            else shlex.join(shown_command(part.command)),
         }
         for part in plan.parts.values()
     ]

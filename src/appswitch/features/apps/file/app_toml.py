@@ -11,6 +11,7 @@ from appswitch.features.apps.file.document import (
     EXTERNAL,
     INCLUDE,
     ONCE,
+    OUTSIDE,
     RUN,
     AppEntry,
     AppFile,
@@ -25,7 +26,7 @@ from appswitch.text import duration, toml_errors
 from appswitch.text.similar import similar_names
 from appswitch.text.toml_limits import TooComplex, check_limits
 
-_KINDS = (RUN, ONCE, INCLUDE)
+_KINDS = (RUN, ONCE, INCLUDE, OUTSIDE)
 #: A file cannot choose its own sandbox or proxy, because a confined program can edit it. The focus forwards ports.
 _WITHOUT_KEY = (ProgramSpec.sandbox, ProgramSpec.egress_proxy, ProgramSpec.forward)
 _OPTIONS = {field.option: field for field in FIELDS if field not in _WITHOUT_KEY}
@@ -149,8 +150,9 @@ def _parse_entry(path: str, name: str, line: int, table: dict[str, Any], lines: 
     kinds = [key for key in values if key in _KINDS]
     if len(kinds) != 1:
         error_line = entry.lines[kinds[1]] if kinds else line
-        raise FileError(path, error_line, f"[{name}] needs exactly one of run, once and app")
-    entry.kind = EXTERNAL if isinstance(values.get(INCLUDE), dict) else kinds[0]
+        raise FileError(path, error_line, f"[{name}] needs exactly one of run, once, app and outside")
+    if kinds != [OUTSIDE]:
+        entry.kind = EXTERNAL if isinstance(values.get(INCLUDE), dict) else kinds[0]
     for key, value in values.items():
         try:
             _convert(key, lambda given: _set_entry_key(entry, key, given), value)  # noqa: B023  # (called immediately)
@@ -194,6 +196,10 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
             entry.target = document.check_value(target)
         case "app", _:
             raise ValueError(f'takes a path, or {{ name = "NAME" }}, not {format_value(value)}')
+        case "outside", str() | [str(), *_]:
+            entry.outside = _to_strings(value)
+        case "outside", _:
+            raise ValueError(f'takes "HOST:PORT", or a list of those, not {format_value(value)}')
         case "needs", _:
             entry.needs = list(dict.fromkeys(name.strip().lower() for name in _to_strings(value)))
         case "dir", _:
@@ -271,6 +277,8 @@ def _to_environment(value: object) -> dict[str, str]:
 
 
 def _unknown_part_key_message(part: str, key: str, value: object) -> str:
+    if key == "via":
+        return "a file cannot use your ssh login: run `appswitch forward --name NAME HOST:PORT --via SSH_HOST` yourself"
     if key == "strict":
         return "strict applies to the whole file: move it above the first table"
     if isinstance(value, dict) and not value.keys().isdisjoint(_KINDS):

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from appswitch.control.errors import SwitchError
-from appswitch.model.apps.app_tags import PART_NAME
+from appswitch.model.apps.app_tags import COMMAND_PART, PART_NAME
 
 #: The kinds of entries. EXTERNAL is `app = { name = … }`.
 RUN, ONCE, INCLUDE, EXTERNAL = "run", "once", "app", "external"
@@ -16,8 +16,8 @@ NEVER, ON_FAILURE, ALWAYS = RESTARTS = "no", "on-failure", "always"
 #: The values of `ready`, which says when a part counts as ready. With AUTO the part may or may not be a server.
 LISTEN, START, AUTO = "listen", "start", "auto"
 
-#: The part name under which listings and policies see a command of `app run`.
-COMMAND_PART = "app-run"
+#: The key of an entry of the kind RUN that forwards to a server outside.
+OUTSIDE = "outside"
 STOP_SIGNALS = ("TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH", "KILL")
 
 MAX_PARTS, MAX_INSTANCES, MAX_ENV_FILES = 500, 100, 32
@@ -46,6 +46,7 @@ class AppEntry:
     kind: str
     command: list[str] = field(default_factory=list)
     target: str = ""  # an include's path, or an external application's name
+    outside: list[str] = field(default_factory=list)  # each [LOCAL:]HOST:PORT, before variables are expanded
     needs: list[str] = field(default_factory=list)
     dir: str = "."
     env: dict[str, str] = field(default_factory=dict)

@@ -295,7 +295,16 @@ class _Loader:
         own = copy_variables.of(document, host)
         copy_variables.expand_tables(document, own)
         name = document.name or checkout(folder).name
-        source = Source(document, name, str(folder), self._variables(paths, own), {}, included={}, part_dotenv={})
+        source = Source(
+            document,
+            name,
+            str(folder),
+            self._variables(paths, own),
+            {},
+            included={},
+            part_dotenv={},
+            shell=self._environment,
+        )
         for entry in document.entries.values():
             self._entry_count += 1
             if self._entry_count > MAX_PARTS:

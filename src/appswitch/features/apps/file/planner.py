@@ -8,15 +8,15 @@ part's options as the switch will, so that a mistake is reported with its line b
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
 
+from appswitch.features.apps.file import outside_parts
 from appswitch.features.apps.file.allow_lists import AUDIT, Outbound
 from appswitch.features.apps.file.document import (
     AUTO,
-    COMMAND_PART,
     EXTERNAL,
     INCLUDE,
     LISTEN,
@@ -27,7 +27,15 @@ from appswitch.features.apps.file.document import (
     FileError,
     format_value,
 )
-from appswitch.features.apps.plan import TRANSPORT_OPTION, Part, Plan, digest, identity_options, link_options
+from appswitch.features.apps.plan import (
+    APP_VARIABLE,
+    TRANSPORT_OPTION,
+    Part,
+    Plan,
+    digest,
+    identity_options,
+    link_options,
+)
 from appswitch.model.address import pack
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import Refusal, check_name
@@ -54,6 +62,7 @@ class Source(NamedTuple):
     folders: dict[str, str]
     included: dict[str, Source]
     part_dotenv: dict[str, dict[str, str]] = {}  # replaces `dotenv` for a part with its own `env-file`
+    shell: Mapping[str, str] = {}  # those of the shell's variables that the file may use
 
 
 class _Scope(NamedTuple):
@@ -114,7 +123,10 @@ class Planner:
         self._add_file(root)
         needed = {key for part in self._parts.values() for key in part.needs}
         parts = {key: part._replace(is_needed=key in needed) for key, part in self._parts.items()}
-        options = [*identity_options(root.host, self._digest), f"--tag={app_tags.PART}={root.host}/{COMMAND_PART}"]
+        options = [
+            *identity_options(root.host, self._digest),
+            f"--tag={app_tags.PART}={root.host}/{app_tags.COMMAND_PART}",
+        ]
         options += [f"--ip={source.document.ip}"] if source.document.ip else []
         options += link_options(self._links(root))
         options += [f"--host-port={ports}" for ports in root.host_ports]
@@ -162,6 +174,12 @@ class Planner:
         source, document, host = scope.source, scope.source.document, scope.host_of(entry)
         if entry.kind == EXTERNAL and host in self._copy_hosts.values():
             raise FileError(document.path, entry.line_of(INCLUDE), f"{host} belongs to this application: use needs")
+        env = source.part_dotenv.get(entry.name, source.dotenv) | document.env | entry.env | scope.env
+        if entry.outside:
+            own_names = [host, *(alias for alias, name in links.items() if name == host)]
+            entry = outside_parts.as_program(
+                document.path, entry, {**source.shell, APP_VARIABLE: scope.host, **env}, own_names
+            )
         options = {key: list(values) for key, values in entry.options.items()} | {"name": [host]}
         options.pop(AUDIT, None)
         if options.pop(_EXCLUSIVE, document.options.get(_EXCLUSIVE)) == ["true"]:
@@ -195,7 +213,7 @@ class Planner:
             host=host,
             command=entry.command,
             folder=source.folders.get(entry.name, source.folder),
-            env=source.part_dotenv.get(entry.name, source.dotenv) | document.env | entry.env | scope.env,
+            env=env,
             options=arguments,
             links=links,
             needs=needs,

@@ -16,9 +16,9 @@ from functools import partial
 from appswitch import formats
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AssignSingletons, GetPartHosts
-from appswitch.features.apps.file.document import COMMAND_PART
 from appswitch.linux import storage
 from appswitch.model.apps import app_tags, singletons
+from appswitch.model.apps.app_tags import COMMAND_PART
 from appswitch.model.apps.singletons import ASSIGNMENTS_RECORD, PART_RECORD, Assignment, RunningPart
 from appswitch.router import membership
 from appswitch.switch.registry import ProgramEntry

@@ -105,7 +105,11 @@ class LaunchRequests:
         run_dirs = {_text(request.run_dir), *values.all(RUN_DIR.name)}
         if not guessed_right or run_dirs != {self._run_dir.path}:
             raise SwitchError("the arguments may mean another switch")
-        if spec.hostname is not None or run_arguments.health_command(spec) is not None:
+        if (
+            spec.hostname is not None
+            or run_arguments.health_command(spec) is not None
+            or run_arguments.reports_health(spec)
+        ):
             raise SwitchError("the launcher supports neither --hostname nor health commands")
         if values.flag("--workdir"):
             raise SwitchError("the launcher does not support --workdir")

@@ -18,6 +18,7 @@ from appswitch.control.requests import ChangeTags
 from appswitch.model.apps import app_tags
 from appswitch.model.containers.engine_tags import is_reserved
 from appswitch.model.identity import Refusal, Tags, changed_tags
+from appswitch.model.options import forwarder_tags
 from appswitch.switch.policy import owners
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -92,10 +93,12 @@ def _when_applied(extensions: Sequence[SupervisorExtension], then: Callable[[], 
 def _with_changed_tags(entries: list[ProgramEntry], changes: Sequence[str]) -> list[ProgramEntry]:
     """Return copies of the entries after the changes: KEY=VALUE sets a tag, and KEY- removes it.
 
-    Raises Refusal for a tag that a container engine or `appswitch app` manages.
+    Raises Refusal for a tag that a container engine, `appswitch app` or `appswitch forward` manages.
     """
     keys = [change.partition("=")[0] if "=" in change else change.removesuffix("-") for change in changes]
     for key in keys:
+        if key in forwarder_tags.KEYS:
+            raise Refusal(f"the tag {key} is set by `appswitch forward`: choose another key")
         if is_reserved(key) and any(entry.container for entry in entries):
             raise Refusal(f"the tag {key[:80]} of a container says what its engine knows: choose another key")
     retagged = [

@@ -1,0 +1,135 @@
+"""Opens a forwarder's ports, on the machine's loopback or under its name, and accepts their clients."""
+
+from __future__ import annotations
+
+import _socket
+import errno
+import os
+import resource
+import socket
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from functools import partial
+from typing import Any, Protocol
+
+from appswitch.features.forward.job import Forward, ForwardError, Job
+from appswitch.gateway.splice import MAX_PIPES
+from appswitch.linux.events.acceptor import RETRY_DELAY, Acceptor
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.sockets import sock_diag, tcp_queues
+from appswitch.linux.sockets.view import view
+from appswitch.model.address import pack
+from appswitch.peer.tcp import reset, socket_of
+
+_BACKLOG = 65535  # the kernel lowers it to net.core.somaxconn
+_NO_IPV6 = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
+#: Descriptors that are not available for connections: pipes, listeners, and those of lookups.
+_RESERVED_DESCRIPTORS = 2 * MAX_PIPES + 64
+#: Seconds between two warnings about refused clients.
+_WARNING_INTERVAL = 10.0
+
+
+class Upstream(Protocol):
+    """Where accepted clients go."""
+
+    @property
+    def count(self) -> int:
+        """The number of its connections."""
+
+    def forward(self, index: int, client: _socket.socket) -> None:
+        """Take ownership of a client of the forward with this index."""
+
+
+def open_on_machine(forward: Forward) -> tuple[Forward, list[int]]:
+    """Listen at 127.0.0.1 and ::1. Return the forward with its port, and the descriptors. Raises ForwardError."""
+    port = forward.local_port
+    listeners = []
+    with ExitStack() as stack:
+        for family, address in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
+            try:
+                sock = stack.enter_context(socket.socket(family))
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                sock_diag.mark_as_private(sock)
+                sock.bind((address, port))
+                sock.listen(_BACKLOG)
+            except OSError as error:
+                if listeners and error.errno in _NO_IPV6:
+                    break
+                raise _cannot_listen(f"this machine's localhost:{port}", forward, error) from None
+            port = sock.getsockname()[1]
+            listeners.append(sock)
+        return forward._replace(local_port=port), [sock.detach() for sock in listeners]
+
+
+def _open_as_program(forward: Forward) -> list[int]:
+    has_ipv6 = socket.has_dualstack_ipv6()
+    family = socket.AF_INET6 if has_ipv6 else socket.AF_INET
+    try:
+        sock = socket.create_server(("", forward.local_port), family=family, backlog=_BACKLOG, dualstack_ipv6=has_ipv6)
+    except OSError as error:
+        raise _cannot_listen(f"port {forward.local_port}", forward, error) from None
+    return [sock.detach()]
+
+
+def _cannot_listen(place: str, forward: Forward, error: OSError) -> ForwardError:
+    problems = {errno.EADDRINUSE: "is in use", errno.EACCES: "needs root"}
+    problem = problems.get(error.errno or 0, f"cannot be opened ({error.strerror})")
+    other_port = 10000 + (forward.local_port + (forward.local_port >= 10000)) % 10000
+    return ForwardError(f"{place} {problem}: choose another port, as in {other_port}:{forward.target}")
+
+
+class Listeners:
+    """Accepts clients while there are descriptors for them. Further ones wait in the kernel's queue."""
+
+    def __init__(self, loop: EventLoop, job: Job, upstream: Upstream, warn: Callable[[str], None]) -> None:
+        self._loop = loop
+        self._upstream = upstream
+        self._warn = warn
+        self._next_warning = 0.0
+        self._netlink = socket.socket(fileno=job.netlink) if job.netlink >= 0 else None
+        self._acceptors: list[Acceptor] = []
+        groups: Sequence[Sequence[int]] = job.listeners or [_open_as_program(forward) for forward in job.forwards]
+        for index, fds in enumerate(groups):
+            for fd in fds:
+                os.set_blocking(fd, False)
+                address, port = view(fd).getsockname()[:2]
+                self._acceptors.append(Acceptor(loop, fd, partial(self._on_accept, index, (pack(address), port))))
+        spare = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _RESERVED_DESCRIPTORS - len(self._acceptors)
+        self._max_connections = max(1, spare // 2)
+        self._accept_if_possible()
+
+    def close(self) -> None:
+        """Take the clients that are queued, and close the ports."""
+        while self._acceptors:
+            acceptor = self._acceptors.pop()
+            acceptor.accept_pending()
+            acceptor.stop()
+            os.close(acceptor.fd)
+
+    def _accept_if_possible(self) -> None:
+        if self._upstream.count < self._max_connections:
+            for acceptor in self._acceptors:
+                acceptor.start()
+            return
+        for acceptor in self._acceptors:
+            acceptor.stop()
+        self._loop.call_later(RETRY_DELAY, self._accept_if_possible)
+
+    def _on_accept(self, index: int, server: tuple[bytes, int], fd: int, peer: Any) -> None:
+        client = socket_of(fd)
+        if self._netlink is not None:
+            owner = sock_diag.tcp_owner((pack(peer[0]), peer[1]), server, self._netlink)
+            if owner != os.geteuid():
+                self._refuse(client, server[1], owner)
+                return
+        self._upstream.forward(index, client)
+        if self._upstream.count >= self._max_connections:
+            self._accept_if_possible()
+
+    def _refuse(self, client: _socket.socket, port: int, owner: int | None) -> None:
+        is_notable = owner is not None or tcp_queues.unread(client)  # a check for an open port loses nothing
+        reset(client)
+        if is_notable and self._loop.now() >= self._next_warning:
+            self._next_warning = self._loop.now() + _WARNING_INTERVAL
+            who = "that had closed before its user could be checked" if owner is None else f"of user {owner}"
+            self._warn(f"localhost:{port} serves only user {os.geteuid()}, so it has refused a client {who}")

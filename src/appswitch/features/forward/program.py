@@ -1,0 +1,155 @@
+"""The forwarder's process, which puts the parts together for its `Job`.
+
+It imports everything at its start, so that an upgrade cannot affect it, and uses no third-party package.
+"""
+
+from __future__ import annotations
+
+import _socket
+import ipaddress
+import os
+import resource
+import signal
+import socket
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NoReturn
+
+from appswitch.features.forward import protocol, reporter
+from appswitch.features.forward.job import Forward, ForwardError, Job
+from appswitch.features.forward.listeners import Listeners, Upstream
+from appswitch.features.forward.protocol import Kind, ProtocolError
+from appswitch.features.forward.resolver import addresses_of
+from appswitch.features.forward.target import Status, Target
+from appswitch.features.forward.tunnel import Tunnel
+from appswitch.features.forward.tunnel_client import TunnelClient
+from appswitch.gateway.splice import Splices
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.process import forked
+from appswitch.peer.tcp import reset
+
+#: Seconds for which a forwarder with a name keeps serving its open connections after SIGTERM.
+_STOP_TIMEOUT = 5.0
+
+_OnStatus = Callable[[int, Status], None]
+
+
+def main(arguments: Sequence[str]) -> NoReturn:
+    forked.run_and_exit("the forwarder", partial(_run, arguments))
+
+
+def _run(arguments: Sequence[str]) -> None:
+    job = Job.from_arguments(arguments)
+    hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    with suppress(OSError), open("/proc/self/comm", "wb") as name:
+        name.write(b"appswitch-fwd")
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+    try:
+        if job.is_far_end:
+            _FarEnd(EventLoop(), job).run()
+        else:
+            _serve(EventLoop(), job)
+    except ForwardError as error:
+        reporter.print_stderr(str(error))
+        os._exit(1)
+
+
+def _serve(loop: EventLoop, job: Job) -> None:
+    """Forward the clients of the job's ports until SIGTERM."""
+    signals = _watch_sigterm(loop)
+    on_status = reporter.Reporter(loop, job).on_status
+    upstream: Upstream = TunnelClient(loop, job, on_status) if job.via else _DirectClient(loop, job, on_status)
+    listeners = Listeners(loop, job, upstream, reporter.warn)
+    while not signals:
+        loop.turn()
+    if not job.listeners:
+        listeners.close()
+        deadline = loop.now() + _STOP_TIMEOUT
+        while upstream.count and (remaining := deadline - loop.now()) > 0:
+            loop.turn(remaining)
+
+
+def _watch_sigterm(loop: EventLoop) -> list[int]:
+    """Return a list that grows, in a turn of the loop, when SIGTERM arrives."""
+    received: list[int] = []
+    readable, writable = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.set_wakeup_fd(writable)
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    signal.siginterrupt(signal.SIGTERM, False)
+    loop.on_readable(readable, lambda: received.extend(os.read(readable, 64)))
+    return received
+
+
+def _start_targets(loop: EventLoop, job: Job, on_status: _OnStatus) -> list[Target]:
+    """Create the job's targets. They start in the loop's first turn, when the ports are open."""
+    own_ports = set() if job.listeners or job.is_far_end else {forward.local_port for forward in job.forwards}
+    own_addresses = addresses_of(socket.gethostname()) if own_ports else []  # a program's hostname is its virtual IP
+
+    def is_own(forward: Forward, address: str) -> bool:
+        if forward.port not in own_ports or forward.is_to_loopback:  # that is the machine's localhost
+            return False
+        parsed = ipaddress.ip_address(address)
+        return address in own_addresses or parsed.is_loopback or parsed.is_unspecified
+
+    targets = []
+    for index, forward in enumerate(job.forwards):
+        target = Target(loop, job, forward, partial(is_own, forward), partial(on_status, index))
+        loop.call_later(0, target.start)
+        targets.append(target)
+    return targets
+
+
+class _DirectClient:
+    """Connects each client to its target from this process."""
+
+    def __init__(self, loop: EventLoop, job: Job, on_status: _OnStatus) -> None:
+        self._targets = _start_targets(loop, job, on_status)
+        self._splices = Splices(loop)
+        self._connecting = 0
+
+    @property
+    def count(self) -> int:
+        return self._connecting + self._splices.count
+
+    def forward(self, index: int, client: _socket.socket) -> None:
+        self._connecting += 1
+        self._targets[index].connect(partial(self._on_connect, client))
+
+    def _on_connect(self, client: _socket.socket, server: _socket.socket | None) -> None:
+        self._connecting -= 1
+        if server is None:
+            reset(client)
+        else:
+            self._splices.join(client, server)
+
+
+class _FarEnd:
+    """Connects each stream of the tunnel on standard input and output to its target."""
+
+    def __init__(self, loop: EventLoop, job: Job) -> None:
+        self._loop = loop
+        self._is_open = True
+        self._tunnel = Tunnel(loop, 0, 1, self._on_frame, self._on_close)
+        self._targets = _start_targets(loop, job, self._on_status)
+        for index, forward in enumerate(job.forwards):
+            if forward.target in job.hosts:
+                self._tunnel.send(Kind.PART, index)
+
+    def run(self) -> None:
+        while self._is_open:
+            self._loop.turn()
+
+    def _on_close(self, _reason: str) -> None:
+        self._is_open = False
+
+    def _on_status(self, index: int, status: Status) -> None:
+        self._tunnel.send(Kind.STATUS, index, bytes([status.is_mistake]) + status.failure.encode())
+
+    def _on_frame(self, kind: int, number: int, payload: memoryview) -> None:
+        index = protocol.number_in(payload)
+        if kind != Kind.OPEN or index >= len(self._targets) or number in self._tunnel.streams:
+            raise ProtocolError("an unexpected frame")
+        self._targets[index].connect(self._tunnel.add_stream(number).attach)
