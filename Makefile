@@ -8,7 +8,7 @@ SHELL := /bin/bash
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-streams bench-busy bench-datagrams bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
-  bench-all bench-testing test-example test-agents bench-detection bench-fleet bench-pressure bench-app bench-health bench-flows bench-generators bench-sandbox sim sim-signing docs clean
+  bench-all bench-testing test-example test-agents bench-detection bench-fleet bench-pressure bench-app bench-health bench-flows bench-generators bench-forward bench-sandbox sim sim-signing docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -69,7 +69,7 @@ In depth   make compat | suites | differential       Compare with native sockets
 Measure    make bench               Run host and, as root, workloads (WordPress, Django, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app testing; as root: workloads streams busy datagrams pressure
-             cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox commands
+             cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox forward commands
            make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
 Release    make check-release       Run every test that CI leaves out, resumably (root; CHECKS=--help)
            make packages            Build a deb, an rpm, a wheel and an sdist into dist/
@@ -410,7 +410,7 @@ fuzz-traps: core
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
 BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  detection fleet workloads streams busy datagrams pressure sandbox commands
+  detection fleet workloads streams busy datagrams pressure sandbox forward commands
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 	@$(if $(filter-out $(BENCHMARKS),$(or $(WHAT),none)),$(error WHAT must be one of: $(BENCHMARKS)),:)
 
@@ -513,6 +513,11 @@ bench-sandbox: core
 	@tools/debian-packages.sh bubblewrap curl git iproute2 nginx-light nodejs npm openssl ripgrep socat squid >/dev/null
 	@npm install --silent --prefix build/sandbox-runtime @anthropic-ai/sandbox-runtime@0.0.78
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.sandbox $(BENCH_ARGS)
+
+# Measure `appswitch forward` beside socat and `ssh -L` (as root); writes a section of docs/results/benchmarks.md.
+bench-forward: core
+	@tools/debian-packages.sh curl iperf3 iproute2 nginx-light openssh-client openssh-server socat wrk >/dev/null
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.forward $(BENCH_ARGS)
 
 # Measure how long commands take, beside releases 0.4.0 and 0.5.0 (as root); writes a section of docs/results/benchmarks.md.
 bench-commands: core

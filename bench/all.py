@@ -28,6 +28,7 @@ TARGETS = (
     "bench-gateway",
     "bench-approaches",
     "bench-sandbox",
+    "bench-forward",
     "bench-commands",
     "bench-containers",
     "bench-kubernetes",

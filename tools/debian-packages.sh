@@ -49,6 +49,7 @@ memcached       memcached
 postgresql      -
 openssh-server  sshd
 openssh-client  ssh
+caddy           caddy
 squid           squid
 vsftpd          vsftpd
 serf            serf
@@ -78,7 +79,7 @@ fish            fish
 groff-base      groff
 systemd         systemd-analyze
 '
-services='nginx redis-server iperf3 serf postgresql haproxy apache2 apache-htcacheclean mariadb
+services='caddy nginx redis-server iperf3 serf postgresql haproxy apache2 apache-htcacheclean mariadb
   memcached nats-server ssh rsync vsftpd named inetutils-inetd epmd docker containerd podman podman-restart podman-auto-update
   cni-dhcp pgbouncer prometheus nftables squid stunnel4 php8.2-fpm php8.3-fpm php8.4-fpm phpsessionclean'
 

@@ -6,6 +6,7 @@ These write a page in docs/:
     containers  containers under AppSwitch and on Docker's bridge
     kubernetes  a Service through AppSwitch and through kube-proxy
     sandbox     the start and the downloads of a sandbox, beside sandbox-runtime
+    forward     `appswitch forward`, beside socat and `ssh -L`
 
 These print a table:
 

@@ -68,6 +68,7 @@ PACKAGES = {
     "memcached": "memcached",
     "sshd": "openssh-server",
     "ssh": "openssh-client",
+    "caddy": "caddy",
     "squid": "squid",
     "vsftpd": "vsftpd",
     "serf": "serf",

@@ -9,12 +9,12 @@ import re
 import select
 import shlex
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
-from support.modes import Person, possible
+from support.modes import MYSELF, Person, possible
 from support.needs import need
 from support.ports import quiet_ports
 from support.program import DEADLINE
@@ -56,13 +56,14 @@ class Shell:
 
     _LOOP = 'while IFS= read -r line <&"$LINES_FD"; do eval "$line"; echo $? >&"$STATUS_FD"; done'
 
-    def __init__(self, switch: Switch, env: dict[str, str]) -> None:
+    def __init__(self, switch: Switch, env: dict[str, str], root_prefix: Sequence[str] = ()) -> None:
+        """Start it as the programs' owner, or by a command of root that changes the user itself."""
         lines_read, lines_write = os.pipe()
         status_read, status_write = os.pipe()
         self.program = switch.start(
-            ["bash", "-c", self._LOOP],
+            [*root_prefix, "bash", "-c", self._LOOP],
             "shell",
-            switch.mode.program_owner,
+            MYSELF if root_prefix else switch.mode.program_owner,
             env=env | {"LINES_FD": str(lines_read), "STATUS_FD": str(status_write)},
             pass_fds=(lines_read, status_write),
         )

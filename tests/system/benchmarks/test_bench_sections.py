@@ -19,6 +19,7 @@ HEADINGS = {
     "features.udp": "## UDP",
     "multihost.kernel": "## The kernel generator",
     "features.sandbox": "## Sandboxes",
+    "features.forward": "## Forwarders",
     "features.commands": "## Commands",
     "workloads.__main__": "## Ordinary workloads",
     "busy.__main__": "## Busy servers",

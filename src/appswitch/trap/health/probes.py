@@ -44,7 +44,7 @@ _MAX_TRIES = 8
 #: The name is tried again after this many answers of 4xx for `localhost`, and whenever their number has doubled.
 _FIRST_NAME_RETRY = 8
 #: The most reports of a forwarder that one check reads.
-_MAX_REPORTS = 64
+_MAX_REPORT_READS = 64
 _NO_RUNNER = "the process that runs the command (appswitch-check) has exited: restart the program"
 
 
@@ -118,7 +118,7 @@ class ReportProbe:
 
     def read(self) -> None:
         with suppress(OSError):  # nothing more has arrived
-            for _ in range(_MAX_REPORTS if self._fd >= 0 else 0):
+            for _ in range(_MAX_REPORT_READS if self._fd >= 0 else 0):
                 if not (data := view(self._fd).recv(MAX_REPORT_SIZE, _NONBLOCKING)):
                     self.stop()  # it is exiting
                     break
