@@ -43,7 +43,7 @@ class Upstream(Protocol):
 def open_on_machine(forward: Forward) -> tuple[Forward, list[int]]:
     """Listen at 127.0.0.1 and ::1. Return the forward with its port, and the descriptors. Raises ForwardError."""
     port = forward.local_port
-    listeners = []
+    listeners: list[socket.socket] = []
     with ExitStack() as stack:
         for family, address in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
             try:

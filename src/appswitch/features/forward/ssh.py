@@ -68,7 +68,7 @@ def _run(forwarder: socket.socket, command: list[str], stdin: int, stdout: int) 
     os.close(stdin)
     os.close(stdout)
     pidfd = os.pidfd_open(process.pid)
-    select.select([forwarder, pidfd], [], [])
+    select.select([forwarder.fileno(), pidfd], [], [])
     for stop in (process.terminate, process.kill):
         if not select.select([pidfd], [], [], _EXIT_TIMEOUT)[0]:
             stop()
