@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,7 +17,9 @@ from selenium.webdriver.common.keys import Keys
 from appswitch.client import ApiError
 from appswitch.switch.api.web import HttpServer
 from appswitch.ui.site import MapSite
+from support.needs import need
 from support.program import DEADLINE, wait_until
+from support.released import Command
 from system.api.browser import Browser
 from system.api.shop import Shop
 
@@ -127,6 +130,45 @@ def test_the_keyboard_does_all_and_users_text_stays_text(page: Browser, shop: Sh
         assert page.value(look) != before
 
 
+@pytest.fixture
+def empty_shop(appswitch_command: Command, public: Path, python: str) -> Iterator[Shop]:
+    with closing(Shop(appswitch_command, public, python)) as made:
+        yield made
+
+
+def test_60_programs_are_grouped_by_application_and_prefix(browser: Browser, empty_shop: Shop) -> None:
+    switch = empty_shop.switch
+    switch.up("--workers", "1")
+    teams = shlex.split("auth billing cart feed media notify orders promo report search ship stock users")
+    parts = ["api", "db", "mail", "web", "worker"]
+    for name in (*(f"{team}-{role}" for team in teams for role in ("api", "cache", "job", "web")), "grafana"):
+        switch.run(["sleep", "600"], name=name)
+    for part in parts:
+        switch.run(["sleep", "600"], name="cart-demo", tags=[f"app.part=cart-demo/{part}"])
+    switch.run([need("busybox"), "httpd", "-f"], name="billing-db", tags=["group=private"])
+    switch.wait_service("billing-db")
+    wait_until(lambda: len(switch.ask("ps")) == 59, switch.describe)  # the map shows a denial for only a minute
+    switch.run(["sh", "-c", "curl -s http://billing-db/; exec sleep 600"], name="billing-export")
+    wait_until(lambda: len(switch.ask("ps")) == 60, switch.describe)
+    with empty_shop.ui() as (_, link):
+        browser.driver.get(link)
+        assert browser.wait(".box.red .caption", "denied") == "6 members · 1 denied"
+        browser.picture("map-groups")
+        groups = ["! billing-*" if team == "billing" else f"{team}-*" for team in teams]
+        assert browser.texts(NAMES) == ["cart-demo", *groups, "grafana"]
+        check_readable(browser)
+
+        browser.click(".box.red")
+        browser.wait(".arrow.denied", "billing-export → billing-db")
+        browser.press(Keys.ESCAPE)
+        browser.click('.box[data-key="group cart-*"]')
+        assert browser.texts(NAMES) == ["cart-api", "cart-cache", "cart-job", "cart-web"]
+        browser.press(Keys.ESCAPE)
+        browser.click('.box[data-key="application cart-demo"]')
+        assert browser.texts(NAMES) == parts
+        assert browser.errors() == []
+
+
 class LargeCluster:
     """In place of the API: 500 services of 14 teams on 8 hosts. Most calls stay within a team."""
 
@@ -192,14 +234,13 @@ def test_500_services_are_grouped_and_each_can_be_reached(browser: Browser) -> N
         print(f"\n500 services were on the map after {browser.value('performance.now()') / 1000:.2f} s.")
         assert len(browser.texts(".box.group")) == len(browser.texts(".box")) == 14
         browser.press("t")
-        browser.picture("map-groups")
         check_readable(browser)
 
         browser.click('.box[data-key="group team=cart"]')
         assert set(browser.texts(".box:not(.neighbour) .name")) == {f"cart-{n}" for n in range(36)}
         check_readable(browser)
         browser.click("#grouping [value=host]")
-        assert browser.texts(NAMES) == [f"host-{n}" for n in range(8)]
+        assert [name.removeprefix("! ") for name in browser.texts(NAMES)] == [f"host-{n}" for n in range(8)]
         browser.click("#search")
         browser.press("storage-33", Keys.ENTER)
         assert browser.texts("aside h2") == ["storage-33"]
@@ -268,10 +309,13 @@ def test_many_addresses_do_not_crowd_out_a_service(browser: Browser) -> None:
     with served(api) as link:
         browser.driver.get(link)
         browser.wait(NAMES, "edge-0")
-        assert browser.texts(NAMES) == ["edge-0", "unnamed clients"]
-        for _ in range(2):
-            browser.click(".box.group")
+        assert browser.texts(NAMES) == ["edge-0", "! unnamed clients"]
+        browser.click(".box.group")
         assert "2001:db8::0" in browser.texts(NAMES)
+        browser.value("boxes.querySelector('.group').focus()")
+        browser.press(Keys.ENTER)
+        assert browser.texts("#trail button")[-1].endswith("all others")
+        assert "2001:db8::40" in browser.texts(NAMES)
 
 
 @pytest.mark.extended

@@ -61,8 +61,10 @@ function measure(text, font) {
 
 function describe(box) {
   const states = box.members.map((node) => health(node.instances)).filter(({ text }) => text);
-  const trouble = box.kind === "group" ? states.length && `${states.length} not up` : states[0]?.text;
-  const color = states.length === box.members.length ? states[0].color : states.length ? "amber" : "";
+  const denials = box.denied && `${number(box.denied)} denied`;
+  const trouble = box.kind === "group" ? joined(states.length && `${states.length} not up`, denials) : states[0]?.text;
+  const healthColor = states.length === box.members.length ? states[0].color : states.length ? "amber" : "";
+  const color = denials ? "red" : healthColor;
   return { label: `${trouble ? "! " : ""}${shorten(box.kind === "group" ? box.name : labelInFrame(box.members[0]), 30)}`, caption: joined(caption(box), trouble), color };
 }
 
@@ -74,8 +76,8 @@ function labelInFrame({ label, copy }) {
   return name.endsWith(`.${copy}`) ? [name.slice(0, -copy.length - 1), ...part].join("/") : label;
 }
 
-function caption({ kind, members }) {
-  if (kind === "group") return count(members.length, "member");
+function caption({ kind, members, isApplication }) {
+  if (kind === "group") return count(members.length, isApplication ? "part" : "member");
   if (members[0].label !== members[0].name) return "localhost";
   if (kind !== "service") return members[0].role ?? kind;
   const { instances } = members[0];

@@ -140,24 +140,73 @@ const groupsBy = (nodes, by) =>
     .map(([name, members]) => ({ name, members, has: (node) => groupOf(node, by) === name }))
     .sort((a, b) => inOrder(a.name, b.name));
 
-function ranges(nodes) {
-  const size = Math.max(BOXES, Math.ceil(nodes.length / BOXES));
-  return Array.from({ length: Math.ceil(nodes.length / size) }, (_, place) => {
-    const members = nodes.slice(place * size, (place + 1) * size);
-    const [first, last] = [members[0].name, members.at(-1).name];
-    const has = (node) => inOrder(first, node.name) <= 0 && inOrder(node.name, last) <= 0;
-    return { name: `${first} – ${last}`, members, has };
+/** A group for each key that several of the nodes have, but not all. */
+const groupsSharing = (nodes, keyOf) =>
+  [...collect(nodes.filter(keyOf), keyOf)]
+    .filter(([, members]) => members.length > 1 && members.length < nodes.length)
+    .map(([name, members]) => ({ name, members, has: (node) => keyOf(node) === name }));
+
+/** A name up to the end of each word: `cart-db2` has `cart`, `cart-db` and `cart-db2`. */
+const prefixesOf = ({ name }) => [...name.matchAll(/[-_./:]+|(?<=[a-z]{2})\d+$|$/g)].map(({ index }) => name.slice(0, index));
+
+/** Groups by the first word in which the names differ. */
+function prefixGroups(nodes) {
+  const prefixes = nodes.map(prefixesOf);
+  const common = prefixes[0].filter((prefix, place) => prefixes.every((others) => others[place] === prefix));
+  return groupsSharing(nodes, (node) => prefixesOf(node)[common.length]).map((group) => {
+    const next = unique(group.members.map((node) => node.name[group.name.length] ?? " ")).join("");
+    return { ...group, name: `${group.name}${/^[-_./:]$/.test(next) ? next : ""}*` };
   });
 }
 
-/** By the tag or host whose largest group is smallest; by ranges of names when none divides them well. */
+function notIn(groups, nodes) {
+  const grouped = new Set(groups.flatMap((group) => group.members));
+  return nodes.filter((node) => !grouped.has(node));
+}
+
+/** By the tag, host or prefix whose largest group is smallest. The nodes that share no prefix count as one group. */
 function bestGroups(nodes) {
-  const largest = (groups) => Math.max(...groups.map((group) => group.members.length));
+  const largest = (groups) => Math.max(notIn(groups, nodes).length, ...groups.map((group) => group.members.length));
   const good = groupings(nodes)
+    .filter((by) => by !== "app.file=")
     .map((by) => groupsBy(nodes, by))
     .filter((groups) => groups.length <= BOXES && largest(groups) < 0.9 * nodes.length);
-  return good.sort((a, b) => largest(a) - largest(b))[0] ?? ranges(nodes);
+  return [...good, prefixGroups(nodes)].sort((a, b) => largest(a) - largest(b))[0];
 }
+
+/** Each step groups what the earlier ones have left, so that no application is split. */
+const GROUPING_STEPS = [
+  (nodes) => groupsSharing(nodes, (node) => node.copy).map((group) => ({ ...group, isApplication: true })),
+  (nodes) => groupsSharing(nodes, (node) => node.role === "outside" && "outside destinations"),
+  addressGroups,
+  (nodes) => (nodes.length > NEIGHBOURS ? bestGroups(nodes) : []),
+];
+
+/** The boxes for more nodes than the map has room for. */
+function groupedBoxes(nodes, links) {
+  let groups = [];
+  for (const step of GROUPING_STEPS) {
+    const earlier = groups;
+    const narrowed = (group) => ({ ...group, has: (node) => group.has(node) && !earlier.some(({ has }) => has(node)) });
+    groups = [...earlier, ...step(notIn(earlier, nodes)).map(narrowed)];
+  }
+  return withOverflowGrouped([...groups.map(groupBox), ...notIn(groups, nodes).map(nodeBox)], links);
+}
+
+/** Keeps the largest groups, then nodes with refusals, then those with any traffic. All others share the last box. */
+function withOverflowGrouped(boxes, links) {
+  if (boxes.length <= BOXES) return boxes;
+  const active = endsOf(links);
+  const failing = endsOf(links.filter((link) => link.refusals));
+  const interest = ({ name }) => failing.has(name) + active.has(name);
+  const ranked = [...boxes].sort((a, b) => b.members.length - a.members.length || interest(b) - interest(a));
+  const kept = ranked.slice(0, BOXES - 1);
+  const members = ranked.slice(BOXES - 1).flatMap((box) => box.members);
+  const has = (node) => !kept.some((box) => (box.kind === "group" ? box.has(node) : box.name === node.name));
+  return [...kept, groupBox({ name: "all others", members, has })];
+}
+
+const endsOf = (links) => new Set(links.flatMap((link) => [link.client, link.service]));
 
 function matches(node, words) {
   const addresses = node.instances.map((row) => `${row.vip}:${row.port}`);
@@ -166,18 +215,22 @@ function matches(node, words) {
 }
 
 const nodeBox = (node) => ({ key: `node ${node.name}`, name: node.name, kind: node.kind, members: [node] });
-const groupBox = (group) => ({ ...group, key: `group ${group.name}`, kind: "group" });
+const groupBox = (group) => ({ ...group, key: `${group.isApplication ? "application" : "group"} ${group.name}`, kind: "group" });
 
 /** Visitors from outside and short-lived clients must not crowd out the services. */
-function withAddressesGrouped(nodes) {
-  const groups = Object.entries({
+function addressGroups(nodes) {
+  return Object.entries({
     "unnamed clients": (node) => node.kind === "client" && isAddress(node.name),
     "other addresses": (node) => node.kind === "address" && isAddress(node.name),
     "unresolved names": (node) => node.role === "unresolved name" && !isAddress(node.name),
   })
     .map(([name, has]) => ({ name, has, members: nodes.filter(has) }))
     .filter(({ members }) => members.length > ADDRESSES && members.length < nodes.length);
-  return [...nodes.filter((node) => !groups.some((group) => group.has(node))).map(nodeBox), ...groups.map(groupBox)];
+}
+
+function withAddressesGrouped(nodes) {
+  const groups = addressGroups(nodes);
+  return [...notIn(groups, nodes).map(nodeBox), ...groups.map(groupBox)];
 }
 
 /**
@@ -188,14 +241,14 @@ export function picture(nodes, links, { grouping, search, trail }) {
   const words = search.toLowerCase().split(/\s+/).filter((word) => word);
   const shown = nodes.filter((node) => trail.every((group) => group.has(node)) && matches(node, words));
   const chosen = grouping !== "auto" && grouping !== "none";
-  const topGroups = () => (chosen ? groupsBy(nodes, grouping) : bestGroups(nodes)).map(groupBox);
+  const topGroups = () => (chosen ? groupsBy(nodes, grouping).map(groupBox) : groupedBoxes(nodes, links));
   let boxes = grouping === "none" ? shown.map(nodeBox) : withAddressesGrouped(shown);
   if (chosen && !words.length && !trail.length) boxes = topGroups();
-  else if (grouping !== "none" && boxes.length > BOXES) boxes = bestGroups(shown).map(groupBox);
+  else if (grouping !== "none" && boxes.length > BOXES) boxes = groupedBoxes(shown, links);
 
   const names = new Set(shown.map((node) => node.name));
   const touching = links.filter((link) => names.has(link.client) || names.has(link.service));
-  const ends = new Set(touching.flatMap((link) => [link.client, link.service]));
+  const ends = endsOf(touching);
   const isNeighbour = (node) => ends.has(node.name) && !names.has(node.name);
   let neighbours = withAddressesGrouped(nodes.filter(isNeighbour));
   if (neighbours.length > NEIGHBOURS) {
@@ -212,6 +265,10 @@ function connect(boxes, links) {
   const all = [...pairs].map(([key, same]) => (
     { key, from: boxOf.get(same[0].client), to: boxOf.get(same[0].service), ...merge(same) }
   ));
+  // A denial within a group has no arrow, and another's arrow may be left out.
+  for (const box of boxes.filter(({ kind }) => kind === "group")) {
+    box.denied = sum(all.filter((arrow) => arrow.from === box || arrow.to === box), "denied");
+  }
   const between = all.filter((arrow) => arrow.from !== arrow.to).sort(byWeight);
   const arrows = between.slice(0, Math.min(ARROWS, 3 * boxes.length)).sort((a, b) => inOrder(a.key, b.key));
   return { boxes, arrows, frames: framesOf(boxes), leftOut: between.length - arrows.length };
