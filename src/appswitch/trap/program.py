@@ -184,6 +184,8 @@ class TrappedProgram:
         self.members = {number}
         #: The ports of localhost whose refusal was explained to its user (`calls.host_loopback`).
         self.explained_ports: set[int] = set()
+        #: The awaited services whose absence was explained to its user, or soon will be (`calls.wait_reasons`).
+        self.explained_waits: set[str] = set()
         #: What its own Landlock rules allow, the ports of its latest rules, and the warnings that its user got of
         #: rules that are not enforced (`calls.landlock`).
         self.landlock_domains: list[Domain] = []

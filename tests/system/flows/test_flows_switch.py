@@ -58,8 +58,8 @@ def test_each_decision_is_one_flow(switch, program_on):
         ("audit", "tcp", 81, line(5)),
         ("denied", "tcp", 80, line(1)),
         ("denied", "udp", 80, line(1)),
-        ("refused", "tcp", 9, nobody),
-        ("refused", "udp", 9, nobody),
+        ("refused", "tcp", 9, f"{nobody}; it listens on 80, 81, 82"),
+        ("refused", "udp", 9, f"{nobody}; it listens on 80"),
     ]
     assert switch.cli("denials", "--filter", "client=other").endswith(f"{line(1)} (2 times)\n")
     links = request(switch, "traffic", seconds=3600)["links"]

@@ -31,7 +31,10 @@ def test_inspect_top_and_services_show_a_draining_instance(appswitch_command, pr
         client = program_on(switch, "client")
         for port in (80, 81):
             client(f"outcome_of(lambda: call({switch.services('email')[0]['vip']!r}, {port}))")
-        assert flows(switch, 2, "port rule") == [(80, "all instances are draining"), (81, NO_LISTENER)]
+        assert flows(switch, 2, "port rule") == [
+            (80, "all instances are draining"),
+            (81, f"{NO_LISTENER}; it listens on 80"),
+        ]
         console = Console(width=80, color_system=None)
         with console.capture() as capture:
             console.print(TopScreen("connects", 10).draw(request(switch, "traffic"), 10))

@@ -111,7 +111,8 @@ def check(host, client, name, target, protocol):
         assert got in errors, context
         assert flow["verdict"] == VERDICTS[error], context
         reason, separator, remedy = predicted["rule"].partition("; ")
-        assert flow["rule"] in REASONS.get(reason, reason) + separator + remedy, context
+        without_ports = flow["rule"].partition("; it listens on ")[0]
+        assert without_ports in REASONS.get(reason, reason) + separator + remedy, context
         return error
     assert flow["verdict"] == ("audit" if predicted["audit"] else "allowed"), context
     if predicted["decision"] == "allowed":

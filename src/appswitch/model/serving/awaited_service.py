@@ -14,6 +14,7 @@ from appswitch.text.number import whole
 from appswitch.text.similar import similar_names
 
 _Rows = Sequence[Mapping[str, Any]]
+_PORTS_LISTED = 8
 
 
 class AwaitedService(NamedTuple):
@@ -35,7 +36,7 @@ class AwaitedService(NamedTuple):
         if at_port:
             return f"it listens only on {at_port[0]['bound']}, which is private to it; have it listen on 0.0.0.0"
         if ports := sorted({row["port"] for row in self._own(instances) if _is_server(row)}):
-            return f"it listens on {', '.join(map(str, ports))}, but not on {self.port}"
+            return f"{listens_on(ports)}, but not on {self.port}"
         if self._own(programs):
             return "it runs, but does not listen; see its output"
         similar = similar_names(self.name, sorted({row["name"] for row in (*instances, *programs) if row["name"]}))
@@ -50,6 +51,12 @@ class AwaitedService(NamedTuple):
 
     def _is_reachable(self, row: Mapping[str, Any]) -> bool:
         return bool(row.get("part")) or not ip_address(row["bound"]).is_loopback
+
+
+def listens_on(ports: Sequence[int]) -> str:
+    """Return a clause that names the first few ports of a service."""
+    more = f" and {len(ports) - _PORTS_LISTED} more" if len(ports) > _PORTS_LISTED else ""
+    return f"it listens on {', '.join(map(str, ports[:_PORTS_LISTED]))}{more}"
 
 
 def _is_server(row: Mapping[str, Any]) -> bool:

@@ -13,6 +13,7 @@ from appswitch.relay.program import RelayProgram
 from appswitch.table import redirects
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
+from appswitch.table.telemetry.port_hints import with_other_ports
 
 
 class ConversationRecorder:
@@ -60,8 +61,8 @@ class ConversationRecorder:
             assert program.identity is not None
             vip, _ = vip_and_destination(program.identity, table_form(packet.destination))
             rows, _ = self._table.lookup(vip, packet.port, UDP)
-            flow = self._flow(program, packet).to_part(rows[0].label if rows else None)
-            self._outcomes.add(flow.refused(refusal_reason(rows)))
+            flow = self._flow(program, packet).to_part(rows[0].label if rows else None).refused(refusal_reason(rows))
+            self._outcomes.add(with_other_ports(self._table, program.identity, table_form(packet.destination), flow))
         else:
             self._outcomes.add(self._flow(program, packet).refused(NO_OWNER))
 

@@ -21,6 +21,7 @@ from appswitch.model.telemetry.flow import REFUSED, Flow, to_instance
 from appswitch.table.store import Table
 from appswitch.table.telemetry.denial_reports import DenialReports
 from appswitch.table.telemetry.flows import Recorder
+from appswitch.table.telemetry.port_hints import with_other_ports
 
 log = logging.getLogger("appswitch.flows")
 _Address = tuple[bytes, int]
@@ -96,7 +97,7 @@ class Outcomes(Recorder):
         if isinstance(decision, Deny):
             self.denied(client, decision.service, to, decision.rule, flow, started_at, name=decision.name)
             return
-        flow = flow.decided(decision)
+        flow = with_other_ports(self._table, client, to[0], flow.decided(decision))
         if flow.verdict == REFUSED:
             self._count("refused")
         self.add(flow, started_at)

@@ -24,10 +24,12 @@ from appswitch.model.containers.engine_namespace import direct_source
 from appswitch.model.routing.cluster_ip import found_service
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Refuse
+from appswitch.model.telemetry.flow import NO_LISTENER, Flow
 from appswitch.table import instances, names, redirects
+from appswitch.table.telemetry.port_hints import with_other_ports
 from appswitch.trap.answering.table_waiters import Key
 from appswitch.trap.answering.waiting_calls import deadline_of
-from appswitch.trap.calls import dispatch
+from appswitch.trap.calls import dispatch, wait_reasons
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.signals import exit_requests
 from appswitch.trap.transports.attempt import Attempt, flow_of
@@ -54,7 +56,7 @@ def _vip_of(worker: Worker, program: TrappedProgram, name: str) -> bytes | None:
 
 def is_missing(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> bool:
     """Return whether the program waits for this service, and the service is not up."""
-    return not _is_up(worker, program, destination, port) and _is_awaited(worker, program, destination, port)
+    return not _is_up(worker, program, destination, port) and bool(_awaited_name(worker, program, destination, port))
 
 
 def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Handler) -> bool:
@@ -68,6 +70,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
     if not is_missing(worker, program, destination, port):
         worker.table_waiters.forget(attempt.cookie)
         return False
+    _explain_later(worker, program, destination, port)
     key = call.tid, destination, port
     deadline = worker.table_waiters.deadline_for_thread(key, time.monotonic(), program.options.wait_timeout)
     if not _must_return(attempt):
@@ -143,7 +146,7 @@ def _park(attempt: Attempt, key: Key, deadline: float, retry: Handler) -> None:
     def give_up() -> None:
         worker.table_waiters.forget(cookie, key)
         worker.counters.add("refused")
-        attempt.record(attempt.flow(destination, port).refused())
+        attempt.record(_timed_out(worker, program, destination, attempt.flow(destination, port)))
         program.fail(call, code)
 
     def check_signals() -> None:
@@ -196,7 +199,7 @@ def in_background(connect: BackgroundConnect, deadline: float) -> None:
         stop()
         if connect.is_still_wanted():
             worker.counters.add("refused")
-            worker.flows.add(flow_of(worker, program, destination, port).refused())
+            worker.flows.add(_timed_out(worker, program, destination, flow_of(worker, program, destination, port)))
             connect.fail(_timeout_error(worker, program, destination, port))
 
     timer = Timer(worker.events, give_up)
@@ -209,6 +212,25 @@ def retarget(connect: BackgroundConnect) -> None:
     """Direct a connect to the address that its awaited name has got since it began."""
     destination, port = connect.end.peer
     connect.end.peer = wait_target(connect.worker, connect.program, destination, port), port
+
+
+def _explain_later(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> None:
+    def is_up() -> bool:
+        return _is_up(worker, program, wait_target(worker, program, destination, port), port)
+
+    if name := _awaited_name(worker, program, destination, port):
+        wait_reasons.explain_later(worker, program, name, port, is_up)
+
+
+def _timed_out(worker: Worker, program: TrappedProgram, destination: bytes, flow: Flow) -> Flow:
+    """Return the flow of a connect that has waited in vain, with the hints that it would have without waiting."""
+    name = _awaited_name(worker, program, destination, flow.port)
+    if name and _vip_of(worker, program, name) is None:
+        return flow.refused(f"{NO_LISTENER}; {name}: {wait_reasons.reason(worker.table, program, name, flow.port)}")
+    target = wait_target(worker, program, destination, flow.port)
+    decision = worker.decide(program, target, flow.port)
+    flow = flow.refused(decision.reason if isinstance(decision, Refuse) else NO_LISTENER)
+    return with_other_ports(worker.table, program.identity, target, flow)
 
 
 def _timeout_error(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> int:
@@ -226,7 +248,8 @@ def _is_up(worker: Worker, program: TrappedProgram, destination: bytes, port: in
     )
 
 
-def _is_awaited(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> bool:
+def _awaited_name(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> str | None:
+    """Return the name of `--wait-for` that covers this destination, if any."""
     identity = program.identity
     vip, _ = vip_and_destination(identity, destination)
     is_own_vip = vip == identity.vip
@@ -244,5 +267,5 @@ def _is_awaited(worker: Worker, program: TrappedProgram, destination: bytes, por
         actual_vip = _vip_of(worker, program, name)
         # Programs that share a virtual IP reach each other over loopback, whatever their names will be.
         if vip in (actual_vip, expected) or (is_own_vip and awaited_port and actual_vip is None):
-            return True
-    return False
+            return name
+    return None
