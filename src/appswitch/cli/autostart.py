@@ -50,7 +50,8 @@ def launch(command: Sequence[str], run_dir: str, timeout: float) -> tuple[subpro
     if result is None or not detached:
         result = _run(command, timeout, group, run_dir)
         detached = group is not None and control_groups.has_own(group, run_dir)
-    if result.returncode != 0:
+    # If several commands start a switch at once, only the one that has succeeded warns.
+    if result.returncode != 0 or which_switch.ALREADY_UP.encode() in result.stdout:
         return result, ""
     notices = [logout_warning(run_dir)]
     if unit is not None and not detached:
@@ -73,8 +74,7 @@ def _run(
     return subprocess.run(
         command,
         stdin=subprocess.DEVNULL,
-        stdout=subprocess.DEVNULL,
-        stderr=subprocess.PIPE,
+        capture_output=True,
         timeout=timeout,
         preexec_fn=prepare,
     )

@@ -12,6 +12,9 @@ from appswitch.control.paths import RunDir
 #: These commands print a notice if both switches are up, because the user may miss a service of the other one.
 _COMMANDS_WITH_NOTICE = ("run", "resolve", "status", "services")
 
+#: What `up` says of a switch that it has not started itself.
+ALREADY_UP = "is already up."
+
 
 def choose(command: str, values: Values) -> str:
     """Translate --switch into --run-dir, and return a notice for the user or "". Raises UsageError or SwitchError."""

@@ -175,8 +175,9 @@ def test_a_users_switch_is_started_by_systemd_or_its_first_run_says_what_it_depe
 def test_the_first_run_warns_that_logout_removes_the_run_directory(new_switch: NewSwitch) -> None:
     switch = new_switch()
     env = {"XDG_RUNTIME_DIR": str(switch.base)}
-    done = switch.check(["true"], env=env, status=0)
-    [line] = done.stderr.splitlines()
+    together = [switch.run(["true"], env=env) for _ in range(2)]
+    assert [program.wait() for program in together] == [0, 0]
+    [line] = "".join(program.errors() for program in together).splitlines()
     assert f"{switch.run_dir} is removed when you log out" in line
     assert "`loginctl enable-linger`" in line
     assert switch.check(["true"], env=env, status=0).stderr == ""

@@ -231,3 +231,15 @@ def test_options_behind_the_program_are_noticed(switch: Switch) -> None:
     program = switch.start([switch.command_line([])[0], "run", "web", "--tag", "a=b", "--", "true"], "run", MYSELF)
     assert program.wait() == 127
     assert program.errors() == "appswitch: web: not found on PATH: options go before the program\n"
+
+
+@one_mode
+def test_habits_from_docker_and_the_shell_get_hints(switch: Switch) -> None:
+    for words, status, hint in (
+        (["-p8080:80", "true"], 125, "use --expose"),
+        (["-d", "true"], 125, "`&`"),
+        (["PORT=80", "true"], 127, "`-- env PORT=… CMD`"),
+        (["curl http://web/"], 127, "leave out the quotes"),
+        (["./my files/server"], 127, ": not found\n"),
+    ):
+        assert hint in switch.control("run", *words, status=status).stderr

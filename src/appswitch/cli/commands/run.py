@@ -118,8 +118,9 @@ def _run(values: Values, profile: AppliedProfile | None) -> int:
                 runner.start(environment)
             execution.exec_program(path, argv, environment)
     except execution.NotFound as error:
-        hint = ": options go before the program" if "--" in argv and "/" not in argv[0] else ""
-        return print_stderr(f"{error}{hint}", execution.EXIT_NOT_FOUND)
+        from appswitch.cli.parsing.hints import missing_program_hint
+
+        return print_stderr(f"{error}{missing_program_hint(argv)}", execution.EXIT_NOT_FOUND)
     except execution.NotExecutable as error:
         return print_stderr(str(error), execution.EXIT_NOT_EXECUTABLE)
     except (confine.LaunchError, sandbox_request.SandboxError) as error:
@@ -485,6 +486,10 @@ Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be exe
     common_options=(
         "--name --ip --tag --wait-for --host-port --open --expose --health --egress-allow --sandbox --profile --trace"
     ),
+    option_hints={
+        **dict.fromkeys(("-p", "--publish"), "to publish a port, use --expose, as in `--expose 8080:80`"),
+        **dict.fromkeys(("-d", "--detach"), "to run a program in the background, end the command with `&`"),
+    },
     option_groups={
         "Identity": "--name --ip --hostname --tag --user",
         "Reaching other programs": (

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+import shutil
 from collections.abc import Collection, Sequence
 
 from appswitch.cli.commands import load
@@ -53,6 +55,24 @@ def usage_message(command: Command, argv: Sequence[str], error: UsageError) -> s
         line = line if len(line) <= _MAX_QUOTED_LENGTH else command.name
         return f"{error}: {_APP_PURPOSES[command.name]}, use `appswitch app {line}`; otherwise {help_pointer}"
     return f"{error}; {help_pointer}"
+
+
+def missing_program_hint(argv: Sequence[str]) -> str:
+    """Return ": ADVICE" if the program of `run` was not found because of a common mistake, or else ""."""
+    program = argv[0]
+    words = program.split()
+    variable, equals, _ = program.partition("=")
+    is_assignment = bool(equals) and variable.isidentifier()
+    if is_assignment and (len(argv) > 1 or len(words) == 1):
+        return f": to set a variable, put it before `appswitch run`, or use `-- env {variable}=… CMD`"
+    # A path with a space in it is no quoted command.
+    if (
+        len(words) > 1
+        and not os.path.exists(program)
+        and (is_assignment or "/" not in words[0] or shutil.which(words[0]))
+    ):
+        return ": leave out the quotes around the command, or use `-- sh -c '…'` if it needs a shell"
+    return ": options go before the program" if "--" in argv and "/" not in program else ""
 
 
 def _suits_only_app(command: Command, argv: Sequence[str]) -> bool:

@@ -24,7 +24,8 @@ class Command:
     subcommand to the index of the argument that starts another program's command line, which ends the options.
     `option_groups` maps headings of the help to the names of their options, separated by spaces. `common_options`
     names those that `-h` shows, where it should not show them all. Only subcommands have `brief` and `examples`;
-    those of other commands are in `main.COMMANDS` and `help.EXAMPLES`.
+    those of other commands are in `main.COMMANDS` and `help.EXAMPLES`. `option_hints` maps options that only other
+    tools have to what to do instead.
     """
 
     def __init__(
@@ -43,12 +44,14 @@ class Command:
         brief: str = "",
         examples: tuple[str, ...] = (),
         common_options: str = "",
+        option_hints: Mapping[str, str] | None = None,
     ) -> None:
         self.name, self.usage, self.summary, self.options, self.main = name, usage, summary, options, main
         self.details, self.takes_args, self.usage_exit_code = details, takes_args, usage_exit_code
         self.mixed, self.program_positions = takes_args and mixed, program_positions or {}
         self.option_groups, self.brief, self.examples = option_groups or {}, brief, examples
         self.common_options = common_options
+        self.option_hints = option_hints or {}
         self.subcommands: dict[str, Command] = {}
         #: The options that the parser knows, which include those of all subcommands.
         self.accepted_options = options
@@ -87,6 +90,8 @@ def read(command: Command, argv: Sequence[str]) -> Values | None:
     try:
         values = parse(options, argv, mixed=command.mixed, starts_command=command.starts_command)
     except UnknownOption as error:
+        if hint := command.option_hints.get(error.name) or command.option_hints.get(error.name[:2]):  # as in -p80:80
+            raise UsageError(f"{error}: {hint}") from None
         if not error.name.startswith("--"):  # any single letter resembles some short option, so suggest none
             raise
         known = [name for option in options for name in (option.name, option.short) if name]
