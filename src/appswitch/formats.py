@@ -80,6 +80,7 @@ Between hosts:
     checksum in an ack       0.5.0                       gossip/checksums.py
     connection header        0.1.0                       header/connection.py
     datagram header          0.1.0   DATAGRAM            header/datagram.py
+    query to connect back    0.7.0                       router/reachability.py
     query for open sockets   0.6.0                       relay/other_hosts/socket_queries.py
     refusal leases           0.6.0                       model/cluster/refusal_lease.py
     egress handshake         0.2.0                       header/egress.py

@@ -429,6 +429,12 @@ class AddressChanged(Message, op="address_changed"):
     bind: str
 
 
+class ReachabilityChanged(Message, op="reachability_changed"):
+    """Reports why other hosts cannot connect to this one, or "" if that problem has ended."""
+
+    problem: str
+
+
 class MembersChanged(Message, op="members_changed"):
     """Reports, to be saved, the `addresses` of some live members, and the name, address and port of all `peers`."""
 

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from appswitch import assembly
 from appswitch.cli import which_switch
+from appswitch.cli.commands.join import warn_if_unreachable
 from appswitch.cli.logout import logout_warning
 from appswitch.cli.main import print_status
 from appswitch.cli.parsing.options import Values
@@ -93,6 +94,8 @@ def _serve(settings: Settings, lock: int, config: Config, foreground: bool, mess
         daemon.serve_in_background(settings, assembly.FEATURES, lock, level)
         if settings.rejoining:
             already_up.warn_if_isolated(run_dir)
+        if (cluster := settings.cluster) and cluster.seeds and not (cluster.secure or cluster.enrollment):
+            warn_if_unreachable(run_dir)
         if settings.gateway.wanted:
             already_up.warn_if_no_gateway(run_dir)
         print_status(message + unserved_programs.startup_note(run_dir, unserved_count))

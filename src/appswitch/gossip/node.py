@@ -8,14 +8,15 @@ import ipaddress
 import logging
 import random
 import socket
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Protocol
 
 from appswitch.gossip.core import Core
 from appswitch.gossip.effect import Effect, MemberChanged, MergeState, PeerVersions, SendDatagram, Stream, UserMessage
 from appswitch.gossip.member import Member, MemberEvent
-from appswitch.gossip.queries import Answerer, Queries
+from appswitch.gossip.queries import Queries
 from appswitch.gossip.refused import GossipRefused, NameTaken, Rejected, TooLarge
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.sockets import STREAM_ERRORS, Connections, StreamClosed, check_reachable, open_pair
@@ -58,9 +59,12 @@ class Node:
         rng: random.Random,
         counters: Callable[[str, int], None],
         versioned_state: VersionedState | None = None,
-        answerer: Answerer | None = None,
+        answerer: Callable[[str, bytes], Awaitable[bytes]] | None = None,
     ) -> None:
-        """`counters(name, n)` adds to a counter. For `versioned_state` see `Core`, and for `answerer` queries.py."""
+        """`counters(name, n)` adds to a counter. For `versioned_state` see `Core`.
+
+        `answerer(source, question)` answers a query (queries.py) that came from the IP address `source`.
+        """
         self._versioned_state, self._answerer = versioned_state, answerer
         self._settings = settings
         self._delegate = delegate
@@ -379,7 +383,7 @@ class Node:
             async with asyncio.timeout(self._settings.timings.stream_timeout):
                 message, cipher = await self._connections.read(connection)
                 if isinstance(message, QueryStep) and self._answerer is not None:
-                    await self.queries.serve(connection, message, self._answerer)
+                    await self.queries.serve(connection, message, partial(self._answerer, connection.getpeername()[0]))
                     return
                 answer, effects = self._core.serve(message, self._loop.time(), cipher)
                 self._apply(effects)

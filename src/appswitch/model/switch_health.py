@@ -51,6 +51,8 @@ FAILING = "failing"
 ROUTER = "router"
 #: The state of another member, and of a tunnel, while this host's router cannot tell.
 UNKNOWN = "unknown"
+#: How the problem of a host behind NAT begins.
+NOT_REACHABLE = "other hosts cannot reach this host"
 _MAX_NAMES_LISTED = 3
 
 
@@ -186,6 +188,15 @@ def disk_problem(disk: DiskFacts) -> HealthProblem | None:
     if disk.free_bytes is not None and disk.free_bytes < MIN_FREE_BYTES:
         return HealthProblem(disk.kind, f"the disk of {disk.path} is full, so {effect}: free some space there")
     return None
+
+
+def behind_nat(member: str, address: str, port: int, source: str) -> str:
+    """Return the problem that `member` cannot connect to this host, whose connections it sees coming from `source`."""
+    advertise = "" if source == address else f", leave, and join again with `--advertise {source}`"
+    return (
+        f"{NOT_REACHABLE} at {address}, port {port}; it seems to be behind NAT, because {member} sees it as {source}: "
+        f"forward that port and those of --port-range to it{advertise}; or use a secure cluster"
+    )
 
 
 def current_members(members: Mapping[str, dict[str, Any]], health: Health) -> dict[str, dict[str, Any]]:

@@ -9,7 +9,7 @@ which `host_queries.py` carries out), so these must not load asyncio.
 When a host joins or restarts, `own_address.py` finds its address, and `joining.py` contacts the known members.
 `policy_gate.py` holds all services back, in both directions, until `switch/policy/store.py` enforces the cluster's
 policy. `members.py` keeps the list of members, and has the supervisor save their addresses. `linux/storage.py` writes
-that file, and every other that must survive a power cut.
+that file, and every other that must survive a power cut. `reachability.py` has a member connect back, to detect NAT.
 
 When another host's row arrives by gossip, `replication.py` receives it. `cluster/replica.py` decides whether it is new,
 and `cluster/mirror.py` writes it into the table. This host's changes take the same way in reverse.

@@ -36,7 +36,7 @@ from appswitch.gossip.member import Member, MemberEvent, MemberState
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
 from appswitch.linux.process import vitals
-from appswitch.router import membership, native_ports
+from appswitch.router import membership, native_ports, reachability
 from appswitch.router.cluster_keys import ClusterKeys
 from appswitch.router.extension import ClusterSecurity, SecurityContext
 from appswitch.router.failover import Failover
@@ -71,6 +71,8 @@ _POLL_INTERVAL = 1.0
 _PURGE_INTERVAL = 3600.0
 #: Seconds from `trust enforce` to the router's restart, so that replies can be sent first.
 _RESTART_DELAY = 0.3
+#: Seconds from the start of a join after which it no longer waits for a member to connect back.
+_REACHABILITY_DEADLINE = 10.0
 
 
 class Router:
@@ -122,6 +124,7 @@ class Router:
             settings, self._table, self._mirror, self._members, self._replication, self._supervisor.send
         )
         self._own_address = OwnAddress(settings)
+        self._reachability = reachability.Reachability(self._members, self._own_address, self._supervisor.send)
         self._serf = self._create_serf_member()
         #: Whether gossip has started.
         self._is_gossiping = False
@@ -193,7 +196,7 @@ class Router:
             rng=random.Random(),
             counters=self._counters.add,
             versioned_state=self._replication,
-            answerer=host_queries.answer,
+            answerer=partial(self._answer_query, host_queries),
         )
         self._replication.node = node
         self._members.node = node
@@ -215,8 +218,22 @@ class Router:
                 undo.push_async_callback(self._serf.node.close)
             if options.must_join:
                 undo.push_async_callback(self._abandon_join)
-                await self._joiner.join(list(settings.seeds), rejoin=options.rejoin)
+                await self._join(list(settings.seeds), rejoin=options.rejoin)
             undo.pop_all()
+
+    async def _join(self, seeds: list[membership.Address], *, rejoin: bool) -> None:
+        """Join, and check that the members can connect back, so that the command can warn. Raises JoinError."""
+        deadline = asyncio.get_running_loop().time() + _REACHABILITY_DEADLINE
+        await self._joiner.join(seeds, rejoin=rejoin)
+        if self._network.gossip_address() is None:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    await self._reachability.check(seeds)
+
+    async def _answer_query(self, host_queries: HostQueries, source: str, question: bytes) -> bytes:
+        if question.startswith(reachability.MARKER):
+            return await self._reachability.answer(question, source)
+        return await host_queries.answer(question)
 
     async def _secure_gossip(self) -> None:
         """Get any certificate and tunnel that this host needs, and drop the rows of non-members. Raises SwitchError."""
@@ -245,7 +262,7 @@ class Router:
     def _meta(self) -> bytes:
         """Return the tags that gossip advertises for this host: its version, features and Serf port."""
         serf = {PORT_TAG: str(self._serf.port)} if self._serf else {}
-        return tags.pack({VERSION: __version__} | sync_messages.TAG | queries.TAG | serf)
+        return tags.pack({VERSION: __version__} | sync_messages.TAG | queries.TAG | reachability.TAG | serf)
 
     def _create_serf_member(self) -> SerfMember | None:
         settings = self._settings
@@ -292,6 +309,8 @@ class Router:
             self._gate.seeds_tried()
         self.spawn(Retries(members, self.spawn, self._replication.announce).run(self._stopping))
         self.spawn(self._keys.keep_rotating(self._joiner.is_isolated))
+        if self._network.gossip_address() is None:
+            self.spawn(self._reachability.keep_checking())
         self._security.start_tasks()
         if self._serf is not None:
             self.spawn(self._serf.keep_joined(self._serf_addresses))
@@ -376,7 +395,7 @@ class Router:
                 return  # the next router completes the join
             if error_text := self._security.removal_error():
                 raise JoinError(error_text)
-            await self._joiner.join(seeds, rejoin=rejoin)
+            await self._join(seeds, rejoin=rejoin)
             self._supervisor.send(messages.Joined())
         except (JoinError, SwitchError) as error:
             self._supervisor.send(messages.JoinFailed(str(error)))

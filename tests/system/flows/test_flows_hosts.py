@@ -126,7 +126,7 @@ def test_a_request_for_another_host_is_refused(tmp_path):
 def test_a_recorded_query_is_not_answered_again():
     asked, sent = [], []
 
-    async def answer(question):
+    async def answer(source, question):
         asked.append(question)
         return b"yes"
 

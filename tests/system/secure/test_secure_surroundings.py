@@ -7,7 +7,8 @@ import pytest
 
 from support.delay import slow_link
 from support.hosts import PATIENCE
-from support.needs import compile_c, need
+from support.nat import put_behind
+from support.needs import compile_c
 from support.program import wait_until
 from system.hosts.conftest import AGAIN
 from system.hosts.serf import Serf, await_seen, await_shown
@@ -29,29 +30,12 @@ def reach_each_other(start, one, two):
     return actors
 
 
-def put_behind(router, host):
-    """The router forwards only the tunnel's port, and gives outgoing traffic other source ports."""
-    host.namespace.ip("link delete eth0")
-    router.namespace.ip(f"link add inside type veth peer name eth0 netns {host.namespace.path}")
-    for namespace, device, number in ((router.namespace, "inside", 1), (host.namespace, "eth0", 2)):
-        namespace.ip(f"address add 192.168.9.{number}/24 dev {device}")
-        namespace.ip(f"link set {device} up")
-    host.namespace.ip("route add default via 192.168.9.1")
-    router.namespace.sysctl("net/ipv4/ip_forward", 1)
-    rules = f"""table ip lab {{
-        chain in {{ type nat hook prerouting priority -100; iifname eth0 meta l4proto {{ tcp, udp }} \
-            th dport {TUNNEL_PORT} dnat to 192.168.9.2; }}
-        chain out {{ type nat hook postrouting priority 100; oifname eth0 masquerade random; }}
-    }}"""
-    router.namespace.do(need("nft"), "-f", "-", text=rules)
-
-
 @pytest.mark.extended
 @pytest.mark.parametrize("hidden", ["admin", "member"])
 def test_a_host_behind_nat(hosts, udp_on, hidden):
     admin, member, router = lab = hosts(3)
     inner = admin if hidden == "admin" else member
-    put_behind(router, inner)
+    put_behind(router, inner, TUNNEL_PORT)
     options = {admin: (), member: (), inner: ("--advertise", router.address)}
     found(admin, *options[admin])
     join(member, admin.token(), *options[member])

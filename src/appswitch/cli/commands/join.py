@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import Any
 
-from appswitch.cli.ask import ask_own
-from appswitch.cli.main import print_status
+from appswitch.cli.ask import connect_switch
+from appswitch.cli.main import print_status, warn
 from appswitch.cli.parsing.options import RUN_DIR, Command, UsageError, Values
 from appswitch.cli.settings.sources import CONFIG, collect
-from appswitch.control.requests import JoinCluster
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.control.requests import GetStatus, JoinCluster
+from appswitch.model.switch_health import NOT_REACHABLE
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, ClusterSpec
 
 
@@ -17,7 +22,18 @@ def main(values: Values) -> int:
     if len(values.args) != 1:
         raise UsageError("give one token, as printed by `appswitch token`")
     cluster = collect(values, os.environ, os.geteuid()).cluster.request() | {"token": values.args[0]}
-    return print_status(membership_message(ask_own(values, JoinCluster(cluster=cluster))))
+    with connect_switch(values, own=True) as connection:
+        joined = connection.request(JoinCluster(cluster=cluster))["result"]
+    warn_if_unreachable(connection.run_dir)
+    return print_status(membership_message(joined))
+
+
+def warn_if_unreachable(run_dir: RunDir) -> None:
+    """Warn if the switch has found that other hosts cannot connect to it."""
+    with suppress(SwitchError):  # the join has succeeded all the same
+        for problem in client.request(run_dir, GetStatus())["result"].get("problems", ()):
+            if problem.startswith(NOT_REACHABLE):
+                warn(problem)
 
 
 def membership_message(cluster: dict[str, Any], *, is_new: bool = False) -> str:

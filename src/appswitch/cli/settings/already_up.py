@@ -11,11 +11,12 @@ from typing import Any, NamedTuple
 
 import appswitch
 from appswitch import __version__, formats
-from appswitch.cli.commands.join import membership_message
+from appswitch.cli.commands.join import membership_message, warn_if_unreachable
 from appswitch.cli.main import print_status, warn
 from appswitch.cli.parsing.options import Values
 from appswitch.cli.settings import saved, startup
 from appswitch.cli.settings.sources import Config
+from appswitch.cli.which_switch import ALREADY_UP
 from appswitch.control import capabilities, client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -63,7 +64,7 @@ def apply(values: Values, run_dir: RunDir, config: Config) -> int:
             print_status(" ".join(messages))
         raise
     if not values.flag("--upgrade"):
-        messages.insert(0, f"The switch in {run_dir} is already up.")
+        messages.insert(0, f"The switch in {run_dir} {ALREADY_UP}")
     return print_status(" ".join(messages))
 
 
@@ -211,6 +212,7 @@ def _join(switch: RunningSwitch, config: Config) -> str:
     if cluster is None or (token and (token.label != cluster["label"] or not may_skip)):
         cluster = client.request(switch.run_dir, JoinCluster(cluster=config.cluster.request(), rejoin=True))["result"]
         warn_if_isolated(switch.run_dir)
+        warn_if_unreachable(switch.run_dir)
     return membership_message(cluster, is_new=switch.cluster is None)
 
 

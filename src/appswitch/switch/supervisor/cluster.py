@@ -104,6 +104,8 @@ class Cluster:
         self.router_state = RouterState.STOPPED
         #: The reason why the last router could not start.
         self.router_error = ""
+        #: Why other hosts cannot connect to this one, according to the current router.
+        self._reachability_problem = ""
 
     @property
     def is_member(self) -> bool:
@@ -174,7 +176,12 @@ class Cluster:
         return replace(member, drained=drained, options=membership.saved_options(options))
 
     def problems(self) -> tuple[str, ...]:
-        return (f"a restart would lose recent changes; {self._file.error}",) if self._file.error else ()
+        problems = []
+        if self._file.error:
+            problems.append(f"a restart would lose recent changes; {self._file.error}")
+        if self.is_member and self._reachability_problem:
+            problems.append(self._reachability_problem)
+        return tuple(problems)
 
     def join(self, client: ControlClient, request: JoinCluster) -> None:
         self._check_ready(client)
@@ -325,6 +332,7 @@ class Cluster:
     def on_router_start(self) -> None:
         assert self.membership is not None
         self.router_state = RouterState.STARTING
+        self._reachability_problem = ""
         start = messages.StartRouter(
             self.membership.document(),
             must_join=self.phase.is_pending and self._join_mode.must_join,
@@ -354,6 +362,8 @@ class Cluster:
             case messages.Secured() if member and not self.phase.is_leaving:
                 machine = member.machine or membership.machine_digest(self.membership_path)
                 self._update(replace(member, secure=True, enrollment="", machine=machine))
+            case messages.ReachabilityChanged(problem):
+                self._reachability_problem = problem
             case messages.RestartRouter():
                 self._router.request_exit()
             case messages.Reenrolled() if not self.phase.is_leaving:
