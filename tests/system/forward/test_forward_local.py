@@ -1,5 +1,6 @@
 """`appswitch forward` offers a service at the machine's localhost."""
 
+import os
 import signal
 from contextlib import ExitStack
 
@@ -7,7 +8,7 @@ import pytest
 
 from support import released
 from support.modes import MODES, MYSELF, ORDINARY
-from support.program import wait_until
+from support.program import DEADLINE, wait_until
 from system.forward.machine import check_tcp_behaviour, connect, greeting, listen
 
 
@@ -95,6 +96,11 @@ def test_clients_beyond_its_descriptors_wait(internet, appswitch_command, actor_
         program.send_signal(signal.SIGSTOP)
         clients = [stack.enter_context(connect(host, 7001)) for _ in range(300)]
         program.send_signal(signal.SIGCONT)
+        clients[-1].settimeout(2)
+        with pytest.raises(TimeoutError):
+            clients[-1].recv(2)
+        clients[-1].settimeout(DEADLINE)
+        assert len(os.listdir(f"/proc/{program.pid}/fd")) < 150, "lookups need descriptors too"
         for client in clients:
             assert client.recv(2) == b"ok"
             client.close()
