@@ -21,7 +21,7 @@ from appswitch.control.requests import AddFault, ListFlows, ManagePolicy
 from appswitch.features.apps import logs
 from appswitch.features.apps.plan import OPTIONAL_PORTS_VARIABLE
 from appswitch.features.apps.state import StateDir
-from appswitch.features.forward.job import Forward, Job
+from appswitch.features.forward.job import Job, PortForward
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.telemetry.flow import MAX_LIMIT
 from appswitch.switch.api import documents
@@ -276,7 +276,7 @@ class Network:
         if self.is_inside:
             return name, port
         if (name, port) not in self._addresses:
-            forwarder = Job([Forward(0, name, port)], listeners=[[0]]).command()
+            forwarder = Job([PortForward(0, name, port)], listeners=[[0]]).command()
             with socket.create_server(("127.0.0.1", 0)) as listener:
                 spec = self._program(forwarder, None, "/", {"transport": "tcp"}, with_defaults=False)
                 spec = spec._replace(stdin=listener.fileno())

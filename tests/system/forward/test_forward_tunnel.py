@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from appswitch.features.forward import protocol, stream, tunnel
-from appswitch.features.forward.protocol import HEADER, Kind
+from appswitch.features.forward.protocol import HEADER, FrameKind
 from appswitch.features.forward.tunnel import Tunnel
 from appswitch.gateway import splice
 from appswitch.linux.sockets import tcp_queues
@@ -150,8 +150,8 @@ def test_a_silent_link_is_given_up_and_an_idle_one_is_not(monkeypatch):
 @pytest.mark.parametrize(
     ("frame", "reason"),
     [
-        (HEADER.pack(Kind.DATA, 1, protocol.MIN_WINDOW + 1) + bytes(protocol.MIN_WINDOW + 1), "beyond its credit"),
-        (HEADER.pack(Kind.CREDIT, 1, 0), "invalid number"),
+        (HEADER.pack(FrameKind.DATA, 1, protocol.MIN_WINDOW + 1) + bytes(protocol.MIN_WINDOW + 1), "beyond its credit"),
+        (HEADER.pack(FrameKind.CREDIT, 1, 0), "invalid number"),
         (b"You have new mail.\n", "not a frame"),
     ],
     ids=["credit", "number", "text"],

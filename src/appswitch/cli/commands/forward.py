@@ -16,7 +16,7 @@ from appswitch.control.requests import ListPrograms, ListServices, ResolveTarget
 from appswitch.features.forward import job as jobs
 from appswitch.features.forward import listeners, protocol, ssh
 from appswitch.features.forward.checks import Listings
-from appswitch.features.forward.job import Forward, ForwardError, Job, RunOptions
+from appswitch.features.forward.job import ForwardError, Job, PortForward, RunOptions
 from appswitch.launch import confine, execution
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.capabilities import FORWARDERS
@@ -94,7 +94,7 @@ def _far_end(values: Values) -> int:
     return _become_program(values, *_check_targets(values, listings, job, options))
 
 
-def _parse(texts: list[str]) -> list[Forward]:
+def _parse(texts: list[str]) -> list[PortForward]:
     try:
         return jobs.parse_all(texts)
     except ValueError as error:
@@ -159,7 +159,7 @@ def _check_targets(values: Values, listings: Listings, job: Job, options: RunOpt
     return job, options
 
 
-def _check_policy(values: Values, forward: Forward, tags: list[str]) -> None:
+def _check_policy(values: Values, forward: PortForward, tags: list[str]) -> None:
     """Raise ForwardError if a client without a name is denied the target."""
     with suppress(client.Refused):  # the name is not a program's, so the forwarder's own lookup decides
         result = ask(values, ResolveTarget(target=forward.target, as_=None, tags=tags, uid=os.geteuid()))

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from ipaddress import ip_address
 from typing import Any
 
-from appswitch.features.forward.job import LOCALHOST, Forward, ForwardError, Job, RunOptions, with_tags
+from appswitch.features.forward.job import LOCALHOST, ForwardError, Job, PortForward, RunOptions, with_tags
 from appswitch.model.apps import app_tags
 from appswitch.model.options import forwarder_tags
 from appswitch.model.policy.groups import GROUP
@@ -23,11 +23,11 @@ class Listings:
         self._instances = instances
         self._programs = programs
 
-    def knows(self, forward: Forward) -> bool:
+    def knows(self, forward: PortForward) -> bool:
         """Return whether the target is a program."""
         return bool(_rows_of(forward.host, [*self._instances, *self._programs]))
 
-    def check(self, forward: Forward) -> str | None:
+    def check(self, forward: PortForward) -> str | None:
         """Return a warning if the target is not up. Raises ForwardError if it cannot be forwarded."""
         if not self.knows(forward):
             if "/" in forward.host:
@@ -42,7 +42,7 @@ class Listings:
             return None
         return f"{forward.target} is not up: {service.reason(self._instances, self._programs)}"
 
-    def check_near_end(self, forward: Forward, pid: int) -> None:
+    def check_near_end(self, forward: PortForward, pid: int) -> None:
         """Raise ForwardError if the target is the near end of this tunnel, because ssh has led to the same switch."""
         for row in _rows_of(forward.host, self._programs):
             is_near_end = row["pid"] == pid and forwarder_tags.PRIVATE in app_tags.pairs(row["tags"])
@@ -75,14 +75,14 @@ class Listings:
         tags.add((app_tags.PART, f"{part['name']}/{app_tags.COMMAND_PART}"))
         return job, with_tags(options | {"name": [part["name"]]}, *sorted(tags))
 
-    def _private_part(self, forward: Forward) -> _Row | None:
+    def _private_part(self, forward: PortForward) -> _Row | None:
         """Return a row of the target if that is a part which listens only on localhost, or does not listen yet."""
         rows = [row for row in self._at_port(forward) if row["protocol"] == "tcp"]
         if any(not ip_address(row["bound"]).is_loopback for row in rows):
             return None
         return next((row for row in rows or _rows_of(forward.host, self._programs) if row["part"]), None)
 
-    def _at_port(self, forward: Forward) -> list[_Row]:
+    def _at_port(self, forward: PortForward) -> list[_Row]:
         return [row for row in _rows_of(forward.host, self._instances) if row["port"] == forward.port]
 
     def _advice(self, host: str) -> str:

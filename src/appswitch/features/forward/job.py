@@ -30,7 +30,7 @@ class ForwardError(Exception):
     """The forwarder cannot start or continue. The message is for its user."""
 
 
-class Forward(NamedTuple):
+class PortForward(NamedTuple):
     """One port at which the forwarder listens, and its target. `host` is a name, an address, or a part's label."""
 
     local_port: int
@@ -51,7 +51,7 @@ class Forward(NamedTuple):
         return f"{self.local_port}:{self.target}"
 
 
-def parse(text: str) -> Forward:
+def parse(text: str) -> PortForward:
     """Parse [LOCAL:]HOST:PORT. Raises ValueError with a message that follows the name of a command or key."""
     if "://" in text or "@" in text:  # it is not quoted, because it may have a password
         raise ValueError("takes HOST:PORT, not a URL: give only its host and port")
@@ -64,7 +64,7 @@ def parse(text: str) -> Forward:
     if port is None or local_port is None:
         raise ValueError(f"takes ports from 1 to 65535, not {quoted(text)}")
     try:
-        return Forward(local_port, _host(match[2]), port)
+        return PortForward(local_port, _host(match[2]), port)
     except Refusal:
         raise ValueError(f"takes [LOCAL:]HOST:PORT, and {quoted(match[2])} is neither a name nor an address") from None
 
@@ -80,7 +80,7 @@ def _host(text: str) -> str:
     return "/".join(map(check_name, text.split("/", 1)))
 
 
-def parse_all(texts: Sequence[str]) -> list[Forward]:
+def parse_all(texts: Sequence[str]) -> list[PortForward]:
     """Parse the ports of one forwarder. Raises ValueError as `parse` does."""
     if not 1 <= len(texts) <= MAX_FORWARDS:
         raise ValueError(f"takes from 1 to {MAX_FORWARDS} of [LOCAL:]HOST:PORT, such as db:5432")
@@ -97,7 +97,7 @@ def parse_all(texts: Sequence[str]) -> list[Forward]:
 class Job(NamedTuple):
     """What one forwarder does. An application's runner may pass it to a later version, so no field may be removed."""
 
-    forwards: Sequence[Forward]
+    forwards: Sequence[PortForward]
     #: The host at which clients find it, for messages.
     name: str = LOCALHOST
     #: For each forward, the inherited listeners of the machine. Without any, it listens as a program.

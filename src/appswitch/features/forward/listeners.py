@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any, Protocol
 
-from appswitch.features.forward.job import Forward, ForwardError, Job
+from appswitch.features.forward.job import ForwardError, Job, PortForward
 from appswitch.gateway.splice import MAX_PIPES
 from appswitch.linux.events.acceptor import RETRY_DELAY, Acceptor
 from appswitch.linux.events.event_loop import EventLoop
@@ -29,7 +29,7 @@ _RESERVED_DESCRIPTORS = 2 * MAX_PIPES + 64
 _WARNING_INTERVAL = 10.0
 
 
-class Upstream(Protocol):
+class ForwarderBackend(Protocol):
     """Where accepted clients go."""
 
     @property
@@ -40,7 +40,7 @@ class Upstream(Protocol):
         """Take ownership of a client of the forward with this index."""
 
 
-def open_on_machine(forward: Forward) -> tuple[Forward, list[int]]:
+def open_on_machine(forward: PortForward) -> tuple[PortForward, list[int]]:
     """Listen at 127.0.0.1 and ::1. Return the forward with its port, and the descriptors. Raises ForwardError."""
     port = forward.local_port
     listeners: list[socket.socket] = []
@@ -61,7 +61,7 @@ def open_on_machine(forward: Forward) -> tuple[Forward, list[int]]:
         return forward._replace(local_port=port), [sock.detach() for sock in listeners]
 
 
-def _open_as_program(forward: Forward) -> list[int]:
+def _open_as_program(forward: PortForward) -> list[int]:
     has_ipv6 = socket.has_dualstack_ipv6()
     family = socket.AF_INET6 if has_ipv6 else socket.AF_INET
     try:
@@ -71,19 +71,19 @@ def _open_as_program(forward: Forward) -> list[int]:
     return [sock.detach()]
 
 
-def _cannot_listen(place: str, forward: Forward, error: OSError) -> ForwardError:
+def _cannot_listen(place: str, forward: PortForward, error: OSError) -> ForwardError:
     problems = {errno.EADDRINUSE: "is in use", errno.EACCES: "needs root"}
     problem = problems.get(error.errno or 0, f"cannot be opened ({error.strerror})")
     other_port = 10000 + (forward.local_port + (forward.local_port >= 10000)) % 10000
     return ForwardError(f"{place} {problem}: choose another port, as in {other_port}:{forward.target}")
 
 
-class Listeners:
+class ForwarderPorts:
     """Accepts clients while there are descriptors for them. Further ones wait in the kernel's queue."""
 
-    def __init__(self, loop: EventLoop, job: Job, upstream: Upstream, warn: Callable[[str], None]) -> None:
+    def __init__(self, loop: EventLoop, job: Job, backend: ForwarderBackend, warn: Callable[[str], None]) -> None:
         self._loop = loop
-        self._upstream = upstream
+        self._backend = backend
         self._warn = warn
         self._next_warning = 0.0
         self._netlink = socket.socket(fileno=job.netlink) if job.netlink >= 0 else None
@@ -107,7 +107,7 @@ class Listeners:
             os.close(acceptor.fd)
 
     def _accept_if_possible(self) -> None:
-        if self._upstream.count < self._max_connections:
+        if self._backend.count < self._max_connections:
             for acceptor in self._acceptors:
                 acceptor.start()
             return
@@ -122,8 +122,8 @@ class Listeners:
             if owner != os.geteuid():
                 self._refuse(client, server[1], owner)
                 return
-        self._upstream.forward(index, client)
-        if self._upstream.count >= self._max_connections:
+        self._backend.forward(index, client)
+        if self._backend.count >= self._max_connections:
             self._accept_if_possible()
 
     def _refuse(self, client: _socket.socket, port: int, owner: int | None) -> None:

@@ -17,11 +17,11 @@ from functools import partial
 from typing import NoReturn
 
 from appswitch.features.forward import protocol, reporter
-from appswitch.features.forward.job import Forward, ForwardError, Job
-from appswitch.features.forward.listeners import Listeners, Upstream
-from appswitch.features.forward.protocol import Kind, ProtocolError
+from appswitch.features.forward.job import ForwardError, Job, PortForward
+from appswitch.features.forward.listeners import ForwarderBackend, ForwarderPorts
+from appswitch.features.forward.protocol import FrameKind, ProtocolError
 from appswitch.features.forward.resolver import addresses_of
-from appswitch.features.forward.target import Status, Target
+from appswitch.features.forward.target import ForwardTarget, TargetStatus
 from appswitch.features.forward.tunnel import Tunnel
 from appswitch.features.forward.tunnel_client import TunnelClient
 from appswitch.gateway.splice import Splices
@@ -32,7 +32,7 @@ from appswitch.peer.tcp import reset
 #: Seconds for which a forwarder with a name keeps serving its open connections after SIGTERM.
 _STOP_TIMEOUT = 5.0
 
-_OnStatus = Callable[[int, Status], None]
+_OnStatus = Callable[[int, TargetStatus], None]
 
 
 def main(arguments: Sequence[str]) -> NoReturn:
@@ -61,14 +61,14 @@ def _serve(loop: EventLoop, job: Job) -> None:
     """Forward the clients of the job's ports until SIGTERM."""
     signals = _watch_sigterm(loop)
     on_status = reporter.Reporter(loop, job).on_status
-    upstream: Upstream = TunnelClient(loop, job, on_status) if job.via else _DirectClient(loop, job, on_status)
-    listeners = Listeners(loop, job, upstream, reporter.warn)
+    backend: ForwarderBackend = TunnelClient(loop, job, on_status) if job.via else _DirectClient(loop, job, on_status)
+    listeners = ForwarderPorts(loop, job, backend, reporter.warn)
     while not signals:
         loop.turn()
     if not job.listeners:
         listeners.close()
         deadline = loop.now() + _STOP_TIMEOUT
-        while upstream.count and (remaining := deadline - loop.now()) > 0:
+        while backend.count and (remaining := deadline - loop.now()) > 0:
             loop.turn(remaining)
 
 
@@ -83,12 +83,12 @@ def _watch_sigterm(loop: EventLoop) -> list[int]:
     return received
 
 
-def _start_targets(loop: EventLoop, job: Job, on_status: _OnStatus) -> list[Target]:
+def _start_targets(loop: EventLoop, job: Job, on_status: _OnStatus) -> list[ForwardTarget]:
     """Create the job's targets. They start in the loop's first turn, when the ports are open."""
     own_ports = set() if job.listeners or job.is_far_end else {forward.local_port for forward in job.forwards}
     own_addresses = addresses_of(socket.gethostname()) if own_ports else []  # a program's hostname is its virtual IP
 
-    def is_own(forward: Forward, address: str) -> bool:
+    def is_own(forward: PortForward, address: str) -> bool:
         if forward.port not in own_ports or forward.is_to_loopback:  # that is the machine's localhost
             return False
         parsed = ipaddress.ip_address(address)
@@ -96,7 +96,7 @@ def _start_targets(loop: EventLoop, job: Job, on_status: _OnStatus) -> list[Targ
 
     targets = []
     for index, forward in enumerate(job.forwards):
-        target = Target(loop, job, forward, partial(is_own, forward), partial(on_status, index))
+        target = ForwardTarget(loop, job, forward, partial(is_own, forward), partial(on_status, index))
         loop.call_later(0, target.start)
         targets.append(target)
     return targets
@@ -136,7 +136,7 @@ class _FarEnd:
         self._targets = _start_targets(loop, job, self._on_status)
         for index, forward in enumerate(job.forwards):
             if forward.target in job.hosts:
-                self._tunnel.send(Kind.PART, index)
+                self._tunnel.send(FrameKind.PART, index)
 
     def run(self) -> None:
         while self._is_open:
@@ -145,11 +145,11 @@ class _FarEnd:
     def _on_close(self, _reason: str) -> None:
         self._is_open = False
 
-    def _on_status(self, index: int, status: Status) -> None:
-        self._tunnel.send(Kind.STATUS, index, bytes([status.is_mistake]) + status.failure.encode())
+    def _on_status(self, index: int, status: TargetStatus) -> None:
+        self._tunnel.send(FrameKind.STATUS, index, bytes([status.is_mistake]) + status.failure.encode())
 
     def _on_frame(self, kind: int, number: int, payload: memoryview) -> None:
         index = protocol.number_in(payload)
-        if kind != Kind.OPEN or index >= len(self._targets) or number in self._tunnel.streams:
+        if kind != FrameKind.OPEN or index >= len(self._targets) or number in self._tunnel.streams:
             raise ProtocolError("an unexpected frame")
         self._targets[index].connect(self._tunnel.add_stream(number).attach)

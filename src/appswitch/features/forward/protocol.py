@@ -1,7 +1,7 @@
 """The format of a tunnel, which runs between two forwarders over ssh. This module does no I/O.
 
 The far end writes `GREETING`, perhaps after the output of the user's shell. The near end answers with a `Request` on
-one line. Frames follow in both directions. Each has a `HEADER`, and a payload that depends on its `Kind`.
+one line. Frames follow in both directions. Each has a `HEADER`, and a payload that depends on its kind.
 
 A *stream* is one TCP connection. Its sender may send only as many bytes as it has *credit* for. The receiver grants
 more as its own peer reads, so it can always take what arrives, and one slow reader never blocks the tunnel.
@@ -32,7 +32,7 @@ _MAX_WINDOW = 1 << 21
 _SHARED_WINDOW = 1 << 24
 
 
-class Kind(IntEnum):
+class FrameKind(IntEnum):
     """The kinds of frames. Unknown ones are ignored."""
 
     OPEN = 1  # from the near end; the `NUMBER` is the index of a forward
@@ -53,8 +53,8 @@ class ProtocolError(Exception):
 class Request(NamedTuple):
     """What the far end is to do. `pid` is that of the near end. The first fields are as in `Job`.
 
-    `parts` has the indexes that an earlier login has reported by `Kind.PART`. The far end may need their application's
-    identity from its start, so it cannot start before they run.
+    `parts` has the indexes that an earlier login has reported by a PART frame. The far end may need their
+    application's identity from its start, so it cannot start before they run.
     """
 
     forwards: Sequence[str]

@@ -8,7 +8,7 @@ import socket
 from contextlib import suppress
 
 from appswitch.features.forward.job import ForwardError, Job
-from appswitch.features.forward.target import Status
+from appswitch.features.forward.target import TargetStatus
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.options import health
 from appswitch.text import diagnostics
@@ -44,7 +44,7 @@ class Reporter:
     def _has_started(self) -> bool:
         return len(self._failures) == len(self._job.forwards)
 
-    def on_status(self, index: int, status: Status) -> None:
+    def on_status(self, index: int, status: TargetStatus) -> None:
         """Record the status of a forward. Raises ForwardError for a mistake at the start."""
         had_started = self._has_started
         if status.is_mistake and self._job.is_strict and not had_started:

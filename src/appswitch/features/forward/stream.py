@@ -10,7 +10,7 @@ from select import EPOLLERR, EPOLLET, EPOLLIN, EPOLLOUT, EPOLLPRI
 from typing import Protocol
 
 from appswitch.features.forward import protocol
-from appswitch.features.forward.protocol import MAX_PAYLOAD_SIZE, MIN_WINDOW, NUMBER, Kind, ProtocolError
+from appswitch.features.forward.protocol import MAX_PAYLOAD_SIZE, MIN_WINDOW, NUMBER, FrameKind, ProtocolError
 from appswitch.gateway import splice
 from appswitch.gateway.splice import LINGER_TIMEOUT, Linger
 from appswitch.linux.events.event_loop import EventLoop
@@ -25,13 +25,13 @@ class StreamOwner(Protocol):
 
     loop: EventLoop
 
-    def send(self, kind: Kind, number: int, payload: bytes = b"") -> None: ...
+    def send(self, kind: FrameKind, number: int, payload: bytes = b"") -> None: ...
     def schedule(self, number: int) -> None: ...
     def window_for(self, number: int) -> int: ...
     def forget(self, number: int) -> None: ...
 
 
-class Stream:
+class TunnelStream:
     """One connection of a tunnel. At the far end, frames may arrive before it has its socket."""
 
     def __init__(self, tunnel: StreamOwner, number: int) -> None:
@@ -100,7 +100,7 @@ class Stream:
             return True
         if self._credit:
             self._credit -= len(data)
-            self._tunnel.send(Kind.URGENT if is_urgent else Kind.DATA, self._number, data)
+            self._tunnel.send(FrameKind.URGENT if is_urgent else FrameKind.DATA, self._number, data)
         return True
 
     def _on_end(self, sock: _socket.socket) -> None:
@@ -108,7 +108,7 @@ class Stream:
             self._reset()
             return
         self._has_sent_fin = True
-        self._tunnel.send(Kind.FIN, self._number)
+        self._tunnel.send(FrameKind.FIN, self._number)
         if not self._has_forwarded_fin:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, splice.HALF_CLOSED_KEEPALIVE_IDLE)
         self._flush()
@@ -129,24 +129,24 @@ class Stream:
 
     def _reset(self) -> None:
         if not self._is_closed:
-            self._tunnel.send(Kind.RESET, self._number)
+            self._tunnel.send(FrameKind.RESET, self._number)
             self.close()
 
     # from the tunnel to the socket ------------------------------------------------------------------------
 
     def receive(self, kind: int, payload: memoryview) -> None:
         """Handle a frame. Raises ProtocolError."""
-        if kind in (Kind.DATA, Kind.URGENT):
-            self._on_data(payload, _URGENT if kind == Kind.URGENT else 0)
-        elif kind == Kind.CREDIT:
+        if kind in (FrameKind.DATA, FrameKind.URGENT):
+            self._on_data(payload, _URGENT if kind == FrameKind.URGENT else 0)
+        elif kind == FrameKind.CREDIT:
             self._credit += protocol.number_in(payload)
             self._tunnel.schedule(self._number)
             if self._reset_timer:
                 self._limit_wait_for_credit()
-        elif kind == Kind.FIN:
+        elif kind == FrameKind.FIN:
             self._has_received_fin = True
             self._flush()
-        elif kind == Kind.RESET:
+        elif kind == FrameKind.RESET:
             self._has_received_reset = True
             self._flush()
 
@@ -183,7 +183,7 @@ class Stream:
         self._window = self._tunnel.window_for(self._number)
         if (credit := self._window - outstanding) > 0:
             self._granted += credit
-            self._tunnel.send(Kind.CREDIT, self._number, NUMBER.pack(credit))
+            self._tunnel.send(FrameKind.CREDIT, self._number, NUMBER.pack(credit))
 
     def _flush(self) -> None:
         """Write what is queued, then any FIN, and begin to close if the stream is over."""

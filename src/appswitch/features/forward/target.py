@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from appswitch.features.forward.job import Forward, Job
+from appswitch.features.forward.job import Job, PortForward
 from appswitch.features.forward.resolver import Resolver
 from appswitch.linux.events.acceptor import RETRY_DELAY
 from appswitch.linux.events.event_loop import EventLoop
@@ -32,14 +32,14 @@ _STREAM = int(socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
 OnConnect = Callable[[_socket.socket | None], None]
 
 
-class Status(NamedTuple):
+class TargetStatus(NamedTuple):
     """Why a target fails, or "" if it works. `is_mistake` means that waiting is unlikely to help."""
 
     failure: str = ""
     is_mistake: bool = False
 
 
-class Target:
+class ForwardTarget:
     """One target. `on_status` gets its first status, and each change.
 
     `is_own` tells whether an address leads back to this forwarder at the target's port.
@@ -49,9 +49,9 @@ class Target:
         self,
         loop: EventLoop,
         job: Job,
-        forward: Forward,
+        forward: PortForward,
         is_own: Callable[[str], bool],
-        on_status: Callable[[Status], None],
+        on_status: Callable[[TargetStatus], None],
     ) -> None:
         self._loop = loop
         self._job = job
@@ -59,7 +59,7 @@ class Target:
         self._is_own = is_own
         self._on_status = on_status
         self._resolver = Resolver(loop, job.hosts.get(forward.target, forward.host))
-        self._status: Status | None = None
+        self._status: TargetStatus | None = None
         self._succeeded_at = 0.0
         self._next_probe = Timer(loop, partial(self.connect, None))
 
@@ -70,21 +70,21 @@ class Target:
         elif self._job.is_strict:
             self._resolver.resolve(lambda addresses: self._set_status(self._judge(addresses)))
         else:
-            self._set_status(Status())
+            self._set_status(TargetStatus())
 
     def connect(self, on_connect: OnConnect | None) -> None:
         """Resolve the target anew, and connect to it. Without a callback, this is a probe."""
         self._resolver.resolve(partial(self._on_addresses, on_connect))
 
-    def _judge(self, addresses: Sequence[str]) -> Status:
+    def _judge(self, addresses: Sequence[str]) -> TargetStatus:
         host = self._forward.host
         if not addresses:
             advice = self._job.advice.get(host, "check the name, and see `appswitch flows`")
-            return Status(f"unknown name {host!r}: {advice}", is_mistake=True)
+            return TargetStatus(f"unknown name {host!r}: {advice}", is_mistake=True)
         if any(map(self._is_own, addresses)):
             advice = "name the server by its own address, or as localhost if it runs on this machine"
-            return Status(f"{self._forward.target} is this forwarder itself: {advice}", is_mistake=True)
-        return Status()
+            return TargetStatus(f"{self._forward.target} is this forwarder itself: {advice}", is_mistake=True)
+        return TargetStatus()
 
     def _on_addresses(self, on_connect: OnConnect | None, addresses: Sequence[str]) -> None:
         if (status := self._judge(addresses)).failure:
@@ -114,15 +114,15 @@ class Target:
         dial = _Dial(self._loop, addresses, self._forward.port, on_result)
         dial.try_next()
 
-    def _status_of(self, code: int) -> Status:
+    def _status_of(self, code: int) -> TargetStatus:
         if not code:
-            return Status()
+            return TargetStatus()
         target = self._forward.target
         if code in (errno.EACCES, errno.EPERM):
-            return Status(f"the connection to {target} is denied: `appswitch denials` says why", is_mistake=True)
-        return Status(f"cannot connect to {target}: {os.strerror(code).lower()}")
+            return TargetStatus(f"the connection to {target} is denied: `appswitch denials` says why", is_mistake=True)
+        return TargetStatus(f"cannot connect to {target}: {os.strerror(code).lower()}")
 
-    def _set_status(self, status: Status) -> None:
+    def _set_status(self, status: TargetStatus) -> None:
         interval = _RECOVERY_INTERVAL if status.failure else self._job.probe_interval
         if self._job.tracks_health and interval:
             self._next_probe.start(interval)

@@ -11,8 +11,8 @@ from itertools import islice
 from select import EPOLLOUT
 
 from appswitch.features.forward import protocol
-from appswitch.features.forward.protocol import HEADER, MAX_PAYLOAD_SIZE, Kind, ProtocolError
-from appswitch.features.forward.stream import Stream
+from appswitch.features.forward.protocol import HEADER, MAX_PAYLOAD_SIZE, FrameKind, ProtocolError
+from appswitch.features.forward.stream import TunnelStream
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
 
@@ -39,7 +39,7 @@ class Tunnel:
         on_close: Callable[[str], None],
     ) -> None:
         self.loop = loop
-        self.streams: dict[int, Stream] = {}
+        self.streams: dict[int, TunnelStream] = {}
         self._incoming = incoming
         self._outgoing = outgoing
         self._on_frame = on_frame
@@ -62,8 +62,8 @@ class Tunnel:
         loop.on_readable(incoming, self._read)
         self._ping_timer.start(PING_INTERVAL)
 
-    def add_stream(self, number: int) -> Stream:
-        self.streams[number] = Stream(self, number)
+    def add_stream(self, number: int) -> TunnelStream:
+        self.streams[number] = TunnelStream(self, number)
         return self.streams[number]
 
     def forget(self, number: int) -> None:
@@ -93,7 +93,7 @@ class Tunnel:
         if self._missed_pings > _MAX_MISSED_PINGS:
             self.close(f"nothing has arrived for {PING_INTERVAL * _MAX_MISSED_PINGS:g} s")
             return
-        self.send(Kind.PING, 0)
+        self.send(FrameKind.PING, 0)
         self._ping_timer.start(PING_INTERVAL)
 
     # writing ----------------------------------------------------------------------------------------------
@@ -103,7 +103,7 @@ class Tunnel:
         self._scheduled[number] = None
         self._start_writing()
 
-    def send(self, kind: Kind, number: int, payload: bytes = b"") -> None:
+    def send(self, kind: FrameKind, number: int, payload: bytes = b"") -> None:
         self.write(HEADER.pack(kind, number, len(payload)))
         if payload:
             self.write(payload)
@@ -171,7 +171,7 @@ class Tunnel:
             end = HEADER.size + size
             if len(data) < end:
                 break
-            if kind in (Kind.OPEN, Kind.STATUS, Kind.PART):
+            if kind in (FrameKind.OPEN, FrameKind.STATUS, FrameKind.PART):
                 self._on_frame(kind, number, data[HEADER.size : end])
             elif (stream := self.streams.get(number)) is not None:  # frames may cross a RESET
                 stream.receive(kind, data[HEADER.size : end])

@@ -17,11 +17,11 @@ from appswitch.features.forward.protocol import (
     GREETING_PREFIX,
     MAX_HANDSHAKE_SIZE,
     NUMBER,
-    Kind,
+    FrameKind,
     ProtocolError,
     Request,
 )
-from appswitch.features.forward.target import Status
+from appswitch.features.forward.target import TargetStatus
 from appswitch.features.forward.tunnel import Tunnel
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
@@ -43,7 +43,7 @@ class TunnelClient:
     If the first login fails, the event loop raises ForwardError. After that, logins are retried without end.
     """
 
-    def __init__(self, loop: EventLoop, job: Job, on_status: Callable[[int, Status], None]) -> None:
+    def __init__(self, loop: EventLoop, job: Job, on_status: Callable[[int, TargetStatus], None]) -> None:
         self._loop = loop
         self._job = job
         self._on_status = on_status
@@ -71,7 +71,7 @@ class TunnelClient:
     def forward(self, index: int, client: _socket.socket) -> None:
         if self._tunnel is not None and self._is_ready:
             number = next(self._numbers)
-            self._tunnel.send(Kind.OPEN, number, NUMBER.pack(index))
+            self._tunnel.send(FrameKind.OPEN, number, NUMBER.pack(index))
             self._tunnel.add_stream(number).attach(client)
             return
         if not self._waiting and self._next_login.pending:
@@ -129,13 +129,13 @@ class TunnelClient:
         )
 
     def _on_frame(self, kind: int, index: int, payload: memoryview) -> None:
-        if kind == Kind.OPEN or index >= len(self._job.forwards):
+        if kind == FrameKind.OPEN or index >= len(self._job.forwards):
             raise ProtocolError("an unexpected frame")
-        if kind == Kind.PART:
+        if kind == FrameKind.PART:
             self._parts.add(index)
             return
         failure = bytes(payload[1:]).decode(errors="replace")
-        self._on_status(index, Status(failure and f"on {self._job.via}: {failure}", any(payload[:1])))
+        self._on_status(index, TargetStatus(failure and f"on {self._job.via}: {failure}", any(payload[:1])))
         if not self._is_ready:
             self._on_ready()
 
@@ -156,7 +156,9 @@ class TunnelClient:
         self._login_timeout.cancel()
         if self._is_ready:
             self._is_ready = False
-            status = Status(f"the link to {self._job.via} is lost{f' ({reason})' if reason else ''}: reconnecting")
+            status = TargetStatus(
+                f"the link to {self._job.via} is lost{f' ({reason})' if reason else ''}: reconnecting"
+            )
             for index in range(len(self._job.forwards)):
                 self._on_status(index, status)
         for fd in self._pipes or ():
