@@ -12,7 +12,6 @@ import resource
 import signal
 import socket
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import NoReturn
 
@@ -28,6 +27,7 @@ from appswitch.gateway.splice import Splices
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import forked
 from appswitch.peer.tcp import reset
+from appswitch.switch.processes import set_process_name
 
 #: Seconds for which a forwarder with a name keeps serving its open connections after SIGTERM.
 _STOP_TIMEOUT = 5.0
@@ -43,8 +43,7 @@ def _run(arguments: Sequence[str]) -> None:
     job = Job.from_arguments(arguments)
     hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-    with suppress(OSError), open("/proc/self/comm", "wb") as name:
-        name.write(b"appswitch-fwd")
+    set_process_name("appswitch-fwd")
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     try:
