@@ -6,9 +6,8 @@ SHELL := /bin/bash
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-all \
   test-other-modes test-settings test-secure check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
-  coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
-  bench-streams bench-busy bench-datagrams bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
-  bench-all bench-testing test-example test-agents bench-detection bench-fleet bench-pressure bench-app bench-health bench-flows bench-generators bench-forward bench-sandbox sim sim-signing docs clean
+  coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps \
+  test-example test-agents docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -22,13 +21,10 @@ RELOADS_ARGS ?=
 NO_CORE_TESTS ?= not other_mode and not same_without_core and not extended
 # The settings of `make test-settings`, and the tests that it runs in each.
 SETTINGS ?= secure owners user ipv6 delay restart
-SETTINGS_TESTS ?= $(addprefix tests/system/,hosts gateway policy health grants faults app)
+SETTINGS_TESTS ?= tests/system/hosts tests/system/gateway tests/system/policy tests/system/health tests/system/grants \
+  tests/system/faults tests/system/app
 # The checks and options of `make check-release`: CHECKS="soak compat", CHECKS=--list, CHECKS=--help.
 CHECKS ?=
-# The benchmarks that `make bench` runs. By default: host, and first the workloads, if they can run (they need root)
-# and BENCH_ARGS has nothing that is meant for one benchmark alone.
-BENCH_ARGS ?=
-WHAT ?= $(if $(filter-out 0 --quick --no-write,$(shell id -u) $(BENCH_ARGS)),,workloads) host
 SUITES_ARGS ?=
 # The targets that `make fuzz` runs, and the seconds for each.
 FUZZ_TARGETS ?= $$($(VENV_PYTHON) -c 'import sys; sys.path.insert(0, "tools"); from fuzz.targets import TARGETS; print(*TARGETS)')
@@ -36,7 +32,6 @@ FUZZ_SECONDS ?= 60
 # Which tests `make coverage` runs, by their markers. COVERAGE_ARGS=--append adds the run to the earlier ones.
 COVERAGE_TESTS ?= not slow
 COVERAGE_ARGS ?=
-SIM_ARGS ?=
 COMPAT_ARGS ?=
 KERNELS_ARGS ?=
 BARE_ARGS ?=
@@ -75,7 +70,7 @@ Release    make check-release       Run every test that CI leaves out, resumably
            make packages            Build a deb, an rpm, a wheel and an sdist into dist/
            make test-packages | test-distro          Try them on bare Debian; on an emulated one with AppArmor (root)
            make image               Build the DaemonSet's image and manifest (IMAGE=NAME:TAG)
-The Makefile describes each target and its variables.
+The Makefile and bench/targets.mk describe each target and its variables.
 endef
 
 help:
@@ -409,149 +404,7 @@ fuzz-traps: core
 	@PYTHONPATH=tests $(VENV_PYTHON) tests/system/hostile/fuzz.py $(FUZZ_SECONDS)
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
-BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  detection fleet workloads streams busy datagrams pressure sandbox forward commands
-bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
-	@$(if $(filter-out $(BENCHMARKS),$(or $(WHAT),none)),$(error WHAT must be one of: $(BENCHMARKS)),:)
-
-# Run every benchmark that writes a page, the simulator, compat and the suites, in turn (as root; about two hours).
-bench-all: bpf
-	@$(VENV_PYTHON) -m bench.all
-
-# Measure beside native loopback, a bridge, HAProxy, pasta and slirp4netns; writes a section of docs/results/benchmarks.md.
-bench-host: core
-	@tools/debian-packages.sh nginx-light wrk redis-server redis-tools postgresql iproute2 gcc libc6-dev \
-	  haproxy passt slirp4netns >/dev/null
-	@$(VENV_PYTHON) bench/run.py $(BENCH_ARGS)
-
-# Measure WordPress, Django, Go, Node and more beside native and a bridge (as root); writes a section of docs/results/workload-benchmarks.md.
-# BENCH_ARGS="--only gunicorn,go --networks bridge,appswitch --rounds 3 --seconds 2" prints one comparison instead.
-bench-workloads: bpf
-	@tools/debian-packages.sh curl dnsmasq-base golang-go gunicorn iproute2 nftables nginx-light nodejs php-fpm \
-	  php-redis python3-flask python3-redis python3-requests redis-server redis-tools wrk \
-	  mariadb-server php-cli php-mysql wordpress wordpress-theme-twentytwentythree postgresql python3-django python3-psycopg2 >/dev/null
-	@$(VENV_PYTHON) -m bench.workloads $(BENCH_ARGS)
-
-# Measure one TCP stream on the same networks (as root); writes a section of docs/results/workload-benchmarks.md.
-bench-streams: bpf
-	@tools/debian-packages.sh dnsmasq-base iperf iproute2 nftables >/dev/null
-	@$(VENV_PYTHON) -m bench.workloads.streams $(BENCH_ARGS)
-
-# Measure busy servers beside a bridge and pasta (as root); writes a section of docs/results/workload-benchmarks.md.
-bench-busy: bpf
-	@tools/debian-packages.sh curl dnsmasq-base golang-go iproute2 nftables nginx-light passt python3 wrk >/dev/null
-	@$(VENV_PYTHON) -m bench.busy $(BENCH_ARGS)
-
-# Measure UDP, HTTP/3 and DNS beside a bridge and pasta (as root); writes a section of docs/results/workload-benchmarks.md.
-bench-datagrams: core
-	@tools/debian-packages.sh dnsmasq-base iproute2 nftables ngtcp2-client ngtcp2-server openssl passt python3 >/dev/null
-	@$(VENV_PYTHON) -m bench.busy.datagrams $(BENCH_ARGS)
-
-# Measure five hosts beside native TCP (as root); writes a section of docs/results/cluster-benchmarks.md.
-bench-cluster: core
-	@tools/debian-packages.sh iperf iproute2 nginx-light wrk redis-server redis-tools >/dev/null
-	@$(VENV_PYTHON) -m bench.multihost.cluster $(BENCH_ARGS)
-
-# Measure a secure cluster beside WireGuard and stunnel (as root); writes a section of docs/results/cluster-benchmarks.md.
-# If the kernel lacks WireGuard, it uses Debian 13's wireguard-go, or the one in WIREGUARD_GO_DIR.
-bench-secure: core
-	@tools/debian-packages.sh iperf3 iproute2 nftables nginx-light patchelf stunnel4 wireguard-tools wrk >/dev/null
-	@folder="$${WIREGUARD_GO_DIR:-$$(tools/new-engine.sh build/engines wireguard-go trixie)}" && \
-	  PATH="$$folder:$$PATH" PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.secure $(BENCH_ARGS)
-
-# Measure UDP beside native loopback and a bridge; writes a section of docs/results/benchmarks.md.
-bench-udp: dev
-	@tools/debian-packages.sh sockperf iperf iproute2 gcc libc6-dev >/dev/null
-	@$(VENV_PYTHON) -m bench.features.udp $(BENCH_ARGS)
-
-# Measure Docker's bridge beside AppSwitch (as root); writes a section of docs/results/container-benchmarks.md.
-bench-containers: dev
-	@tools/debian-packages.sh docker.io busybox-static iproute2 iperf nginx-light wrk redis-server redis-tools gcc libc6-dev >/dev/null
-	@$(VENV_PYTHON) tools/build_runtime.py
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.containers $(BENCH_ARGS)
-
-# Measure a Service beside kube-proxy (as root); writes a section of docs/results/container-benchmarks.md.
-bench-kubernetes: kubernetes-lab
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.kubernetes $(BENCH_ARGS)
-
-# Measure a gateway beside HAProxy (as root); writes a section of docs/results/cluster-benchmarks.md.
-bench-gateway: core
-	@tools/debian-packages.sh haproxy iperf iproute2 iptables nginx-light wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.gateway $(BENCH_ARGS)
-
-# Measure one service with routes, ports, VXLAN, NAT, DNS, a proxy and AppSwitch (as root); writes docs/results/approaches.md.
-bench-approaches: bpf
-	@tools/debian-packages.sh conntrack dnsmasq-base haproxy iproute2 iputils-arping nftables nginx-light socat wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.approaches $(BENCH_ARGS)
-
-# Measure the kernel generator beside native TCP and a bridge (as root); writes a section of docs/results/benchmarks.md.
-bench-kernel: bpf
-	@tools/debian-packages.sh iproute2 nftables nginx-light redis-server redis-tools wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.kernel $(BENCH_ARGS)
-
-# Measure what the number of rules costs a connect.
-bench-policy: core
-	@$(VENV_PYTHON) -m bench.features.policy $(BENCH_ARGS)
-
-# Measure how soon five hosts notice a failure (as root); writes a section of docs/results/cluster-benchmarks.md.
-bench-detection: core
-	@tools/debian-packages.sh iproute2 iptables nftables >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.detection $(BENCH_ARGS)
-
-# Measure what ordinary events cost 40 hosts, beside release 0.5.0 (as root); writes a section of docs/results/cluster-benchmarks.md.
-bench-fleet: core
-	@tools/debian-packages.sh iproute2 nftables wireguard-go >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.fleet $(BENCH_ARGS)
-
-# Count failures under pressure, beside a bridge (as root); writes a section of docs/results/cluster-benchmarks.md.
-bench-pressure: core
-	@tools/debian-packages.sh caddy curl iproute2 iptables nftables nginx-light redis-server wireguard-go >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.pressure $(BENCH_ARGS)
-
-# Measure a sandbox beside a native program and sandbox-runtime (as root); writes a section of docs/results/benchmarks.md.
-bench-sandbox: core
-	@tools/debian-packages.sh bubblewrap curl git iproute2 nginx-light nodejs npm openssl ripgrep socat squid >/dev/null
-	@npm install --silent --prefix build/sandbox-runtime @anthropic-ai/sandbox-runtime@0.0.78
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.sandbox $(BENCH_ARGS)
-
-# Measure `appswitch forward` beside socat and `ssh -L` (as root); writes a section of docs/results/benchmarks.md.
-bench-forward: core
-	@tools/debian-packages.sh curl iperf3 iproute2 nginx-light openssh-client openssh-server socat wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.forward $(BENCH_ARGS)
-
-# Measure how long commands take, beside releases 0.4.0 and 0.5.0 (as root); writes a section of docs/results/benchmarks.md.
-bench-commands: core
-	@tools/debian-packages.sh git nginx-light wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.commands $(BENCH_ARGS)
-
-# Measure how long `app up` takes for ten parts, beside a native start.
-bench-app: core
-	@$(VENV_PYTHON) -m bench.features.app $(BENCH_ARGS)
-
-# Measure health checks and balancing on two hosts (as root).
-bench-health: core
-	@tools/debian-packages.sh iproute2 >/dev/null
-	@$(VENV_PYTHON) -m bench.multihost.health $(BENCH_ARGS)
-
-# Measure what the pytest plugin adds to a run and to each test.
-bench-testing: core
-	@$(VENV_PYTHON) -m bench.features.testing
-
-# Measure what recording a flow costs.
-bench-flows: core
-	@$(VENV_PYTHON) -m bench.features.flows $(BENCH_ARGS)
-
-# Measure a connection under each trap generator, beside native loopback.
-bench-generators: core
-	@$(VENV_PYTHON) -m bench.features.generators $(BENCH_ARGS)
-
-# Simulate up to 16,000 hosts (about 5 minutes on 2 cores); writes docs/results/scale.md.
-sim: dev
-	@$(VENV_PYTHON) -m bench.simulation.scale $(SIM_ARGS)
-
-# Measure what signatures cost 5,000 hosts; writes a section of docs/results/scale.md.
-sim-signing: dev
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.simulation.signing $(SIM_ARGS)
+include bench/targets.mk
 
 # Remove .venv and everything that was generated.
 clean:

@@ -28,7 +28,8 @@ def test_a_failed_or_hanging_step_does_not_stop_the_others(tmp_path: Path, capsy
 
 def test_every_target_that_writes_measurements_is_a_step() -> None:
     pattern = r"(?m)^#.*; writes (?:a section of )?docs/.*\n(?:#.*\n)*([a-z-]+):"
-    assert sorted(re.findall(pattern, (page.ROOT / "Makefile").read_text())) == sorted(TARGETS)
+    rules = (page.ROOT / "Makefile").read_text() + (page.ROOT / "bench/targets.mk").read_text()
+    assert sorted(re.findall(pattern, rules)) == sorted(TARGETS)
 
 
 def test_rewritten_pages_do_not_make_the_commit_dirty(tmp_path: Path) -> None:

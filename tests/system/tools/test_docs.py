@@ -12,7 +12,7 @@ import python_reference
 
 ROOT = Path(__file__).parents[3]
 DOCS = sorted((ROOT / "docs").rglob("*.md"))
-_SOURCE_SUFFIXES = {".py", ".c", ".h", ".sh", ".js", ".md", ".toml", ".yaml", ".conf", ".service", ".spec"}
+_SOURCE_SUFFIXES = {".py", ".c", ".h", ".sh", ".js", ".md", ".mk", ".toml", ".yaml", ".conf", ".service", ".spec"}
 
 
 def prose(page: Path) -> str:
@@ -105,4 +105,5 @@ def test_make_help_fits_one_screen_and_every_named_target_exists() -> None:
     named = {name for names in re.findall(r" make ([a-z-]+(?: \| [a-z-]+)*)", text) for name in names.split(" | ")}
     for page in [*ROOT.glob("*.md"), *DOCS]:
         named.update(re.findall(r"(?m)(?:`|^ {4})make ([a-z][a-z-]*)", page.read_text()))
-    assert named - set(re.findall(r"(?m)^([a-z-]+):", (ROOT / "Makefile").read_text())) == set()
+    rules = (ROOT / "Makefile").read_text() + (ROOT / "bench/targets.mk").read_text()
+    assert named - set(re.findall(r"(?m)^([a-z-]+):", rules)) == set()

@@ -11,7 +11,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 CHECKOUT = Path(__file__).parents[3]
-NEEDED = ("Makefile", "pyproject.toml", "tools/venv.sh", "tools/debian-packages.sh")
+NEEDED = ("Makefile", "bench/targets.mk", "pyproject.toml", "tools/venv.sh", "tools/debian-packages.sh")
 #: Makes a virtual environment that is a link to itself, and installs nothing; locked versions may be gone.
 INTERPRETER = f"""#!/bin/sh
 case "$*" in
