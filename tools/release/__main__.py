@@ -48,8 +48,8 @@ def _parse_arguments(checks: Sequence[Check]) -> argparse.Namespace:
 
 
 def _not_passed(checks: Sequence[Check], checkout: Path, folder: ResultFolder) -> list[Check]:
-    digest = revision.current(checkout).digest
-    return [check for check in checks if outcome_for(folder.load(check.name), digest) != PASSED]
+    code = revision.current(checkout)
+    return [check for check in checks if outcome_for(folder.load(check.name), code.digest(check)) != PASSED]
 
 
 def _run(args: argparse.Namespace, checkout: Path, folder: ResultFolder) -> None:
@@ -71,8 +71,9 @@ def _run(args: argparse.Namespace, checkout: Path, folder: ResultFolder) -> None
 def _print_summary(checks: Sequence[Check], checkout: Path, folder: ResultFolder) -> None:
     code = revision.current(checkout)
     results = {check.name: folder.load(check.name) for check in checks}
-    passed = sum(outcome_for(result, code.digest) == PASSED for result in results.values())
-    print(f"\n{table(results, code.digest)}\n")
+    digests = {check.name: code.digest(check) for check in checks}
+    passed = sum(outcome_for(result, digests[name]) == PASSED for name, result in results.items())
+    print(f"\n{table(results, digests)}\n")
     print(f"{passed} of {len(checks)} checks have passed with the code of {code.commit}. Logs: {_FOLDER}/CHECK.log")
     if pages := revision.rewritten_pages(checkout):
         print(f"Review and commit the rewritten pages, which keeps these results valid: {', '.join(pages)}")

@@ -16,7 +16,7 @@ _SKIPPED = re.compile(r"Skipped (\d+) in [\w, ]+: ")
 class Result:
     outcome: str
     commit: str
-    #: The digest of the code, or None if that changed while the check ran.
+    #: The digest of the files that the check depends on, or None if those changed while it ran.
     digest: str | None
     seconds: int = 0
 
@@ -58,11 +58,11 @@ class ResultFolder:
         file.write_text(json.dumps(asdict(result)))
 
 
-def table(results: Mapping[str, Result | None], digest: str) -> str:
+def table(results: Mapping[str, Result | None], digests: Mapping[str, str]) -> str:
     rows = [("CHECK", "RESULT", "COMMIT", "TIME")]
     for name, result in results.items():
         commit = result.commit if result else ""
         duration = str(timedelta(seconds=result.seconds)) if result and result.outcome != UNFINISHED else ""
-        rows.append((name, outcome_for(result, digest), commit, duration))
+        rows.append((name, outcome_for(result, digests[name]), commit, duration))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)

@@ -3,22 +3,37 @@
 import hashlib
 import os
 import subprocess
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
+
+from .checks import Check
 
 #: Some checks rewrite these pages. Neither that nor committing them outdates a result.
 RESULT_PAGES = "docs/results"
 _CODE = ("--", ".", f":!{RESULT_PAGES}")
 
 
+class _File(NamedTuple):
+    #: Covers its name, mode and contents.
+    digest: bytes
+    changed_ns: int
+
+
 @dataclass(frozen=True)
 class Revision:
     #: The commit, followed by "-dirty" if the code differs from it.
     commit: str
-    #: Covers the names, modes and contents of all files that git does not ignore.
-    digest: str
-    #: The latest change to a file. It reveals an edit that was undone again.
-    changed_ns: int
+    #: All files that git does not ignore, sorted by name.
+    files: Mapping[str, _File]
+
+    def inputs(self, check: Check) -> list[_File]:
+        """Return the files that a check depends on. Their times reveal an edit that was undone again."""
+        return [file for name, file in self.files.items() if check.depends_on(name)]
+
+    def digest(self, check: Check) -> str:
+        return hashlib.sha256(b"".join(file.digest for file in self.inputs(check))).hexdigest()
 
 
 def current(checkout: Path) -> Revision:
@@ -27,7 +42,7 @@ def current(checkout: Path) -> Revision:
     if _git(checkout, "status", "--porcelain", "--untracked-files=all", *_CODE):
         commit += "-dirty"
     names = _git(checkout, "ls-files", "-z", "--cached", "--others", "--exclude-standard", *_CODE).split("\0")
-    digest, changed_ns = hashlib.sha256(), 0
+    files = {}
     for name in sorted(set(names)):
         path = checkout / name
         try:
@@ -35,9 +50,9 @@ def current(checkout: Path) -> Revision:
             status = path.lstat()
         except (FileNotFoundError, IsADirectoryError):
             continue
-        digest.update(os.fsencode(f"{name}\0{status.st_mode}\0{len(contents)}\0") + contents)
-        changed_ns = max(changed_ns, status.st_mtime_ns)
-    return Revision(commit, digest.hexdigest(), changed_ns)
+        digest = hashlib.sha256(os.fsencode(f"{name}\0{status.st_mode}\0") + contents).digest()
+        files[name] = _File(digest, status.st_mtime_ns)
+    return Revision(commit, files)
 
 
 def rewritten_pages(checkout: Path) -> list[str]:

@@ -67,7 +67,7 @@ class Runner:
 
     def _start(self, check: Check) -> None:
         code = revision.current(self._checkout)
-        self._folder.save(check.name, Result(UNFINISHED, code.commit, code.digest))
+        self._folder.save(check.name, Result(UNFINISHED, code.commit, code.digest(check)))
         with self._folder.log(check.name).open("w") as log:
             print(f"{shlex.join(check.command)}  # at {code.commit}", file=log, flush=True)
             reaper = subprocess.Popen(
@@ -91,8 +91,8 @@ class Runner:
         seconds = round(time.monotonic() - run.started)
         outcome = judge(run.reaper.returncode, self._folder.log(run.check.name).read_text(errors="replace"))
         now = revision.current(self._checkout)
-        is_unchanged = (now.digest, now.changed_ns) == (run.code.digest, run.code.changed_ns)
-        digest = now.digest if is_unchanged else None
+        is_unchanged = now.inputs(run.check) == run.code.inputs(run.check)
+        digest = now.digest(run.check) if is_unchanged else None
         self._folder.save(run.check.name, Result(outcome, run.code.commit, digest, seconds))
         _report(run.check, outcome if is_unchanged else f"{outcome}, but the code changed meanwhile")
 

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 #: Targets that build, generate or measure something, or only repeat the tests of others.
 NOT_CHECKS = re.compile(
     "help|clean|venv|dev|bpf|lock|image|kubernetes-lab|packages.*|.*-reference|pictures"
-    "|bench.*|sim.*|coverage.*|test-all|check-release"
+    "|coverage.*|test-all|test-example|check-release"
 )
 
 
@@ -30,15 +30,20 @@ def ci_checks() -> list[Check]:
     return [Check(target) for target in targets]
 
 
+def script_of(check: Check) -> str:
+    return subprocess.check_output([*check.command, "--dry-run"], cwd=CHECKOUT, env={"PATH": needs.PATH}, text=True)
+
+
+def pytest_commands(script: str) -> list[list[str]]:
+    """Return the arguments of each pytest that runs tests."""
+    lines = re.findall(r"-m pytest ([^|;&\n]*)", script.replace("\\\n", " "))
+    return [shlex.split(line) for line in lines if "--collect-only" not in line]
+
+
 @pytest.fixture(scope="module")
 def commands() -> list[list[str]]:
     """Return the arguments of each pytest that CI or a release check runs."""
-    scripts = list(PARTS.values())
-    for check in (*ci_checks(), *all_checks()):
-        argv = [*check.command, "--dry-run"]
-        scripts.append(subprocess.check_output(argv, cwd=CHECKOUT, env={"PATH": needs.PATH}, text=True))
-    lines = re.findall(r"-m pytest ([^|;&\n]*)", "\n".join(scripts).replace("\\\n", " "))
-    return [shlex.split(line) for line in lines if "--collect-only" not in line]
+    return pytest_commands("\n".join([*PARTS.values(), *map(script_of, (*ci_checks(), *all_checks()))]))
 
 
 def paths_in(arguments: list[str]) -> list[str]:
@@ -77,3 +82,14 @@ def test_every_test_that_pytest_finds_is_run_in_every_mode(commands):
     output = subprocess.check_output(argv, input=json.dumps([["-k", "test_"], *tiers]), cwd=CHECKOUT, text=True)
     everything, *selections = json.loads(output)
     assert set(everything) == set().union(*selections)
+
+
+def test_a_check_depends_on_the_tests_that_it_runs_and_on_the_pages_that_they_name():
+    for check in all_checks():
+        script = PARTS[Path(check.part).name] if check.target == "kernels" else script_of(check)
+        patterns = [word.partition("::")[0] for each in pytest_commands(script) for word in paths_in(each) or ["tests"]]
+        paths = [path for pattern in patterns for path in CHECKOUT.glob(pattern)]
+        for file in (file for path in paths for file in (path.rglob("test_*.py") if path.is_dir() else [path])):
+            pages = re.findall(r'/ "((?:docs/|README)[\w/.-]+)"', file.read_text())
+            for name in (str(file.relative_to(CHECKOUT)), *pages):
+                assert check.depends_on(name), f"add {name} to the `reads` of {check.name}"

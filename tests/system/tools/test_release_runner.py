@@ -100,9 +100,10 @@ def test_the_callers_variables_cannot_narrow_a_check(repository):
     assert row(repository.check("passes", "PYTEST_ARGS=-k one"), "passes")[0] == "passed"
 
 
-@pytest.mark.parametrize("file", ["code", "untracked"])
+@pytest.mark.parametrize("file", ["code", "untracked", "read.md"])
 def test_a_result_counts_only_for_its_code(repository, file):
     assert "docs/results/benchmarks.md" in repository.check("passes")
+    (repository.path / "unread.md").touch()
     with_page = repository.commit()
     assert row(repository.check("passes"), "passes") == ["passed", repository.first_commit]
     (repository.path / file).write_text("changed")

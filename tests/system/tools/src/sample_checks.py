@@ -7,7 +7,9 @@ from release.__main__ import main
 from release.checks import Check
 
 CHECKS = [
-    *map(Check, ("fails", "skips", "passes", "edits", "hangs")),
+    *map(Check, ("fails", "skips")),
+    Check("passes", reads=["read.md"]),
+    *map(Check, ("edits", "hangs")),
     Check("pipe", "reader", {"END": "cat build/pipe"}, is_parallel=True),
     Check("pipe", "writer", {"END": "echo >build/pipe"}, is_parallel=True),
 ]
