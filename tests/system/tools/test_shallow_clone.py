@@ -1,5 +1,6 @@
-"""What .ci/run and `make check-release` do in a clone that lacks the released commits."""
+"""The parts of .ci/run, and what it and `make check-release` do in a clone that lacks the released commits."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -42,6 +43,23 @@ def test_ci_ends_with_the_tests_that_did_not_run(tmp_path, environment):
     assert lines[-3:-1] == ["== NOT RUN", "tests/unit/test_a.py::test_upgrade"]
     assert "lacks the released commits" in lines[-1]
     assert "== NOT RUN" not in run_ci(OTHER_TEST)
+
+
+def test_ci_runs_only_the_parts_that_are_named(tmp_path, environment):
+    shutil.copytree(CHECKOUT / ".ci", tmp_path / ".ci")
+    (tmp_path / "Makefile").write_text(".DEFAULT:\n\t@true\n")
+
+    def parts_run(*names, status=0):
+        done = subprocess.run(
+            ["bash", ".ci/run", *names], cwd=tmp_path, env=environment, capture_output=True, text=True
+        )
+        assert done.returncode == status
+        return set(re.findall(r"== make (\S+) passed", done.stdout))
+
+    assert parts_run("lint", "test-secure") == {"core", "lint", "test-secure"}
+    assert parts_run("test", status=2) == set()
+    [hosted] = re.findall(r"parts: \[(.*)]", (CHECKOUT / ".github/workflows/ci.yml").read_text())
+    assert parts_run() == {"core", *hosted.replace(",", " ").split()}
 
 
 def test_the_release_checks_fail_before_any_starts(environment):

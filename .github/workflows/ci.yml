@@ -1,0 +1,30 @@
+# This workflow was only linted, with actionlint. It has never run on GitHub.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The tests need root, namespaces and Debian's packages.
+    container:
+      image: debian:12
+      options: --privileged --init
+    strategy:
+      fail-fast: false
+      matrix:
+        parts: [docs lint oldest, test-bare, test-slow, test-secure test-no-core]
+    steps:
+      - run: apt-get update && apt-get install --yes git make python3
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the tests run the released versions
+          persist-credentials: false
+      - run: .ci/run ${{ matrix.parts }}
