@@ -159,7 +159,7 @@ static bool unix_is_wanted(const struct attempt *attempt)
     Object service_transport = GET(attempt->row, transport),
            call_site = unsigned_integer(call->raw.data.instruction_pointer);
     bool is_safe = core.buffers_suffice && !is_to_itself(attempt) &&
-                   !is_true(CACHED(dies_of_sigpipe, caller_thread(call), call_site));
+                   !is_true(CACHED(client_needs_tcp, caller_thread(call), call_site));
     return is_true(
         CACHED(unix_is_wanted, GET(GET(call->program, options), transport), service_transport, boolean(is_safe)));
 }

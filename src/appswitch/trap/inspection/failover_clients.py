@@ -5,19 +5,16 @@
 
 from __future__ import annotations
 
-import os
 import time
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from appswitch.limits.bounded_dict import BoundedDict
-from appswitch.linux.process import procfs, procmem
+from appswitch.linux.process import image
 from appswitch.model.routing.client_kinds import ClientKind, classify
 
 #: Seconds after which a process is examined again, because it may have loaded a library or executed another program.
 _RECHECK_INTERVAL = 5.0
 _MAX_CACHED = 1024
-_FIRST_PAGE_SIZE = 4096
 
 
 class _Process(NamedTuple):
@@ -59,11 +56,5 @@ class FailoverClients:
 
 
 def _examine(pid: int) -> _Process:
-    memory_map = procfs.mapped_files(pid)
-    executable = ""
-    first_page = b""
-    with suppress(OSError):  # it has exited
-        executable = os.readlink(f"/proc/{pid}/exe").removesuffix(procfs.DELETED)
-        if mapping := next((line for line in memory_map.split("\n") if executable in line), ""):
-            first_page = procmem.read(pid, int(mapping.partition("-")[0], 16), _FIRST_PAGE_SIZE)
+    executable, memory_map, first_page = image.read(pid)
     return _Process(executable, classify(executable, memory_map, first_page), time.monotonic() + _RECHECK_INTERVAL)

@@ -29,7 +29,7 @@ def requested_transport(transport: str) -> str:
 
 
 @lru_cache(maxsize=4096)
-def _dispositions_of(tid: int, _call_site: int) -> Dispositions:
+def dispositions_of(tid: int, _call_site: int) -> Dispositions:
     """Return a thread's signal dispositions, cached.
 
     `_call_site` is the address from which the thread calls. It changes after an exec (ASLR) or a reuse of the thread's
@@ -41,18 +41,12 @@ def _dispositions_of(tid: int, _call_site: int) -> Dispositions:
         return _UNKNOWN
 
 
-@lru_cache(maxsize=4096)
-def dies_of_sigpipe(tid: int, call_site: int) -> bool:
-    """Return whether SIGPIPE would kill the caller, as of its first call from this address."""
-    return _dispositions_of(tid, call_site).are_default(signal.SIGPIPE)
-
-
 def at_listen(call: Call, requested: str) -> str:
     """Return a new listener's transport. A program that handles SIGCHLD may have children with other dispositions.
 
     It therefore gets TCP until `at_accept` has seen who accepts.
     """
-    signals = _dispositions_of(call.tid, call.ip)
+    signals = dispositions_of(call.tid, call.ip)
     is_safe = not signals.are_default(signal.SIGPIPE) and signals.are_default(signal.SIGCHLD)
     return requested if is_safe or requested != options.AUTO else AUTO_TCP
 
@@ -64,7 +58,7 @@ def at_accept(worker: Worker, program: TrappedProgram, call: Call, listener: Lis
     listener.accepted_by[call.tid] = call.ip
     if listener.row.transport not in (options.AUTO, AUTO_TCP):
         return
-    signals = _dispositions_of(call.tid, call.ip)
+    signals = dispositions_of(call.tid, call.ip)
     # This is how inetd(8) behaves: it reaps its children, and they inherit the connection across exec.
     inherited = not flags & SOCK_CLOEXEC and not signals.are_default(signal.SIGCHLD)
     listening_pid, _ = listener.holder  # 0 if unknown

@@ -43,7 +43,7 @@ from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.table.connections.ends import UNIX, End, Options
 from appswitch.trap import options
-from appswitch.trap.inspection import sigpipe
+from appswitch.trap.inspection import tcp_clients
 from appswitch.trap.program import cookie_of
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, apply_options
 from appswitch.trap.transports import tcp
@@ -79,7 +79,7 @@ def is_possible(attempt: Attempt, service_transport: str, *, waits: bool = False
     is_safe = (
         attempt.worker.buffers.enough
         and (waits or not attempt.is_to_itself)
-        and not sigpipe.dies_of_sigpipe(call.tid, call.ip)
+        and not tcp_clients.client_needs_tcp(call.tid, call.ip)
     )
     if not options.unix_is_wanted(program.options.transport, service_transport, is_safe):
         return False
