@@ -38,7 +38,7 @@ SHOWN: dict[str, Program] = {
     "over": PAIR + at("shutdown", 3, 1) + at("shutdown", 2, 1) + at("getpeername", 2),
     "linger_late": PAIR + at("setsockopt", 2, 1, 13, RESET) + at("poll", 2),
     "listener_data": SERVER + at("recv", 1, 1, 0),
-    "disconnected": PAIR + at("disconnect", 2) + at("recv", 3, 1, 0),
+    "disconnected": PAIR + at("disconnect", 2) + at("recv", 2, 1, 0) + at("recv", 2, 1, 0),
     "shut_unasked": SERVER + CALLER + at("connect", 2, "own", 1) + at("shutdown", 2, 0) + at("connect", 2, "own", 1),
     "shut_listener": SERVER + at("shutdown", 1, 0) + at("poll", 1),
     "listener_late": SERVER + at("setsockopt", 1, 1, 9, ON) + PAIR[3:] + at("getsockopt", 3, 1, 9, 4),

@@ -98,9 +98,11 @@ def release(tid: int) -> bool:
     A thread that waits for memory stops only after that wait.
     """
     try:
-        if not os.waitpid(tid, WALL | os.WNOHANG)[0]:
-            return False
+        stopped, status = os.waitpid(tid, WALL | os.WNOHANG)
     except ChildProcessError:
         return True  # it has exited
-    _ptrace(DETACH, tid, None, None)
+    if not stopped:
+        return False
+    is_for_signal = os.WIFSTOPPED(status) and not status >> 16  # one arrived first, and must not be lost
+    _ptrace(DETACH, tid, None, os.WSTOPSIG(status) if is_for_signal else None)
     return True

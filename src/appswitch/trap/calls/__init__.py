@@ -7,8 +7,8 @@ like the original. `or_nested` adds a second handler for sockets of namespaces t
 
 `listen` puts a Unix listener in the socket's place, and a row into the service table. `accept` takes the next
 connection from the kernel's queue of that listener. `wait_for` holds a connect() until its service exists
-(`--wait-for`), and `reconnect` answers a second connect() on the same socket. `landlock` applies the rules for
-ports that a program has given itself.
+(`--wait-for`), and `reconnect` answers a second connect() on the same socket. `disconnect` and `linger` abort a
+connection. `landlock` applies the rules for ports that a program has given itself.
 
 When a connect() to localhost finds no listener, `unknown_port` first asks the application's other hosts. Then
 `host_loopback` has `model/routing/host_loopback.py` decide whether it goes to the machine's localhost. The inputs come

@@ -62,8 +62,8 @@ def set_linger(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if listener is not None:
             _set_inherited(worker, listener, RESET_AT_CLOSE if aborts else value)
         elif end is not None and aborts:
-            _arrange_reset(worker, program, sock, end)
-            _prefer_tcp(worker, program, end)
+            arrange_reset(worker, program, sock, end)
+            prefer_tcp(worker, program, end)
         else:
             unix_reset.discard(sock)
     program.reply(call)
@@ -80,7 +80,7 @@ def _set_inherited(worker: Worker, listener: Listener, value: bytes) -> None:
         sigpipe.set_transport(worker, listener, options.TCP)
 
 
-def _arrange_reset(worker: Worker, program: TrappedProgram, sock: Borrowed, end: End) -> None:
+def arrange_reset(worker: Worker, program: TrappedProgram, sock: Borrowed, end: End) -> None:
     """Make the socket's close() reset its connection, by sending it the trigger from its peer's socket."""
     if unix_reset.urgent_byte(sock) or sock.getsockopt(SOL_SOCKET, SO_OOBINLINE):
         return  # an unread byte is there already, or the program would read ours as data
@@ -114,7 +114,7 @@ def _namespace_of(worker: Worker, number: int) -> int:
     return procfs.network_namespace(record["pid"]) if record else 0
 
 
-def _prefer_tcp(worker: Worker, program: TrappedProgram, end: End) -> None:
+def prefer_tcp(worker: Worker, program: TrappedProgram, end: End) -> None:
     """Unless the program has chosen a transport, use TCP for its later connects, or for later clients of that port."""
     if not end.server:
         if program.options.transport == options.AUTO:

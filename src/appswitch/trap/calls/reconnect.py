@@ -1,4 +1,4 @@
-"""Handles a connect(2) on a socket that has been connected before, and connect(AF_UNSPEC), which disconnects one.
+"""Handles a connect(2) on a socket that has been connected before. It passes connect(AF_UNSPEC) to `disconnect`.
 
 Programs repeat a connect() to learn the result of a non-blocking one, or because a signal has interrupted it. Each gets
 the answer that TCP would give. An `End` is our record of a connected socket.
@@ -8,16 +8,14 @@ from __future__ import annotations
 
 import errno
 import os
-import socket
-from contextlib import suppress
-from socket import AF_INET, SO_REUSEADDR, SOL_SOCKET
+from socket import AF_INET, SOL_SOCKET
 
 from appswitch.linux.sockets.sockopt import SO_ERROR, TCP_CLOSE, TCP_SYN_SENT
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer.tcp import state_of
-from appswitch.table.connections.ends import HIDDEN_REUSE, TCP, UNIX, End
-from appswitch.trap.addresses import bound_ports
+from appswitch.table.connections.ends import TCP, UNIX, End
 from appswitch.trap.calls import restarts
+from appswitch.trap.calls.disconnect import disconnect
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram
 from appswitch.trap.transports import egress, remote
 from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address, raw_connect
@@ -41,7 +39,7 @@ def answer(attempt: Attempt, *, is_connect: bool) -> bool:
         if is_connect:
             _report_refusal(attempt.sock, attempt.family)
     if not is_connect:
-        _disconnect(attempt.worker, program, call, attempt.sock, end)
+        disconnect(attempt)
         return True
     return end is not None and _connect_again(attempt, end)
 
@@ -115,24 +113,3 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
         raise Failure(code)
     program.reply(call)
     return True
-
-
-def _disconnect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End | None) -> None:
-    """Handle connect(AF_UNSPEC). It never runs natively on a host's socket, which could then connect anywhere."""
-    if end is None or end.kind == TCP:
-        code = raw_connect(sock.fileno(), bytes(16))
-        if end is not None:
-            worker.ends.forget(end.cookie)
-            if end.binding & HIDDEN_REUSE:  # the socket reserves its port itself again
-                sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)
-        if code:
-            raise Failure(code)
-    else:
-        if (background := worker.background.get(end.cookie)) is not None:
-            background.close()
-        with suppress(OSError):  # it was not connected
-            sock.shutdown(socket.SHUT_RDWR)
-        end.closed = True
-        end.local = bound_ports.unbound_name(end)
-        worker.ends.persist_closed(end.cookie)
-    program.reply(call)

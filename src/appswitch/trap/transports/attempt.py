@@ -47,7 +47,7 @@ _COPIED_OPTIONS = tuple((name, size, bytes(size)) for name, size in _OPTION_SIZE
 #: Nothing can listen at this port, so a connect() to it is refused.
 CLOSED_PORT = 0
 _INET, _INET6 = int(socket.AF_INET), int(socket.AF_INET6)
-_DISCONNECT = bytes(16)  # a sockaddr of AF_UNSPEC
+DISCONNECT = bytes(16)  # a sockaddr of AF_UNSPEC
 _MAPPED_LOOPBACK = pack(MAPPED_LOOPBACK)
 #: Errors that come from a native socket's own state. EINVAL means that it was shut down during a connect().
 _SOCKET_STATE_ERRORS = (errno.EINPROGRESS, errno.EISCONN, errno.EINVAL)
@@ -317,7 +317,7 @@ class Attempt:
             return errno.ENETUNREACH
         if self.sock.getsockopt(IPPROTO_TCP, TCP_INFO, 1)[0] not in (TCP_CLOSE, TCP_LISTEN):
             # A previous worker connected it and died before answering, so no program has the other end.
-            raw_connect(self.sock.fileno(), _DISCONNECT)
+            raw_connect(self.sock.fileno(), DISCONNECT)
         return raw_connect(self.sock.fileno(), address)
 
     def refuse(self, destination: bytes) -> NoReturn:

@@ -10,8 +10,9 @@ behaviour in brackets:
 - A reset after the peer's FIN gives ECONNRESET [only EOF]. One that ends a recv() with MSG_WAITALL leaves no POLLERR.
 - After a reset, or after both sides have ended, getpeername() and shutdown() succeed [ENOTCONN], and bind() fails
   [succeeds]. After a reset, setting IPV6_V6ONLY gives EINVAL [0].
-- connect(AF_UNSPEC) closes cleanly, and reads give EOF [a reset; ENOTCONN]. On a listener it gives EISCONN [it stops
-  listening]. After it, an accepted socket's non-blocking connect() to a closed port fails at once [EINPROGRESS].
+- After connect(AF_UNSPEC), the second read gives EOF [ENOTCONN], and an accepted socket's non-blocking connect() to a
+  closed port fails at once [EINPROGRESS]. On a listener it gives EISCONN [it stops listening]. The peer's reset waits
+  until other processes have closed the socket too. It gets a clean end if a blocked thread cannot be interrupted.
 - With a connect() in progress, another one gives 0 after shutdown() [EISCONN] and after a reset [ECONNABORTED].
 - A shutdown() that failed before the connection has no effect [it applies to the next one].
 - A send after the peer's shutdown(SHUT_RD) gives EPIPE [succeeds].

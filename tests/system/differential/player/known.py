@@ -15,7 +15,7 @@ DIFFERENCES: dict[str, tuple[tuple[str, ...], str]] = {
     "over": ((UNIX,), "shutdown(), getpeername() on a connection that both sides have ended succeed"),
     "linger_late": ((UNIX,), "SO_LINGER {1, 0} set after connect() shows in poll, and a read cancels it"),
     "listener_data": ((UNIX, TCP), "recv() and send() on a listener give other errors"),
-    "disconnected": ((UNIX,), "connect(AF_UNSPEC) makes no reset; data calls then tell of an end"),
+    "disconnected": ((UNIX,), "after connect(AF_UNSPEC), data calls tell of an end instead of ENOTCONN"),
     "shut_unasked": ((UNIX,), "shutdown() before connect() has succeeded is forgotten, or the next one gives 0"),
     "shut_listener": ((UNIX, TCP), "a listener that was shut down: poll tells of data, connect() and bind() fail"),
     "listener_late": ((UNIX, TCP), "four options that are set on a listener are not inherited by what it accepts"),
