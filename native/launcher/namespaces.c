@@ -59,6 +59,7 @@ static bool has_ipv6(void)
 
 static bool set_sysctls(void)
 {
+    write_setting(SYSCTL("ipv4/tcp_fastopen"), "0"); /* the filter refuses MSG_FASTOPEN */
     return write_setting(SYSCTL("ipv4/ip_unprivileged_port_start"), "0") &&
            write_setting(SYSCTL("ipv4/conf/all/rp_filter"), "0") &&
            write_setting(SYSCTL("ipv6/conf/" DEVICE_NAME "/accept_ra"), "0");

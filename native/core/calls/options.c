@@ -26,7 +26,8 @@ static Object value_after(const struct call *call, Object end)
 
 bool handle_setsockopt(struct call *call)
 {
-    if (INT_ARGUMENT(call, 1) != IPPROTO_TCP || INT_ARGUMENT(call, 2) == TCP_INFO)
+    int name = INT_ARGUMENT(call, 2);
+    if (INT_ARGUMENT(call, 1) != IPPROTO_TCP || name == TCP_INFO || name == TCP_FASTOPEN_CONNECT)
         return false;
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
@@ -35,7 +36,7 @@ bool handle_setsockopt(struct call *call)
     if (!end) {
         if (!is_own_socket(call->program, sock) || tcp_state(sock) != TCP_CLOSE)
             return false;
-        touched_add(call->program, cookie, INT_ARGUMENT(call, 2));
+        touched_add(call->program, cookie, name);
     }
     if (!end || GET_INT(end, kind) != UNIX)
         return leave_to_kernel(call);

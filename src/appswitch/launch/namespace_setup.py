@@ -37,6 +37,7 @@ _DNS_ADDRESSES = ("127.0.0.1", "127.0.0.53", "::1")
 _DOCKER_DNS = "127.0.0.11"
 # Sysctls that affect programs and that the host may have tuned, but that a new namespace does not inherit.
 _INHERITED_SYSCTLS = ("net/unix/max_dgram_qlen", "net/ipv4/ip_local_port_range")
+_FAST_OPEN = "net/ipv4/tcp_fastopen"
 _RP_FILTER = "net/ipv4/conf/all/rp_filter"
 # Without a virtual IPv6 address, queries to IPv6 resolvers need a source address that replies can reach. It is marked
 # deprecated, so that getaddrinfo(3) does not prefer IPv6.
@@ -154,6 +155,7 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
             _write_sysctl("net/ipv4/ip_unprivileged_port_start", "0", needed=plan.user)  # root needs no setting
         except OSError:  # /proc/sys is read-only
             namespace.keep_bind_capability()
+    _turn_off_fast_open()
     with _step("create a network device", "check that this kernel has the tun or veth module"):
         imitated = next(iter(plan.interfaces), _NO_ENGINE_DEVICE)
         name, like = (imitated.name, imitated) if plan.as_engine else (DEVICE, None)
@@ -191,6 +193,11 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
             addresses = [_DOCKER_DNS] if plan.owns_port_53 else [*addresses, _DOCKER_DNS]
         dns = [_bound_socket(address, DNS_PORT, socket.SOCK_DGRAM) for address in addresses]
     return ProgramNamespace(kind, device_fd, index, acceptor_v4, acceptor_v6, acceptor_mapped, dns, routes)
+
+
+def _turn_off_fast_open() -> None:
+    """Tell clients such as Netty not to use MSG_FASTOPEN, which the filter refuses. The bits for servers stay."""
+    _write_sysctl(_FAST_OPEN, str(int(namespace.sysctl(_FAST_OPEN) or 0) & ~1), needed=False)
 
 
 def add_link_local_to_loopback(plan: NamespacePlan) -> None:

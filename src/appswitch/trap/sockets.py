@@ -35,8 +35,8 @@ SUPPORTED_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE,
 DOUBLED_OPTIONS = {(SOL_SOCKET, sockopt.SO_SNDBUF), (SOL_SOCKET, sockopt.SO_RCVBUF)}
 #: These name a device in the program's namespace, but the replacement may belong to the host's.
 DEVICE_OPTIONS = {(SOL_SOCKET, sockopt.SO_BINDTODEVICE), (SOL_SOCKET, sockopt.SO_BINDTOIFINDEX)}
-#: TCP_FASTOPEN_CONNECT (30) would delay the SYN until the program sends. IPV6_V6ONLY would exclude IPv4 hosts.
-_NOT_COPIED = {(IPPROTO_TCP, 30), (IPPROTO_IPV6, IPV6_V6ONLY)}
+#: TCP_FASTOPEN_CONNECT would delay the SYN until the program sends. IPV6_V6ONLY would exclude IPv4 hosts.
+_NOT_COPIED = {(IPPROTO_TCP, sockopt.TCP_FASTOPEN_CONNECT), (IPPROTO_IPV6, IPV6_V6ONLY)}
 
 
 def apply_options(sock: _socket.socket, options: Options) -> None:

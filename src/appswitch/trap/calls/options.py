@@ -19,6 +19,7 @@ from appswitch.linux.sockets.sockopt import SO_PRIORITY, SO_RCVTIMEO
 from appswitch.linux.sockets.view import release
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff
+from appswitch.peer.tcp import state_of
 from appswitch.table.connections.ends import HIDDEN_REUSE, HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
 from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.calls import dont_fragment, restarts
@@ -45,6 +46,7 @@ _ERROR, _DOMAIN = (SOL_SOCKET, sockopt.SO_ERROR), (SOL_SOCKET, SO_DOMAIN)
 _REUSEADDR = (SOL_SOCKET, sockopt.SO_REUSEADDR)
 _NODELAY, _INFO = (IPPROTO_TCP, socket.TCP_NODELAY), (IPPROTO_TCP, socket.TCP_INFO)
 _TOS, _V6ONLY = (IPPROTO_IP, socket.IP_TOS), (IPPROTO_IPV6, socket.IPV6_V6ONLY)
+_FASTOPEN_CONNECT = (IPPROTO_TCP, sockopt.TCP_FASTOPEN_CONNECT)
 REUSEPORT = {(SOL_SOCKET, name) for name in sockopt.REUSEPORT_PROGRAMS}
 
 _UNSET = bytes(4)
@@ -75,6 +77,9 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     level, name, length = as_int(call.a1), as_int(call.a2), as_int(call.a4)
     if (level, name) == _LINGER:
         set_linger(worker, program, call)
+        return
+    if (level, name) == _FASTOPEN_CONNECT and _ignores_fast_open(program, call):
+        program.reply(call)
         return
     if (emulated := _emulated_socket(worker, program, call, level, name)) is None:
         if (level, name) in dont_fragment.OPTIONS:
@@ -119,6 +124,22 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if listening and (level, name) == listener_options.RECEIVE_BUFFER:
             listener_options.publish_window(cookie, options)
     program.reply(call)
+
+
+def _ignores_fast_open(program: TrappedProgram, call: Call) -> bool:
+    """Return whether a call that sets TCP_FASTOPEN_CONNECT is to succeed without effect. Raises Failure if invalid.
+
+    The kernel would refuse it in the program's namespace, where Fast Open is off, and not every program expects that.
+    """
+    with program.socket_of(call) as sock:
+        if not program.owns(sock) or sock.getsockopt(SOL_SOCKET, sockopt.SO_PROTOCOL) != IPPROTO_TCP:
+            return False
+        if as_int(call.a4) < 4:
+            raise Failure(errno.EINVAL)
+        value = int.from_bytes(program.read(call, call.a3, 4), "little")
+        if value > 1 or state_of(sock) != sockopt.TCP_CLOSE:
+            raise Failure(errno.EINVAL)
+    return True
 
 
 def _store(worker: Worker, cookie: int, options: Options, key: tuple[int, int], value: bytes) -> None:
