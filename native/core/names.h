@@ -24,7 +24,8 @@
     CLASS(TrappedProgram) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \
         X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
         X(connection_ports) X(network) X(failed_calls) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
-        X(landlock_domains) X(direct_until) X(diag) X(is_in_host_network) \
+        X(landlock_domains) X(direct_until) X(diag) X(is_in_host_network) X(hostname_ports) \
+    CLASS(HostnamePorts) X(addresses) X(vip) \
     CLASS(RecordLog) X(_end) X(_map) \
     CLASS(OrderedDict) X(popitem) \
     CLASS(SeccompGenerator) X(fd) \

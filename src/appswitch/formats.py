@@ -50,6 +50,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     expiries of leases       0.6.0   table/cluster/lease_expiries.py
     ID of the offload token  0.6.0   table/offload_token.py
     Landlock domains         0.5.0   trap/calls/landlock.py
+    ports of hostnames       0.7.0   trap/addresses/hostname_ports.py
     links to gates           0.7.0   features/kernel/worker/gate_links.py
     BPF maps                 0.3.0   features/kernel/layout.py
 

@@ -73,12 +73,19 @@ static bool sets_fragment_option(const struct call *call)
             (level == IPPROTO_IPV6 && (name == IPV6_MTU_DISCOVER || name == IPV6_DONTFRAG)));
 }
 
+/* Return whether the call may have to report the address of a hostname (trap/addresses/hostname_ports.py). */
+static bool may_report_hostname(const struct call *call)
+{
+    return call->raw.data.nr == SYS_getsockname && IS(GET(call->program, hostname_ports), addresses);
+}
+
 /* Let the call continue if it needs no handling. `sock` is our copy of its socket. */
 bool pass_socket(const struct call *call, int sock)
 {
     if (!(kind_of(sock) & passing_kinds(call->raw.data.nr)) || !is_own_socket(call->program, sock))
         return false;
-    if (sets_fragment_option(call) || (call->raw.data.nr == SYS_connect && may_lack_route(call)))
+    if (sets_fragment_option(call) || may_report_hostname(call) ||
+        (call->raw.data.nr == SYS_connect && may_lack_route(call)))
         return false;
     call_continue(call);
     return true;

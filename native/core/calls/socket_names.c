@@ -1,6 +1,8 @@
 /* Handles getsockname(2) and getpeername(2) on connections and listeners, as trap/calls/names.py does. */
 #include "calls.h"
 
+enum { BOUND = 4 }; /* a bit of End.binding */
+
 /* Duplicate the descriptor in the call's first argument. If it is not open, answer with EBADF and return -1.
  * Programs such as uWSGI search for their sockets by trying every number up to the limit of open files.
  */
@@ -24,19 +26,31 @@ static bool answer_with_name(const struct call *call, int sock, Object record, O
     return true;
 }
 
+/* Return the name to report for a bound TCP socket, as HostnamePorts.shown() does. */
+static Object bound_name(const struct call *call, Object name)
+{
+    Object ports = GET(call->program, hostname_ports), addresses = GET(ports, addresses);
+    if (!length(addresses) || !no_exception(PyObject_RichCompareBool(item(name, 0), GET(ports, vip), Py_EQ)))
+        return name;
+    Object port = item(name, 1), address = lookup(addresses, TUPLE(integer(IPPROTO_TCP), port));
+    return address ? TUPLE(address, port) : name;
+}
+
 bool handle_getsockname(struct call *call)
 {
     int sock = copy_or_answer(call);
     if (sock < 0)
         return true;
     Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
-    if (end)
-        return answer_with_name(call, sock, end, GET(end, local));
+    if (end) {
+        bool is_bound = IS(end, server) || GET_INT(end, binding) & BOUND;
+        return answer_with_name(call, sock, end, is_bound ? bound_name(call, GET(end, local)) : GET(end, local));
+    }
     Object listener = lookup(core.listeners_by_cookie, cookie);
     if (!listener && !(listener = lookup(GET(core.listeners, _guests), cookie)))
         return pass_socket(call, sock);
     /* The scope of a link-local address comes from the listener's native socket, which Python consults. */
-    Object name = GET(listener, name);
+    Object name = bound_name(call, GET(listener, name));
     return !is_link_local(name_from(item(name, 0), item(name, 1))) && answer_with_name(call, sock, listener, name);
 }
 

@@ -32,6 +32,7 @@ from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller
 from appswitch.model.serving.landlock_domains import Domain
 from appswitch.model.serving.slow_paths import DUPLICATES
+from appswitch.trap.addresses.hostname_ports import HostnamePorts
 from appswitch.trap.addresses.port_range import open_range
 from appswitch.trap.answering import answers
 from appswitch.trap.generators import Generator
@@ -132,10 +133,30 @@ class TrappedProgram:
     """
 
     # The C extension (native/core/) reads these on every call, and slots are faster.
-    __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors",
-                 "connection_ports", "direct_until", "epolls", "failed_calls", "generator", "identity", "interruptions",
-                 "is_in_host_network", "landlock_domains", "number", "options", "refused", "strays",
-                 "touched")  # fmt: skip
+    __slots__ = (
+        "__dict__",
+        "_fdinfo",
+        "_groups",
+        "_namespace",
+        "_pidfds",
+        "accepted",
+        "acceptors",
+        "connection_ports",
+        "direct_until",
+        "epolls",
+        "failed_calls",
+        "generator",
+        "hostname_ports",
+        "identity",
+        "interruptions",
+        "is_in_host_network",
+        "landlock_domains",
+        "number",
+        "options",
+        "refused",
+        "strays",
+        "touched",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -191,6 +212,7 @@ class TrappedProgram:
         self.landlock_domains: list[Domain] = []
         self.landlock_ports: dict[int, None] = {}
         self.landlock_warnings: set[str] = set()
+        self.hostname_ports = HostnamePorts(number, identity.vip)
         self.failover_clients = FailoverClients()
         self.direct_until = self.failover_clients.direct_until
         self.interruptions = Interruptions()
@@ -255,6 +277,7 @@ class TrappedProgram:
         self.members.discard(self.number)
         self._slow_paths.withdraw(is_recovered=self.is_recovered)
         self.network.close()
+        self.hostname_ports.close()
         self.forget_threads()
         for fd, _ in self.undelivered.values():
             os.close(fd)

@@ -18,6 +18,7 @@ from socket import (
     AF_INET6,
     AF_UNIX,
     IPPROTO_IPV6,
+    IPPROTO_TCP,
     IPPROTO_UDP,
     IPV6_V6ONLY,
     SO_DOMAIN,
@@ -33,6 +34,7 @@ from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.ports import is_taken_on_loopback
 from appswitch.linux.sockets.sockopt import DNS_PORT, SO_PROTOCOL
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.address import is_any
 from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.service import UDP
 from appswitch.model.serving.port_conflicts import PortBinding
@@ -86,7 +88,8 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if not _was_bound_earlier(worker, program, sock, cookie):
             is_left_over = port != 0 and _is_only_left_over(worker, program, call, sock, raw)
             # The kernel would read the address that the program gave, and we would not learn the result.
-            needs_worker = raw != given or program.options.exclusive_ports
+            had_hostname = (IPPROTO_TCP, port) in program.hostname_ports.addresses
+            needs_worker = raw != given or had_hostname or program.options.exclusive_ports
             if port and not is_left_over and (not needs_worker or _lacks_privilege(program, call, sock, port)):
                 if (binding := _requested_binding(sock, raw)) is not None:
                     worker.port_claims.check(program, binding)
@@ -97,7 +100,15 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
                     bind_ephemeral(worker, program, sock, raw)
                 elif code := _bind_port(sock, raw, is_left_over=is_left_over):
                     raise Failure(code)
+        note_address(worker, program, IPPROTO_TCP, given, sock)
         restarts.answer_bind(worker, program, call, cookie)
+
+
+def note_address(worker: Worker, program: TrappedProgram, protocol: int, given: bytes, sock: Borrowed) -> None:
+    """Record for getsockname() whether the sockaddr `given` of a successful bind() was that of a hostname."""
+    name = name_of(sock)
+    address = name[0] if is_any(name[0]) else sockaddr.decode(given)[0]  # a wildcard may come as AF_UNSPEC
+    program.hostname_ports.on_bound(worker.supervisor, protocol, address, name)
 
 
 def _requested_binding(sock: Borrowed, raw: bytes) -> PortBinding | None:
@@ -187,7 +198,8 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
     if not 2 <= length <= sockaddr.MAX_SIZE:
         program.proceed(call)
         return
-    raw = own_addresses.for_bind(worker.table, program.identity.vip, program.read(call, call.a1, length))
+    given = program.read(call, call.a1, length)
+    raw = own_addresses.for_bind(worker.table, program.identity.vip, given)
     landlock.check_bind(program, call, sock, raw)
     cookie = cookie_of(sock)
     port = int.from_bytes(raw[2:4], "big")
@@ -202,14 +214,14 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
         return
     else:
         with _recording_bind(worker, sock, cookie):
-            code = _claim_and_bind_udp(worker, program, call, sock, raw)
-            if port and not code and program.container is not None:
+            if code := _claim_and_bind_udp(worker, program, call, sock, raw):
+                raise Failure(code)
+            note_address(worker, program, IPPROTO_UDP, given, sock)
+            if port and program.container is not None:
                 _open_at_engine(worker, program, call, sock)
                 return
-            if port and not code:
+            if port:
                 worker.relay.udp_bound(program.number, cookie)
-            if code:
-                raise Failure(code)
     _answer_udp_bind(worker, program, call, cookie, port or name_of(sock)[1])
 
 

@@ -9,17 +9,20 @@ from __future__ import annotations
 import errno
 import select
 import socket
+from socket import IPPROTO_TCP
 
+from appswitch.linux.sockets.sockopt import SO_PROTOCOL
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_v4, pack
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Peers
 from appswitch.peer.tcp import is_connecting
-from appswitch.table.connections.ends import TCP, UNIX, End
+from appswitch.table.connections.ends import BOUND, TCP, UNIX, End
 from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.inspection.namespaces import NestedNamespace, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
+from appswitch.trap.sockets import name_of
 from appswitch.trap.transports.acceptors import is_acceptor_connection
 from appswitch.trap.worker import Worker
 
@@ -28,15 +31,30 @@ def getsockname(worker: Worker, program: TrappedProgram, call: Call) -> None:
     sock = program.borrow(call, call.a0)
     try:
         if (end := end_or_blank(worker, program, sock)) is not None:
-            name = encode_name(program, sock, end.family, end.local)
+            is_bound = end.server or end.binding & BOUND
+            local = program.hostname_ports.shown(IPPROTO_TCP, end.local) if is_bound else end.local
+            name = encode_name(program, sock, end.family, local)
         elif (listener := worker.listeners.of(cookie_of(sock), sock)) is not None:
             native = view(listener.native) if listener.native >= 0 else None
-            name = encode_name(program, native, listener.family, listener.name)
+            local = program.hostname_ports.shown(IPPROTO_TCP, listener.name)
+            name = encode_name(program, native, listener.family, local)
         else:
-            name = b""
+            name = _bound_hostname(program, sock)
     finally:
         release(sock)
     _answer(program, call, name)
+
+
+def _bound_hostname(program: TrappedProgram, sock: Borrowed) -> bytes:
+    """Return the sockaddr of a UDP or unconnected TCP socket that is bound to a hostname, and b"" for any other."""
+    if not program.hostname_ports.addresses or not program.owns(sock):
+        return b""
+    family = sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN)
+    if family not in (socket.AF_INET, socket.AF_INET6):
+        return b""
+    real = name_of(sock)
+    shown = program.hostname_ports.shown(sock.getsockopt(socket.SOL_SOCKET, SO_PROTOCOL), real)
+    return b"" if shown == real else encode_name(program, sock, family, shown)
 
 
 def getpeername(worker: Worker, program: TrappedProgram, call: Call) -> None:

@@ -92,6 +92,7 @@ class Recovery:
         program.epolls.on_create()  # only the previous worker saw its epoll_create() calls
         stored = self._stored.pop(program.number, {})
         landlock.recover(program, stored)
+        program.hostname_ports.recover(stored)
         self._recover_ends(program, stored)
         self._call_state.restore(program)
         undelivered = handover.take(self._supervisor, stored)

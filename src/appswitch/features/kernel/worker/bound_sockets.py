@@ -176,7 +176,7 @@ def requested_address(program: TrappedProgram, twin: _socket.socket, raw: bytes)
 
 def twin_address(program: TrappedProgram, twin: _socket.socket, address: bytes, port: int) -> bytes:
     """Return the struct sockaddr for a twin. The scope of a link-local address is the program's only device."""
-    raw = sockaddr.encode(twin.family, address, port)
+    raw = sockaddr.encode(twin.family, program.hostname_ports.real(address), port)
     if not is_link_local6(address):
         return raw
     with other_namespace.of_socket(program.diag.fileno()):

@@ -43,7 +43,7 @@ from appswitch.trap.addresses import own_addresses
 from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.answering import new_descriptors
 from appswitch.trap.calls import HANDLERS, landlock, listen, restarts
-from appswitch.trap.calls.bind import bind_ephemeral, claiming_port, raw_bind
+from appswitch.trap.calls.bind import bind_ephemeral, claiming_port, note_address, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.inspection.namespaces import is_in_switch_namespace
@@ -222,17 +222,18 @@ class KernelCalls(WorkerExtension):
         otherwise(worker, program, call)
 
     def _bind(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
-        raw = read_address(program, call)
-        landlock.check_bind(program, call, sock, raw)
+        given = read_address(program, call)
+        landlock.check_bind(program, call, sock, given)
         state = hooks.state(sock)
-        raw = own_addresses.for_bind(self._worker.table, program.identity.vip, raw)
+        raw = own_addresses.for_bind(self._worker.table, program.identity.vip, given)
         wanted_port = int.from_bytes(raw[2:4])
         bound_sockets = self._bound_sockets[program.number]
         if self._waits_for_port(program, call, wanted_port):
             return
         with closing(new_twin(program, sock, state)) as twin:
             raw = requested_address(program, twin, raw)
-            is_repeated = state.bound and restarts.repeats_bind(raw, twin.family, (state.local, state.local_port))
+            bound_name = program.hostname_ports.real(state.local), state.local_port
+            is_repeated = state.bound and restarts.repeats_bind(raw, twin.family, bound_name)
             if is_repeated or cookie_of(sock) in program.bound_unanswered:
                 restarts.answer_repeated_bind(self._worker, program, call, cookie_of(sock))
                 return
@@ -241,7 +242,8 @@ class KernelCalls(WorkerExtension):
                 raise Failure(errno.EINVAL if code in (0, errno.EADDRINUSE) else code)
             with bound_sockets.occupied(wanted_port), claiming_port(self._worker, program, call, sock, twin, raw):
                 self._bind_twin(program, twin, raw)
-            address, port = name_of(twin)
+            note_address(self._worker, program, TCP, given, twin)
+            address, port = program.hostname_ports.shown(TCP, name_of(twin))
         bound = layout.BOUND_PORT if is_any(address) else layout.BOUND_ADDRESS
         new_state = state._replace(local=address, local_port=port, bound=bound)
         if wanted_port or not sock.getsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT):
@@ -301,7 +303,7 @@ class KernelCalls(WorkerExtension):
         worker = self._worker
         identity = program.identity
         instance = self._worker.listeners.new_instance(program)
-        address, port = name_of(twin)
+        address, port = program.hostname_ports.shown(TCP, name_of(twin))
         state = hooks.state(sock)._replace(local=address, local_port=port, program=program.number)
         state = state._replace(bound=state.bound or layout.BOUND_PORT)
         gate = Gate(new_id(), instance, layout.SERVICE_GATE, program.number, identity.source4, identity.source6)
