@@ -13,7 +13,8 @@
         X(counters) X(decide) X(decisions) X(ends) X(events) X(failed) X(flows) X(handshakes) X(hosts) \
         X(is_only_worker) X(last_reference) X(listeners) \
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
-        X(wake_ups) X(pending_installs) X(epoll_reader) X(gate_dialer) \
+        X(wake_ups) X(pending_installs) X(epoll_reader) X(gate_dialer) X(peer_ports) \
+    CLASS(PeerPorts) X(assign) \
     CLASS(GateDialer) X(splice) \
     CLASS(PendingInstalls) X(_map) \
     CLASS(FailedCalls) X(interrupted) X(on_call) X(state) \
@@ -57,11 +58,11 @@
     CLASS(Environment) X(begin) \
     CLASS(Transaction) X(abort) X(id) \
     CLASS(Service) X(cookie) X(dual) X(epoch) X(host) X(instance) X(listener) X(program) X(real) X(transport) X(uid) \
-    CLASS(Ends) X(_by_cookie) X(_free) X(_index) X(_map) X(_sets) X(add) X(forget) \
+    CLASS(Ends) X(_by_cookie) X(_free) X(_index) X(_map) X(_sets) X(add) X(by_names) X(forget) \
     CLASS(EndIndex) X(first_location) X(words) \
     CLASS(OptionSets) X(number_of) X(numbers) \
     CREATED(End) X(closed) X(cookie) X(family) X(in_progress) X(kind) X(local) X(options) X(peer) X(program) X(server) \
-        X(slot) X(to) X(binding) X(leads_outside) \
+        X(slot) X(to) X(binding) X(leads_outside) X(substitute_port) \
     CLASS(Listeners) X(_by_cookie) X(_guests) X(_sweeping) X(accepting) X(sweep_soon) \
     CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) X(is_shared) \
         X(inherited) X(name) X(native) X(number) X(options) X(program) X(real_port_fd) X(row) X(waiting) X(windows) \

@@ -123,7 +123,8 @@ PART_HOSTS_FILE = 1
 #: 9 (0.6.0): stored sockets may be in wrappers (linux/sockets/wrapped.py). Programs may have `wait_in_background`.
 #: 10 (0.7.0): programs may have `health_cut`. Their filters trap landlock_create_ruleset(2), and their stored
 #: Landlock domains have ports for each right. Ends may have the kind KERNEL, and the flag `leads_outside`. The
-#: standby's snapshot has the touched socket options, and the rows of UDP ports.
+#: standby's snapshot has the touched socket options, and the rows of UDP ports. Ends may have a `substitute_port`,
+#: in bytes that were zero before, and workers store the ports of hostnames.
 STATE = 10
 #: The earlier formats that this version can take over.
 EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8, 9)

@@ -62,7 +62,7 @@ bool handle_getpeername(struct call *call)
     Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
     if (!end)
         return pass_socket(call, sock);
-    if (IS(end, closed) || contains(FINAL(GET(core.worker, connecting)), cookie))
+    if (IS(end, closed) || IS(end, substitute_port) || contains(FINAL(GET(core.worker, connecting)), cookie))
         return false;
     union address real;
     if (GET_INT(end, kind) == UNIX ? poll_readable(sock, 0) & POLLERR

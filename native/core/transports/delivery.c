@@ -46,6 +46,21 @@ static void track(Object program, int end, Object cookie)
         epoll_ctl(epoll, EPOLL_CTL_ADD, end, &(struct epoll_event){EPOLLONESHOT, {.u64 = as_unsigned(cookie)}});
 }
 
+/* Register an accepted end as PeerPorts.assign() does, and return the name under which the server sees its client. */
+static struct name assign_peer(Object record, struct name client)
+{
+    Object by_names = FINAL(GET(core.ends, by_names));
+    Object names = TUPLE(GET(record, program), GET(record, local), GET(record, peer));
+    if (!lookup(by_names, names)) {
+        store(by_names, names, GET(record, cookie));
+        return client;
+    }
+    METHOD(GET(core.worker, peer_ports), assign, record);
+    if (IS(record, substitute_port))
+        client.port = htons((uint16_t)GET_INT(record, substitute_port));
+    return client;
+}
+
 /* Answer accept() with the socket `end`. `waiter` is set if the call was parked. Return false if the connection still
  * has to be accepted.
  */
@@ -55,13 +70,14 @@ bool answer_accept(const struct call *call, Object waiter, Object listener, int 
     Object cookie = cookie_of(end);
     uint32_t scope = name_scope(call->program, end, note->client);
     Object record = end_add(call->program, cookie, family, true, note, inherit(listener, end, note->kind));
+    struct name client = assign_peer(record, note->client);
     if (note->kind == TCP) {
         end_allow_rebinding(record, end);
         track(call->program, end, cookie);
     }
     if (waiter)
         waiter_leave(listener, waiter);
-    int error = ARGUMENT(call, 1) ? caller_write_name(call, family, note->client, scope) : 0;
+    int error = ARGUMENT(call, 1) ? caller_write_name(call, family, client, scope) : 0;
     bool dropped = error && !is_cancelled(error); /* the kernel drops the connection too */
     if (!error) {
         if (flags & SOCK_NONBLOCK)

@@ -11,7 +11,8 @@ struct record {
     uint16_t flags, local_port, peer_port;
     uint8_t local[16], peer[16];
     uint32_t options;
-    uint8_t unused[8];
+    uint16_t substitute_port;
+    uint8_t unused[6];
 };
 _Static_assert(sizeof(struct record) == 64, "as ends._RECORD");
 
@@ -71,6 +72,7 @@ Object end_add(Object program, Object cookie, int family, bool server, const str
     SET(end, to, integer(0)); /* only Python's traces use it */
     SET(end, binding, integer(0));
     SET(end, leads_outside, Py_False);
+    SET(end, substitute_port, integer(0));
     if (!length(free)) {
         SET(end, slot, integer(-1));
         METHOD(core.ends, add, end, boolean(connected)); /* grows the file */

@@ -58,6 +58,7 @@ from appswitch.trap import options, sockets
 from appswitch.trap import program as trapped_program
 from appswitch.trap.addresses import link_local
 from appswitch.trap.addresses.hostname_ports import HostnamePorts
+from appswitch.trap.addresses.peer_ports import PeerPorts
 from appswitch.trap.addresses.source_ports import SourcePorts
 from appswitch.trap.answering import answers, new_descriptors, waiting_calls
 from appswitch.trap.answering.table_waiters import TableWaiters
@@ -98,7 +99,7 @@ WaitingCall = waiting_calls.WaitingCall
 CLASSES = (
     Worker, Events, TrappedProgram, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, EndIndex, End, Listeners,
-    OptionSets, Interruptions, FailedCalls, PendingInstalls, HostnamePorts,
+    OptionSets, Interruptions, FailedCalls, PendingInstalls, HostnamePorts, PeerPorts,
     sockets.Listener, BlockedAccepts, AcceptedSockets, waiting_calls.PendingCalls, WaitingCall, Note, handoff.Buffers,
     handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, HeaderKey,
     Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),

@@ -43,6 +43,7 @@ from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
 from appswitch.table.telemetry.outcomes import Outcomes
 from appswitch.trap.addresses.bound_ports import BoundClients
 from appswitch.trap.addresses.machine_ports import MachinePorts
+from appswitch.trap.addresses.peer_ports import PeerPorts
 from appswitch.trap.addresses.port_claims import PortClaims
 from appswitch.trap.addresses.source_ports import SourcePorts
 from appswitch.trap.answering.table_waiters import TableWaiters
@@ -162,6 +163,7 @@ class Worker:
         live_ends = LiveEnds(self.table, self.diag, self.programs, self.accepted)
         self.ends: Final[Ends] = Ends(settings.ends, settings.index, lambda: live_ends.cookies(self.ends))
         self.bound_clients = BoundClients(self.ends, self.diag)
+        self.peer_ports: Final = PeerPorts(self.ends, self.diag, self.accepted)
         self.port_claims = PortClaims()
         self.relay = RelayClient(self.events)  # talks to the process that forwards UDP
         self.listeners: Final = Listeners(

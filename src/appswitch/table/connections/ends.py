@@ -36,13 +36,19 @@ _SERVER, _CLOSED, _OUTSIDE = 1, 2, 128  # the bits of a record's flags
 BOUND, WILDCARD, REUSES_ADDRESS, REUSES_PORT, HIDDEN_REUSE = 4, 8, 16, 32, 64
 SHARES_PORT = REUSES_ADDRESS | REUSES_PORT
 _FLAGS_OFFSET = 14
-_RECORD = struct.Struct("=QIBBHHH16s16sI8x")  # see `_unpack`
+_RECORD = struct.Struct("=QIBBHHH16s16sIH6x")  # see `_unpack`
 #: The number of an end's options in `OptionSets`, and its position in a record.
 _OPTIONS, _OPTIONS_OFFSET = struct.Struct("=I"), 52
+#: The same for `End.substitute_port`.
+_SUBSTITUTE_PORT = struct.Struct("=H")
+_SUBSTITUTE_PORT_OFFSET = 56
 _COOKIE = struct.Struct("=Q")
 _INITIAL_SLOTS = 4096
 #: The initial size in bytes of the file of ends.
 INITIAL_SIZE = _INITIAL_SLOTS * _RECORD.size
+
+#: A program's number, and the local and the peer's address and port that it sees on a connection.
+ConnectionNames = tuple[int, tuple[bytes, int], tuple[bytes, int]]
 
 
 @dataclass(slots=True)
@@ -55,6 +61,7 @@ class End:
     or 0; it is lost when the worker restarts. `slot` is the end's index in the file, or -1. `binding` says how the
     socket holds its port (`trap.addresses.bound_ports`). `leads_outside` marks a client of an outside address whose
     kind may not say so, because its socket is connected to a gateway or to this host's gateway process.
+    Unless `substitute_port` is 0, a server sees that in place of its client's port (`trap.addresses.peer_ports`).
     """
 
     cookie: int
@@ -71,6 +78,16 @@ class End:
     slot: int = -1
     binding: int = 0
     leads_outside: bool = False
+    substitute_port: int = 0
+
+    @property
+    def shown_peer(self) -> tuple[bytes, int]:
+        """The peer's address and port as the program sees them."""
+        return (self.peer[0], self.substitute_port) if self.substitute_port else self.peer
+
+    @property
+    def names(self) -> ConnectionNames:
+        return self.program, self.local, self.shown_peer
 
 
 class Ends:
@@ -96,6 +113,8 @@ class Ends:
                 self._index.add(end.cookie, slot)
             else:
                 self._free.append(slot)
+        #: The cookies of the servers' ends. An entry may outlive its socket, and its end too.
+        self.by_names: Final = {end.names: cookie for cookie, end in sorted(self._by_cookie.items()) if end.server}
         self.get = self._by_cookie.get
         #: The slots that were added only to make sweeps rarer. That many ends are no sign of a peak.
         self.spare_slots = 0
@@ -122,8 +141,15 @@ class Ends:
             end.local[0],
             end.peer[0],
             self._sets.number_of(end.options),
+            end.substitute_port,
         )
         self._index.add(end.cookie, end.slot)
+
+    def set_substitute_port(self, end: End, port: int) -> None:
+        """Set an end's `substitute_port`, also in the file."""
+        end.substitute_port = port
+        if end.slot >= 0:
+            _SUBSTITUTE_PORT.pack_into(self._map, end.slot * _RECORD.size + _SUBSTITUTE_PORT_OFFSET, port)
 
     def persist_options(self, cookie: int) -> None:
         """Record in the file that an end's options have changed."""
@@ -185,6 +211,10 @@ class Ends:
         for slot in slots:
             _COOKIE.pack_into(self._map, slot * size, 0)
         self._free.extend(slots)
+        if len(self.by_names) > 2 * len(self._by_cookie):
+            current = {names: cookie for names, cookie in self.by_names.items() if cookie in self._by_cookie}
+            self.by_names.clear()
+            self.by_names.update(current)
 
     def __iter__(self) -> Iterator[End]:
         return iter(self._by_cookie.values())
@@ -245,7 +275,8 @@ def read_ends_among(path: str, cookies: set[int]) -> list[End]:
 
 
 def _unpack(data: bytes | mmap.mmap, offset: int, sets: Mapping[int, OptionItems]) -> End | None:
-    cookie, program, kind, family, flags, lport, pport, laddr, paddr, number = _RECORD.unpack_from(data, offset)
+    fields = _RECORD.unpack_from(data, offset)
+    cookie, program, kind, family, flags, lport, pport, laddr, paddr, number, substitute_port = fields
     if not cookie:
         return None
     server, closed, binding = bool(flags & _SERVER), bool(flags & _CLOSED), flags & ~(_SERVER | _CLOSED | _OUTSIDE)
@@ -253,4 +284,5 @@ def _unpack(data: bytes | mmap.mmap, offset: int, sets: Mapping[int, OptionItems
     # A client counts as in progress, because a connect() that was not answered yet will be repeated.
     end = End(cookie, program, kind, family, server, local, peer, not server, closed, options, binding=binding)
     end.leads_outside = bool(flags & _OUTSIDE)
+    end.substitute_port = substitute_port
     return end

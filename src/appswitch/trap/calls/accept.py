@@ -160,20 +160,24 @@ def _answer_accept(
     """Answer any accept(), as `answer_waiter` describes. Its arguments `a1` and `a2` receive the client's address."""
     client, server = (note.client, note.client_port), (note.server, note.server_port)
     cookie, options = cookie_of(view(server_fd)), inherit(listener, server_fd, note.kind)
-    if call.a1:
-        try:
-            program.write_sized(call, call.a1, call.a2, encode_name(program, view(server_fd), listener.family, client))
-        except FileNotFoundError:
-            program.interruptions.note(call)
-            return False
-        except (Failure, OSError) as error:
-            os.close(server_fd)
-            program.fail(call, errno.EINVAL if error.errno == errno.EINVAL else errno.EFAULT)
-            return True
     end = End(cookie, program.number, note.kind, listener.family, True, server, client, options=options)
     if note.kind == TCP:
         end.binding = allow_rebinding(view(server_fd))
     worker.ends.add(end)
+    worker.peer_ports.assign(end)
+    if call.a1:
+        try:
+            name = encode_name(program, view(server_fd), listener.family, end.shown_peer)
+            program.write_sized(call, call.a1, call.a2, name)
+        except FileNotFoundError:
+            worker.ends.forget(cookie)
+            program.interruptions.note(call)
+            return False
+        except (Failure, OSError) as error:
+            worker.ends.forget(cookie)
+            os.close(server_fd)
+            program.fail(call, errno.EINVAL if error.errno == errno.EINVAL else errno.EFAULT)
+            return True
     if note.kind == TCP:
         worker.accepted.add(program, server_fd, cookie)
     if flags & socket.SOCK_NONBLOCK:

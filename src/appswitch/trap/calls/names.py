@@ -69,7 +69,7 @@ def getpeername(worker: Worker, program: TrappedProgram, call: Call) -> None:
             connected = pending.promised and is_connecting(sock)  # promised: SO_ERROR has already reported success
         if end is not None and (end.closed or cookie in worker.connecting or not connected):
             raise Failure(errno.ENOTCONN)
-        name = b"" if end is None else encode_name(program, sock, end.family, end.peer)
+        name = b"" if end is None else encode_name(program, sock, end.family, end.shown_peer)
     finally:
         release(sock)
     _answer(program, call, name)

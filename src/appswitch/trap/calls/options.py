@@ -185,7 +185,7 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
             end = end_or_blank(worker, program, sock)
             if end is None or end.closed:
                 raise Failure(errno.ENOTCONN)
-            value = encode_name(program, sock, end.family, end.peer)
+            value = encode_name(program, sock, end.family, end.shown_peer)
         if len(value) < length:
             raise Failure(errno.EINVAL)
     elif (level, name) == _V6ONLY and listening and (listener := worker.listeners.known(cookie)):

@@ -20,7 +20,7 @@ def key_of(program: int) -> str:
 def encode(end: End) -> list[Any]:
     names = [(address.hex(), port) for address, port in (end.local, end.peer)]
     options = [(*key, value.hex()) for key, value in end.options.items()]
-    later_fields = [options, end.binding, end.leads_outside]
+    later_fields = [options, end.binding, end.leads_outside, end.substitute_port]
     return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed, *later_fields]
 
 
@@ -43,7 +43,7 @@ def read(fd: int) -> tuple[list[End], list[int], list[list[int]]]:
         local, peer = ((bytes.fromhex(address), port) for address, port in names)
         ends.append(End(cookie, program, kind, family, server, local, peer, in_progress=not server, closed=closed))
         options, ends[-1].binding = rest[:2] or ((), 0)  # releases up to 0.3.0 pass neither
-        ends[-1].leads_outside = any(rest[2:3])  # and those up to 0.6.0 do not pass this
+        ends[-1].leads_outside, ends[-1].substitute_port = rest[2:] or (False, 0)  # nor those up to 0.6.0 these
         for level, name, value in options:
             ends[-1].options[level, name] = bytes.fromhex(value)
     return ends, threads, touched

@@ -131,6 +131,8 @@ class Recovery:
                 if worker.ends.get(end.cookie) is None:
                     worker.ends.add(end)
                     worker.bound_clients.add(end)
+                    if end.server:
+                        worker.ends.by_names[end.names] = max(end.cookie, worker.ends.by_names.get(end.names, 0))
                     worker.ends.persist_closed(end.cookie, end.closed)
             open_calls.restart(worker.events, threads)
             self._supervisor.forget(inheritance.key_of(program.number))

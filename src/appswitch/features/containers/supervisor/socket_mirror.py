@@ -102,7 +102,7 @@ def _mirror(end: End, uid: int) -> socket.socket:
         os.fchown(sock.fileno(), uid, -1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR, 1)
-        for call, name in (("bind", end.local), ("connect", end.peer)):
+        for call, name in (("bind", end.local), ("connect", end.shown_peer)):
             address = sockaddr.encode(end.family, *name)
             libc.call(call, sock.fileno(), address, len(address))
     except OSError:

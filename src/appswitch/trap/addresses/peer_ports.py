@@ -1,0 +1,86 @@
+"""Keeps a server from seeing two open connections from one address and port.
+
+The programs of one name share their address, but each host chooses their source ports alone, and each program may bind
+any port. So accept() shows the later of two such clients under a substitute port. Its `End`, our record of the accepted
+socket, keeps the true port too, by which the two ends of a connection are matched.
+"""
+
+from __future__ import annotations
+
+import random
+import socket
+import time
+from contextlib import suppress
+
+from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT, LAST_EPHEMERAL_PORT
+from appswitch.table.connections.ends import INGRESS, TCP, UNIX, End, Ends
+from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
+
+#: Servers such as NFS's trust a low port, so it is replaced by another one.
+_PRIVILEGED_PORTS = range(512, 1024)
+#: The ranges of substitutes, in their order. No host gives a client the ports of the first two.
+_SUBSTITUTES = (
+    range(LAST_EPHEMERAL_PORT + 1, 1 << 16),
+    range(_PRIVILEGED_PORTS.stop, FIRST_EPHEMERAL_PORT),
+    range(FIRST_EPHEMERAL_PORT, LAST_EPHEMERAL_PORT + 1),
+)
+_TRIES_PER_RANGE = 64
+#: Listing sockets may take this share of the worker's time, on average over this many seconds.
+_LISTING_SHARE = 0.02
+_LISTING_PERIOD = 10.0
+
+
+class PeerPorts:
+    """Chooses the ports that servers see. `diag` is a sock_diag socket of the host's namespace."""
+
+    def __init__(self, ends: Ends, diag: socket.socket, accepted: AcceptedSockets) -> None:
+        self._ends = ends
+        self._diag = diag
+        self._accepted = accepted
+        self._next_listing_at = 0.0
+
+    def assign(self, end: End) -> None:
+        """Register an accepted end, with a substitute port if its program has an open connection of the same names.
+
+        The C core calls this only if `Ends.by_names` has those names already. An outside client keeps its real port.
+        """
+        by_names = self._ends.by_names
+        earlier = self._ends.get(by_names.get(end.names, 0))
+        if earlier is not None and earlier is not end and end.kind != INGRESS and self._may_be_open(earlier):
+            self._ends.set_substitute_port(end, self._free_port(end))
+        by_names[end.names] = end.cookie
+
+    def _may_be_open(self, end: End) -> bool:
+        """Return whether an end's socket exists. That is assumed while there is no time left to ask the kernel."""
+        if end.closed:
+            return False
+        now = time.monotonic()
+        if now >= self._next_listing_at:
+            started_at = time.process_time()
+            with suppress(OSError):  # the kernel cannot list sockets right now
+                self._free_closed(end.program, end.kind)
+            pause = (time.process_time() - started_at) / _LISTING_SHARE
+            self._next_listing_at = max(self._next_listing_at, now - _LISTING_PERIOD) + pause
+        return end.names in self._ends.by_names
+
+    def _free_closed(self, program: int, kind: int) -> None:
+        """Free the names of a program's closed connections of one kind, because close() is not trapped."""
+        if kind == TCP:
+            live = self._accepted.cookies(program) | self._accepted.untracked
+        else:
+            live = sock_diag.unix_cookies(self._diag) if kind == UNIX else sock_diag.tcp_cookies(self._diag)
+        for names, cookie in list(self._ends.by_names.items()):
+            end = self._ends.get(cookie)
+            if end is None or (cookie not in live and end.program == program and end.kind == kind):
+                del self._ends.by_names[names]
+
+    def _free_port(self, end: End) -> int:
+        """Return a port from which the server has no connection of this client's address, or 0 if none is found."""
+        address, true_port = end.peer
+        for ports in (_PRIVILEGED_PORTS,) if true_port < _PRIVILEGED_PORTS.stop else _SUBSTITUTES:
+            for _ in range(_TRIES_PER_RANGE):
+                port = random.choice(ports)
+                if (end.program, end.local, (address, port)) not in self._ends.by_names:
+                    return port
+        return 0
