@@ -39,7 +39,16 @@ from appswitch.table.cluster.records import DRAINED, FORGOTTEN, SAVE_ERROR, Reco
 from appswitch.table.cluster.reservations import KIND as NOTICES
 from appswitch.table.cluster.reservations import ReservationTable
 from appswitch.table.cluster.trust import RECORD_KINDS, TrustTable
-from appswitch.table.codec import decode_service, host_id, pack, read_service, service_key, unpack, vip_of_key
+from appswitch.table.codec import (
+    decode_service,
+    host_id,
+    pack,
+    read_service,
+    service_key,
+    service_prefix,
+    unpack,
+    vip_of_key,
+)
 from appswitch.table.containers.cluster_ips import ClusterIps
 from appswitch.table.containers.engine_namespaces import EngineNamespaceTable
 from appswitch.table.containers.local_services import LocalServiceTable
@@ -311,6 +320,12 @@ class Table:
             values = (txn.get(key, db=self._services) for key in self._own_keys(program, txn))
             rows = [decode_service(value) for value in values if value is not None]
         return [row for row in rows if proto in (None, row.proto)]
+
+    def vips_serving(self, port: int, proto: int) -> set[bytes]:
+        """Return the virtual IPs at which this host has a row for a port."""
+        with self._env.begin() as txn:
+            keys = self._own_keys(None, txn)
+        return {vip_of_key(key) for key in keys if key.startswith(service_prefix(vip_of_key(key), port, proto))}
 
     def _own_keys(self, program: int | None, txn: Any) -> list[bytes]:
         prefix = b"" if program is None else _ID.pack(program)

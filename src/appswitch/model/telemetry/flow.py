@@ -29,6 +29,10 @@ KERNEL, FALLBACK = "kernel", "fallback"
 OUTBOUND = "egress", "gateway", "proxy"
 ALL_DRAINING = "all instances are draining"
 ONLY_ON_LOOPBACK = f"{NO_LISTENER}; it listens only on its own localhost, so have it listen on 0.0.0.0"
+LED_TO_ITSELF = (
+    f"{NO_LISTENER}; the host's name leads each program to itself, so if the program that has this port announced "
+    "that name, start it with --hostname"
+)
 
 
 class Flow(NamedTuple):

@@ -12,6 +12,7 @@ ClusterIP. A `Choice` is an address and a port with their decision.
 from __future__ import annotations
 
 import errno
+from dataclasses import replace
 from enum import Enum, auto
 from functools import partial
 from socket import IPPROTO_TCP
@@ -35,7 +36,7 @@ from appswitch.model.routing.results import (
     Refuse,
     with_rule,
 )
-from appswitch.model.telemetry.flow import NO_LISTENER, Flow
+from appswitch.model.telemetry.flow import LED_TO_ITSELF, NO_LISTENER, Flow
 from appswitch.trap.calls import dns_connects, host_loopback, instances, unknown_port
 from appswitch.trap.program import Failure
 from appswitch.trap.transports import detached_egress, egress, pod_network, tcp
@@ -240,9 +241,20 @@ def _to_unlisted_listener(connect: Connect, address: bytes, port: int, refusal: 
 
 
 def _reject(connect: Connect, address: bytes, port: int, decision: Deny | Refuse) -> NoReturn:
+    if isinstance(decision, Refuse) and decision.reason == NO_LISTENER and _is_led_to_itself(connect, address, port):
+        decision = replace(decision, reason=LED_TO_ITSELF)
     flow = connect.flow(address, port)
     connect.worker.flows.rejected(connect.program.identity, decision, (address, port), flow, connect.started_at)
     _fail(connect, address, decision.error)
+
+
+def _is_led_to_itself(connect: Connect, address: bytes, port: int) -> bool:
+    """Return whether a client has called the address that the host's name has for it, at another program's port."""
+    program = connect.program
+    if address != program.identity.vip or program.container is not None:
+        return False
+    serving = connect.worker.table.vips_serving(port, IPPROTO_TCP)
+    return bool(serving) and address not in serving
 
 
 def _fail(connect: Connect, address: bytes, code: int) -> NoReturn:
