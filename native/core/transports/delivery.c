@@ -51,7 +51,8 @@ static struct name assign_peer(Object record, struct name client)
 {
     Object by_names = FINAL(GET(core.ends, by_names));
     Object names = TUPLE(GET(record, program), GET(record, local), GET(record, peer));
-    if (!lookup(by_names, names)) {
+    Object earlier = lookup(by_names, names);
+    if (!earlier || !lookup(core.ends_by_cookie, earlier)) {
         store(by_names, names, GET(record, cookie));
         return client;
     }
@@ -70,11 +71,11 @@ bool answer_accept(const struct call *call, Object waiter, Object listener, int 
     Object cookie = cookie_of(end);
     uint32_t scope = name_scope(call->program, end, note->client);
     Object record = end_add(call->program, cookie, family, true, note, inherit(listener, end, note->kind));
-    struct name client = assign_peer(record, note->client);
     if (note->kind == TCP) {
         end_allow_rebinding(record, end);
         track(call->program, end, cookie);
     }
+    struct name client = assign_peer(record, note->client);
     if (waiter)
         waiter_leave(listener, waiter);
     int error = ARGUMENT(call, 1) ? caller_write_name(call, family, client, scope) : 0;

@@ -163,7 +163,7 @@ class Worker:
         live_ends = LiveEnds(self.table, self.diag, self.programs, self.accepted)
         self.ends: Final[Ends] = Ends(settings.ends, settings.index, lambda: live_ends.cookies(self.ends))
         self.bound_clients = BoundClients(self.ends, self.diag)
-        self.peer_ports: Final = PeerPorts(self.ends, self.diag, self.accepted)
+        self.peer_ports: Final = PeerPorts(self.ends, self.accepted)
         self.port_claims = PortClaims()
         self.relay = RelayClient(self.events)  # talks to the process that forwards UDP
         self.listeners: Final = Listeners(

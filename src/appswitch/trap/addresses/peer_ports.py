@@ -8,13 +8,11 @@ socket, keeps the true port too, by which the two ends of a connection are match
 from __future__ import annotations
 
 import random
-import socket
 import time
 from contextlib import suppress
 
-from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT, LAST_EPHEMERAL_PORT
-from appswitch.table.connections.ends import INGRESS, TCP, UNIX, End, Ends
+from appswitch.table.connections.ends import INGRESS, TCP, End, Ends
 from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
 
 #: Servers such as NFS's trust a low port, so it is replaced by another one.
@@ -27,23 +25,22 @@ _SUBSTITUTES = (
 )
 _TRIES_PER_RANGE = 64
 #: Listing sockets may take this share of the worker's time, on average over this many seconds.
-_LISTING_SHARE = 0.02
+_LISTING_SHARE = 0.05
 _LISTING_PERIOD = 10.0
 
 
 class PeerPorts:
-    """Chooses the ports that servers see. `diag` is a sock_diag socket of the host's namespace."""
+    """Chooses the ports that servers see."""
 
-    def __init__(self, ends: Ends, diag: socket.socket, accepted: AcceptedSockets) -> None:
+    def __init__(self, ends: Ends, accepted: AcceptedSockets) -> None:
         self._ends = ends
-        self._diag = diag
         self._accepted = accepted
         self._next_listing_at = 0.0
 
     def assign(self, end: End) -> None:
         """Register an accepted end, with a substitute port if its program has an open connection of the same names.
 
-        The C core calls this only if `Ends.by_names` has those names already. An outside client keeps its real port.
+        The C core calls this only if it finds another end with those names. An outside client keeps its real port.
         """
         by_names = self._ends.by_names
         earlier = self._ends.get(by_names.get(end.names, 0))
@@ -59,21 +56,20 @@ class PeerPorts:
         if now >= self._next_listing_at:
             started_at = time.process_time()
             with suppress(OSError):  # the kernel cannot list sockets right now
-                self._free_closed(end.program, end.kind)
+                self._forget_closed(end)
             pause = (time.process_time() - started_at) / _LISTING_SHARE
             self._next_listing_at = max(self._next_listing_at, now - _LISTING_PERIOD) + pause
-        return end.names in self._ends.by_names
+        return self._ends.get(end.cookie) is not None
 
-    def _free_closed(self, program: int, kind: int) -> None:
-        """Free the names of a program's closed connections of one kind, because close() is not trapped."""
-        if kind == TCP:
-            live = self._accepted.cookies(program) | self._accepted.untracked
-        else:
-            live = sock_diag.unix_cookies(self._diag) if kind == UNIX else sock_diag.tcp_cookies(self._diag)
-        for names, cookie in list(self._ends.by_names.items()):
-            end = self._ends.get(cookie)
-            if end is None or (cookie not in live and end.program == program and end.kind == kind):
-                del self._ends.by_names[names]
+    def _forget_closed(self, like: End) -> None:
+        """Remove at least the closed ends of the same program and kind as this one, because close() is not trapped."""
+        if like.kind != TCP:
+            self._ends.forget_closed()
+            return
+        # That sweep would skip a program with few new connections.
+        live = self._accepted.cookies(like.program) | self._accepted.untracked
+        accepted = {end.cookie for end in self._ends if end.server and end.kind == TCP and end.program == like.program}
+        self._ends.forget(*accepted - live)
 
     def _free_port(self, end: End) -> int:
         """Return a port from which the server has no connection of this client's address, or 0 if none is found."""

@@ -164,6 +164,8 @@ def _answer_accept(
     if note.kind == TCP:
         end.binding = allow_rebinding(view(server_fd))
     worker.ends.add(end)
+    if note.kind == TCP:
+        worker.accepted.add(program, server_fd, cookie)
     worker.peer_ports.assign(end)
     if call.a1:
         try:
@@ -178,8 +180,6 @@ def _answer_accept(
             os.close(server_fd)
             program.fail(call, errno.EINVAL if error.errno == errno.EINVAL else errno.EFAULT)
             return True
-    if note.kind == TCP:
-        worker.accepted.add(program, server_fd, cookie)
     if flags & socket.SOCK_NONBLOCK:
         fcntl.fcntl(server_fd, fcntl.F_SETFL, os.O_NONBLOCK)
     try:
