@@ -25,6 +25,13 @@ def at_port(view: View, services: list[Service], port: int, labels: dict[str, st
     udp_programs = {entry.number: entry for row, entry, _ in matching if row.proto == UDP}
     for_each_diag_socket(view, udp_programs.values(), lambda netlink: inodes.update(sock_diag.udp_inodes(netlink)))
     kernel_listeners = view.sockets.listener_inodes(view.run_dir.table)
+    vips = {row.program: row.vip for row, _, _ in matching}
+    listed = {(row.program, row.bound, row.port) for row in services}
+    for program, address, own_port in kernel_listeners.keys() - listed:
+        if program in vips:  # it has bound its hostname, for which its row has the virtual IP
+            kernel_listeners.setdefault(
+                (program, vips[program], own_port), kernel_listeners[program, address, own_port]
+            )
     for row, _, _ in matching:
         if row.proto != UDP and (listeners := kernel_listeners.get((row.program, row.bound, row.port))):
             inodes[row.cookie] = listeners.pop()

@@ -18,6 +18,7 @@ from appswitch.linux.sockets import tcp_table
 #: The only directory of procfs that is always empty. Unlike the run directory, it is reachable wherever /proc is.
 _MOUNT_POINT = "/proc/fs/nfsd"
 _FILES, _LINKS = f"{_MOUNT_POINT}/net", f"{_MOUNT_POINT}/links"
+_FAST_OPEN = "/proc/sys/net/ipv4/tcp_fastopen"
 #: This makes ss(8) read tcp and tcp6. Its netlink socket belongs to the private namespace.
 ENVIRONMENT = {b"PROC_NET_TCP": b"/proc/net/tcp"}
 
@@ -36,6 +37,18 @@ def install(private_dir: str) -> None:
             namespace.unmount(f"{private_dir}/sys/fs/cgroup")
     sysfs.cover_interfaces(f"{private_dir}/own-sys")
     namespace.unmount(f"{private_dir}/own-sys")
+
+
+def hide_fast_open() -> None:
+    """Show the host's TCP Fast Open as off, because the filter refuses it. Call this in the host's network namespace.
+
+    `install` must have run before. Raises OSError.
+    """
+    if os.path.isdir(_FILES) and os.path.exists(_FAST_OPEN):
+        with open(path := f"{_MOUNT_POINT}/tcp_fastopen", "xb") as file:
+            file.write(b"0\n")
+        os.chmod(path, 0o444)
+        mounts.mount_over(_FAST_OPEN, path)
 
 
 def open_tcp_tables(pid: int) -> list[int]:

@@ -48,6 +48,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
                 _pin_namespace(plan.private_dir)
                 network_files.install(plan.private_dir)
                 libc.call("setns", host.fileno(), namespace.CLONE_NEWNET)
+            network_files.hide_fast_open()
             with suppress(FileNotFoundError):
                 host_files.set_owner(plan.private_dir, uid)
             for directory in _RESOLVER_DIRECTORIES:
