@@ -176,7 +176,7 @@ class Listeners:
         self._supervisor.send(messages.ClaimListeners(program.number))
 
     def _from_row(self, row: Service, native: int = -1) -> Listener:
-        family = socket.AF_INET if row.bound.startswith(MAPPED) else socket.AF_INET6
+        family = socket.AF_INET if row.bound.startswith(MAPPED) and not row.dual else socket.AF_INET6
         native_cookie = cookie_of(view(native)) if native >= 0 else 0
         row = replace(row, state=UP)  # here the state only says whether it listens; the table has its health
         listener = Listener(row.cookie, native_cookie, row.program, family, (row.bound, row.port), row, native)
