@@ -26,7 +26,8 @@ ALWAYS_PRESENT = {
         CLD_EXITED CLD_TRAPPED DirEntry EFD_CLOEXEC EFD_NONBLOCK EX_TEMPFAIL F_OK O_ACCMODE O_APPEND O_CLOEXEC O_CREAT
         O_DIRECTORY O_EXCL O_NOCTTY O_NOFOLLOW O_NONBLOCK O_PATH O_RDONLY O_RDWR O_TRUNC O_WRONLY PRIO_PROCESS P_ALL
         P_PID PathLike R_OK SCHED_OTHER SEEK_CUR SEEK_SET SPLICE_F_MOVE SPLICE_F_NONBLOCK ST_NOEXEC ST_RDONLY
-        WEXITED WEXITSTATUS WIFSIGNALED WNOHANG WNOWAIT WSTOPPED WTERMSIG W_OK X_OK __file__ _exit access chdir
+        WEXITED WEXITSTATUS WIFSIGNALED WIFSTOPPED WNOHANG WNOWAIT WSTOPPED WSTOPSIG
+        WTERMSIG W_OK X_OK __file__ _exit access chdir
         chmod chown chroot close closerange defpath devnull dup dup2 environ environb eventfd eventfd_read
         eventfd_write execv execve fchdir fchmod fchown fdopen fork fsdecode fsencode fspath fstat fstatvfs fsync
         ftruncate fwalk get_blocking get_terminal_size getcwd getcwdb getegid geteuid getgrouplist getgroups getpgrp

@@ -38,7 +38,8 @@ def inside(
 ) -> Iterator[Pry]:
     """A program that may leave AppSwitch, has tried everything with its sockets, and holds them still."""
     all_given = given | {"service": service, "device": device_and_address[0]}
-    with prying(shared, [python, "-S", pry, "sockets", json.dumps(all_given)]) as program:
+    options = ["--transport", "unix"]  # by default, it would get TCP after its first abort
+    with prying(shared, [python, "-S", pry, "sockets", json.dumps(all_given)], options=options) as program:
         yield program
 
 

@@ -29,9 +29,8 @@ def at_port(view: View, services: list[Service], port: int, labels: dict[str, st
     listed = {(row.program, row.bound, row.port) for row in services}
     for program, address, own_port in kernel_listeners.keys() - listed:
         if program in vips:  # it has bound its hostname, for which its row has the virtual IP
-            kernel_listeners.setdefault(
-                (program, vips[program], own_port), kernel_listeners[program, address, own_port]
-            )
+            found = kernel_listeners[program, address, own_port]
+            kernel_listeners.setdefault((program, vips[program], own_port), found)
     for row, _, _ in matching:
         if row.proto != UDP and (listeners := kernel_listeners.get((row.program, row.bound, row.port))):
             inodes[row.cookie] = listeners.pop()

@@ -78,7 +78,7 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if (level, name) == _LINGER:
         set_linger(worker, program, call)
         return
-    if (level, name) == _FASTOPEN_CONNECT and _ignores_fast_open(program, call):
+    if (level, name) == _FASTOPEN_CONNECT and _emulate_fast_open(program, call):
         program.reply(call)
         return
     if (emulated := _emulated_socket(worker, program, call, level, name)) is None:
@@ -126,8 +126,8 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     program.reply(call)
 
 
-def _ignores_fast_open(program: TrappedProgram, call: Call) -> bool:
-    """Return whether a call that sets TCP_FASTOPEN_CONNECT is to succeed without effect. Raises Failure if invalid.
+def _emulate_fast_open(program: TrappedProgram, call: Call) -> bool:
+    """Record TCP_FASTOPEN_CONNECT, and return True, if it is set on a TCP socket of the program. Raises Failure.
 
     The kernel would refuse it in the program's namespace, where Fast Open is off, and not every program expects that.
     """
@@ -139,7 +139,16 @@ def _ignores_fast_open(program: TrappedProgram, call: Call) -> bool:
         value = int.from_bytes(program.read(call, call.a3, 4), "little")
         if value > 1 or state_of(sock) != sockopt.TCP_CLOSE:
             raise Failure(errno.EINVAL)
+        if value:
+            program.touch(cookie_of(sock), *_FASTOPEN_CONNECT)
+        else:
+            program.touched.get(cookie_of(sock), set()).discard(_FASTOPEN_CONNECT)
     return True
+
+
+def _has_set_fast_open(program: TrappedProgram, call: Call) -> bool:
+    with program.socket_of(call) as sock:
+        return _FASTOPEN_CONNECT in program.touched.get(cookie_of(sock), ())
 
 
 def _store(worker: Worker, cookie: int, options: Options, key: tuple[int, int], value: bytes) -> None:
@@ -158,6 +167,9 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
         return
     if (level, name) == _REUSEADDR:
         _reuses_address(worker, program, call)
+        return
+    if (level, name) == _FASTOPEN_CONNECT and _has_set_fast_open(program, call):
+        _answer_int(program, call, 1)
         return
     emulated = _emulated_socket(worker, program, call, level, name, setting=False)
     if emulated is None:

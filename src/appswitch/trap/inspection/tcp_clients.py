@@ -11,7 +11,7 @@ from functools import lru_cache
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import image
-from appswitch.model.routing.client_kinds import fails_at_hang_up
+from appswitch.model.routing.client_kinds import ClientKind, classify, fails_at_hang_up
 from appswitch.trap.inspection.sigpipe import dispositions_of
 
 _MAX_CACHED = 4096
@@ -29,8 +29,10 @@ def client_needs_tcp(tid: int, call_site: int) -> bool:
         return True
     if signals.are_default(signal.SIGSEGV):
         return False  # Java and Bun handle it, so short commands such as curl need no closer look
-    key = image.executable_of(tid), call_site
+    executable = image.executable_of(tid)
+    key = executable, call_site
     if key not in _examined:
-        process = image.read(tid, _SYMBOLS_SIZE)
+        may_be_bun = classify(executable, "", b"") is ClientKind.UNKNOWN
+        process = image.read(tid, _SYMBOLS_SIZE if may_be_bun else 0)
         _examined[key] = fails_at_hang_up(process.memory_map, process.start)
     return _examined[key]
