@@ -67,7 +67,8 @@ def files(run: Run) -> dict[str, str]:
 
 This section measures ordinary servers and clients with their default settings:
 on native loopback, on a Linux bridge, and under AppSwitch. The column *AppSwitch* is root's switch with its defaults.
-*User* is an ordinary user's switch with TCP on one host, which is what that user gets on a stock kernel. *Kernel* has
+*User* is an ordinary user's switch with `--transport tcp`, as on older kernels; new ones give it Unix pairs.
+*Kernel* has
 the [kernel generator](../reference/generators.md#the-kernel-generator) for all programs, and refuses allow lists.
 The *floor* is native loopback with AppSwitch's traps, and a handler that only hands over a descriptor for each
 connect and accept, and lets the call continue. It shows what a switch would cost if it did nothing else.

@@ -135,7 +135,7 @@ class Switched(Network):
 
 
 class Rootless(Switched):
-    """An ordinary user's switch. With a stock kernel's small socket buffers, it would choose TCP by itself."""
+    """An ordinary user's switch. With an older kernel's small socket buffers, it would choose TCP by itself."""
 
     _transport = "tcp"
 
