@@ -37,7 +37,8 @@ def files(run: Run) -> dict[str, str]:
 This section measures servers
 with thousands of idle connections, and a server that alone has the
 [kernel generator](../reference/generators.md#the-kernel-generator). *Root* is root's switch. *User* is
-an ordinary user's switch with that user's programs. *Pasta* is the network of rootless Podman.
+an ordinary user's switch with that user's programs, which get Unix pairs on new kernels.
+*Pasta* is the network of rootless Podman.
 
 {made(run, "make bench WHAT=busy", NAME)}
 

@@ -49,7 +49,8 @@ class HostnamePorts:
             self.addresses[protocol, port] = given
             self._ever_bound.add(given)
             self._persist(supervisor, protocol, port, given)
-        elif (address == self.vip or is_any(address)) and self.addresses.pop((protocol, port), None):
+        elif (address == self.vip or is_any(address)) and (protocol, port) in self.addresses:
+            del self.addresses[protocol, port]
             self._persist(supervisor, protocol, port, ANY)
 
     def _persist(self, supervisor: SupervisorLink, protocol: int, port: int, address: bytes) -> None:
