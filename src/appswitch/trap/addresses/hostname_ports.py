@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Callable
 from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Final
 
 from appswitch.model.address import ANY, is_any
-from appswitch.trap.supervisor_link import SupervisorLink
 
 #: The next worker gets a sparse memfd with an address for each port and each of these protocols, or zeros for none.
 _PROTOCOLS = (IPPROTO_TCP, IPPROTO_UDP)
 _ENTRY = struct.Struct("16s")
+
+#: Has the supervisor hold descriptors for the next worker, under a key and a program's number.
+Store = Callable[[str, int, list[int]], None]
 
 
 class HostnamePorts:
@@ -42,21 +45,21 @@ class HostnamePorts:
         """Return the address to which a socket is really bound, given the one that is reported for it."""
         return self.vip if address in self._ever_bound else address
 
-    def on_bound(self, supervisor: SupervisorLink, protocol: int, given: bytes, name: tuple[bytes, int]) -> None:
+    def on_bound(self, store: Store, protocol: int, given: bytes, name: tuple[bytes, int]) -> None:
         """Record that a bind() to the address `given` has given a socket this name. Raises OSError."""
         address, port = name
         if address == self.vip and given != address:
             self.addresses[protocol, port] = given
             self._ever_bound.add(given)
-            self._persist(supervisor, protocol, port, given)
+            self._persist(store, protocol, port, given)
         elif (address == self.vip or is_any(address)) and (protocol, port) in self.addresses:
             del self.addresses[protocol, port]
-            self._persist(supervisor, protocol, port, ANY)
+            self._persist(store, protocol, port, ANY)
 
-    def _persist(self, supervisor: SupervisorLink, protocol: int, port: int, address: bytes) -> None:
+    def _persist(self, store: Store, protocol: int, port: int, address: bytes) -> None:
         if self._fd < 0:
             self._fd = os.memfd_create("appswitch-hostname-ports")
-            supervisor.store(self._key, self._number, [self._fd])
+            store(self._key, self._number, [self._fd])
         os.pwrite(self._fd, address, (port * len(_PROTOCOLS) + _PROTOCOLS.index(protocol)) * _ENTRY.size)
 
     def recover(self, stored: dict[str, list[int]]) -> None:

@@ -108,7 +108,7 @@ def note_address(worker: Worker, program: TrappedProgram, protocol: int, given: 
     """Record for getsockname() whether the sockaddr `given` of a successful bind() was that of a hostname."""
     name = name_of(sock)
     address = name[0] if is_any(name[0]) else sockaddr.decode(given)[0]  # a wildcard may come as AF_UNSPEC
-    program.hostname_ports.on_bound(worker.supervisor, protocol, address, name)
+    program.hostname_ports.on_bound(worker.supervisor.store, protocol, address, name)
 
 
 def _requested_binding(sock: Borrowed, raw: bytes) -> PortBinding | None:
