@@ -412,3 +412,11 @@ def test_logs_are_bounded_and_a_stalled_reader_blocks_nothing(folder, own_host):
     shop.app("down")
     assert follower.wait() == 0
     assert follower.output().count("first") == 1
+
+
+def test_up_warns_once_of_gradles_home_and_of_a_build_tools_port(folder):
+    shop = folder("built", '[api]\nrun = "SERVE 0"\ninstances = 2\n[web]\nrun = "SERVE 80"\nneeds = ["api"]')
+    shop.write("build.gradle", "")
+    errors = shop.app("up", "-d").stderr + shop.app("up", "-d").stderr
+    advice = ['`GRADLE_USER_HOME = ".gradle/home"` to [env]', "`ready = PORT` to [api]"]
+    assert [errors.count(line) for line in advice] == [1, 1]

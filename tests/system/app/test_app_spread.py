@@ -84,6 +84,18 @@ def test_each_host_keeps_to_its_parts_and_shows_all(hosts, folder_on):
     assert "more than once: shop/db (on a, b)" in str(lab[1].ask("status")["problems"])
 
 
+def test_ps_reports_an_exclusive_port_that_parts_hold_on_different_hosts(hosts, folder_on):
+    lab = cluster(hosts, 2)
+    text = 'exclusive-ports = true\n[one]\nrun = "SERVE 29400"\n[two]\nrun = "SERVE 29400"'
+    a, b = (folder_on(host, "shop", text) for host in lab)
+    a.app("up", "-d", "--only", "one")
+    b.app("up", "-d", "--only", "two")
+    lab.await_same_tables(lambda rows: len(rows) == 2)
+    listed = a.app("ps", "--all-hosts", "-o", "json")
+    assert listed.stderr.count("shop/one on a and shop/two on b each hold port 29400") == 1
+    assert [row["detail"] for row in json.loads(listed.stdout)] == ["another part also holds port 29400"] * 2
+
+
 @pytest.mark.extended
 def test_an_absent_host_keeps_its_singleton(hosts, folder_on):
     lab = cluster(hosts, 3)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from contextlib import suppress
-from typing import Any
+from itertools import combinations
+from typing import Any, NamedTuple
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -15,6 +17,14 @@ from appswitch.features.apps.readiness import Observation
 from appswitch.features.apps.remote_parts import ClusterParts, RemoteInstance
 from appswitch.features.apps.state import CopyRecord
 from appswitch.features.apps.status import InstanceStatus
+from appswitch.model.serving.port_conflicts import Claimant
+
+
+class ContestedPort(NamedTuple):
+    """An exclusive port that different parts hold on different hosts."""
+
+    port: int
+    holders: list[tuple[str, str]]  # each part's label and host
 
 
 def observe(run_dir: RunDir, record: CopyRecord) -> Observation | None:
@@ -75,6 +85,9 @@ def with_other_hosts(local: list[dict[str, Any]], plan: Plan, cluster: ClusterPa
     for part in duplicate_singletons(plan, cluster):
         for row in (row for row in combined if row["name"] == part.label):
             row["detail"] = "; ".join(filter(None, ["this singleton runs more than once", row["detail"]]))
+    for port, holders in contested_ports(plan, cluster.observed):
+        for row in (row for row in combined if (row["name"], row["host"]) in holders):
+            row["detail"] = "; ".join(filter(None, [f"another part also holds port {port}", row["detail"]]))
     order = {label: index for index, label in enumerate(parts)}
     return sorted(combined, key=lambda row: (order.get(row["name"], len(order)), row["host"] or ""))
 
@@ -83,6 +96,22 @@ def duplicate_singletons(plan: Plan, cluster: ClusterParts) -> list[Part]:
     """Return the singletons that run on several hosts."""
     marked = (part for part in plan.parts.values() if part.is_singleton or part.label in cluster.remembered.singletons)
     return [part for part in marked if len(cluster.hosts_of(part.label)) + cluster.runs_here(part.label) > 1]
+
+
+def contested_ports(plan: Plan, observed: Observation) -> list[ContestedPort]:
+    """Return the ports that one of their holders would have been refused, if they all ran on one host."""
+    claimants = {part.label: Claimant(part.has_exclusive_ports, part.label) for part in plan.parts.values()}
+    holders: defaultdict[tuple[str | None, str, int], set[tuple[str, str]]] = defaultdict(set)
+    for listener in observed.listeners:
+        if listener.label in claimants and listener.is_server:
+            host = listener.host or observed.host or ""
+            holders[listener.name, listener.protocol, listener.port].add((listener.label, host))
+    contested: defaultdict[tuple[str | None, int], set[tuple[str, str]]] = defaultdict(set)
+    for (name, _, port), places in holders.items():
+        for (label, host), (other_label, other_host) in combinations(places, 2):
+            if host != other_host and claimants[label].excludes(claimants[other_label]):
+                contested[name, port] |= {(label, host), (other_label, other_host)}
+    return sorted(ContestedPort(port, sorted(places)) for (_, port), places in contested.items())
 
 
 def _absent_instance(part: Part, cluster: ClusterParts) -> RemoteInstance:

@@ -67,6 +67,10 @@ class Part(NamedTuple):
         return f"--tag={app_tags.SINGLETON}=true" in self.options
 
     @property
+    def is_from_procfile(self) -> bool:
+        return self.env.get(PROCESS_VARIABLE) == f"{self.key.rpartition('/')[2]}.1"
+
+    @property
     def label(self) -> str:
         """The part's name in the switch's listings."""
         return self.host if self.kind == EXTERNAL else f"{self.host}/{self.key.rpartition('/')[2]}"
@@ -102,8 +106,8 @@ class Part(NamedTuple):
     def variables(self, instance: int) -> dict[str, str]:
         """Return the variables that an instance gets in addition to the shell's."""
         variables = {APP_VARIABLE: self.host, PART_VARIABLE: self.key, INSTANCE_VARIABLE: str(instance)}
-        if self.env.get(PROCESS_VARIABLE) == f"{(name := self.key.rpartition('/')[2])}.1":
-            variables[PROCESS_VARIABLE] = f"{name}.{instance}"
+        if self.is_from_procfile:
+            variables[PROCESS_VARIABLE] = f"{self.key.rpartition('/')[2]}.{instance}"
         return {"PWD": self.folder, **self.env, **variables}
 
 

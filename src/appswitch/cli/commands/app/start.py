@@ -29,7 +29,7 @@ from appswitch.cli.commands.app.request import (
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import diagnosis, readiness, status
+from appswitch.features.apps import diagnosis, gradle, readiness, status
 from appswitch.features.apps.command import become, run_command
 from appswitch.features.apps.file import releases
 from appswitch.features.apps.keyboard import Keyboard
@@ -63,6 +63,8 @@ def up(values: Values, args: list[str]) -> int:
         _check_unconfined_programs(values, plan, placement)
     confiner.save(plan.name)
     host_ports.prepare_up(values, plan, placement.state)
+    if not placement.state.has_runner() and (warning := gradle.shared_home_warning(plan, app_copy.environment())):
+        warn(warning)
     if values.flag("--detach"):
         return _start_detached(request)
     return _start_attached(request, all_parts=not args)

@@ -77,7 +77,7 @@ def wants_other_hosts(values: Values) -> bool:
 
 
 def _with_other_hosts(values: Values, copy: StateDir, rows: list[Row]) -> list[Row]:
-    """Add the rows of a copy's parts that do not run here, if they are wanted, and warn of duplicate singletons."""
+    """Add the rows of a copy's parts that do not run here, if they are wanted, and warn of conflicts between hosts."""
     if (found := hosts.find_parts(values, copy, ask_hosts=wants_other_hosts(values))) is None:
         return [row | {"host": None} for row in rows] if values.flag("--all-hosts") else rows
     plan, cluster = found
@@ -86,6 +86,11 @@ def _with_other_hosts(values: Values, copy: StateDir, rows: list[Row]) -> list[R
         warn(
             f"{part.key} is a singleton, but runs on {' and '.join(sorted(places))}, which divide its writes: run "
             f"`appswitch app down {part.key}` on all hosts but one"
+        )
+    for port, holders in listing.contested_ports(plan, cluster.observed):
+        warn(
+            f"{' and '.join(f'{label} on {host}' for label, host in holders)} each hold port {port}, because a port is "
+            "exclusive only within a host: run them on one host, or give them different ports"
         )
     record = copy.read()
     is_spread = cluster.was_seen or (record is not None and record.distributed)

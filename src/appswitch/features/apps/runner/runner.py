@@ -280,6 +280,9 @@ class Runner:
             about_urls = servers.wrong_url_warning(part, instance.opened), warnings.unusable_url(part)
             for warning in filter(None, (*(program.port_warnings or ()), *about_urls)):
                 self._report(part.key, instance.name, f"warning: {warning}")
+            if part.key not in self._warned and (advice := warnings.early_readiness(part, listeners)):
+                self._warned.add(part.key)
+                self._report(part.key, instance.name, f"warning: {advice}")
             return
         instance.detail = f"waiting for it {pending}"
         if not instance.slow_start_reported and age > _SLOW_START_TIME:

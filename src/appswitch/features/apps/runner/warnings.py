@@ -1,12 +1,14 @@
-"""Finds what the runner warns of: changed variables, ports that parts share, and URLs that cannot work."""
+"""Finds what the runner warns of: changed variables, doubtful readiness, shared ports, and URLs that cannot work."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
+from appswitch.features.apps.file.document import START
 from appswitch.features.apps.plan import Part
-from appswitch.features.apps.readiness import Observation
+from appswitch.features.apps.readiness import Observation, ObservedListener
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.apps.url_names import url_host
 from appswitch.model.routing.localhost_urls import url_hosts_in
 
@@ -31,6 +33,26 @@ def unusable_url(part: Part) -> str | None:
     if (host := next(hosts, None)) is None:
         return None
     return f"with the kernel generator, {host} is its own localhost: use the application's name, or another generator"
+
+
+def early_readiness(part: Part, listeners: Iterable[ObservedListener]) -> str | None:
+    """Return a warning if a needed part is ready only by loopback ports that the kernel chose, as for a build daemon.
+
+    Those are taken to be the ephemeral ports that neither its command nor its variables name. A Procfile has no remedy.
+    """
+    if not part.is_needed or part.ports or part.health or part.ready == START or part.is_from_procfile:
+        return None
+    named = re.findall(r"\d+", " ".join([*part.command, *part.env.values()]))
+    serving = [listener for listener in listeners if listener.is_server]
+    if not serving or any(
+        not each.loopback or each.port < FIRST_EPHEMERAL_PORT or str(each.port) in named for each in serving
+    ):
+        return None
+    return (
+        f"it counts as ready only because of localhost:{serving[0].port}, which may be a build tool's port, so the "
+        f"parts that need it may start too early: add `ready = PORT` to [{part.key.rpartition('/')[2]}], with its "
+        "server's port"
+    )
 
 
 def shared_ports(observation: Observation) -> set[tuple[int, tuple[str, ...]]]:
