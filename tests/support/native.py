@@ -76,7 +76,7 @@ class Native(Switch):
         # nsenter needs root to enter; it changes the user itself.
         return super().start(argv, label, Person(os.geteuid(), os.getegid()), env, **popen)
 
-    def _is_up(self) -> bool:
+    def is_up(self) -> bool:
         return True
 
     def services(self, who: str | None = None, port: int | None = None) -> list[Row]:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from support.hosts import Hosts
+from support.hosts import Hosts, Namespace
 from support.modes import MODES, Person
 from support.switch import Switch
 
@@ -23,6 +23,8 @@ class Place:
 
     servers: Switch
     clients: Switch
+    bridge: Namespace
+    """The namespace of the bridge that joins the hosts, or natively the programs."""
     options: tuple[str, ...] = ()
     """Options of `appswitch run` for all programs."""
 
@@ -31,19 +33,16 @@ class Place:
 def _native(command: Command) -> Iterator[Place]:
     native = Bridged()
     try:
-        yield Place(native, native)
+        yield Place(native, native, native.bridge)
     finally:
         native.close()
 
 
 @contextlib.contextmanager
 def _one_host(command: Command, *options: str) -> Iterator[Place]:
-    switch = Switch(ROOT, command)
-    try:
-        switch.up()
-        yield Place(switch, switch, options)
-    finally:
-        switch.close()
+    with contextlib.closing(Hosts(1, command, mode=ROOT)) as hosts:
+        hosts[0].up()
+        yield Place(hosts[0], hosts[0], hosts.bridge, options)
 
 
 @contextlib.contextmanager
@@ -57,7 +56,7 @@ def _two_hosts(command: Command) -> Iterator[Place]:
     hosts = Hosts(2, command)
     try:
         hosts.up("--timings", "local")
-        yield Place(hosts[0], hosts[1])
+        yield Place(hosts[0], hosts[1], hosts.bridge)
     finally:
         hosts.close()
 

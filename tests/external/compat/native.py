@@ -29,7 +29,7 @@ class Bridged(Switch):
         self._hosts = self.base / "hosts"
         self._hosts.write_text("127.0.0.1 localhost\n::1 localhost\n")
         self._namespaces: dict[str, Namespace] = {}
-        self._bridge = bridge_of_ports()
+        self.bridge = bridge_of_ports()
         self._holder = Program(
             ["unshare", "--mount", "--propagation", "private", "sh", "-c", _HOLDER, "sh", str(self._hosts)],
             directory=self._output,
@@ -63,10 +63,10 @@ class Bridged(Switch):
         try:
             super().close()
         finally:
-            for namespace in (*self._namespaces.values(), self._bridge):
+            for namespace in (*self._namespaces.values(), self.bridge):
                 namespace.close()
 
-    def _is_up(self) -> bool:
+    def is_up(self) -> bool:
         return True
 
     def _namespace(self, name: str) -> Namespace:
@@ -74,12 +74,12 @@ class Bridged(Switch):
         if name not in self._namespaces:
             made = self._namespaces[name] = Namespace()
             number = len(self._namespaces)
-            self._bridge.ip(f"link add port{number} type veth peer name eth0 netns {made.path}")
-            self._bridge.ip(f"link set port{number} master lab0 up")
+            self.bridge.ip(f"link add port{number} type veth peer name eth0 netns {made.path}")
+            self.bridge.ip(f"link set port{number} master lab0 up")
             made.ip("link set eth0 up")
-            made.ip(f"addr add 10.77.1.{number}/24 dev eth0")
+            made.ip(f"addr add 10.77.0.{number}/24 dev eth0")
             made.sysctl("net/ipv4/ip_unprivileged_port_start", 0)
             if name:
                 with self._hosts.open("a") as hosts:
-                    hosts.write(f"10.77.1.{number} {name}\n")
+                    hosts.write(f"10.77.0.{number} {name}\n")
         return self._namespaces[name]
