@@ -379,7 +379,7 @@ suites-projects: bpf
 	@left_out="$$(tools/debian-packages.sh cmake iproute2 nodejs xz-utils)" && test -z "$$left_out"
 	@PYTHONPATH=tools:tests $(VENV_PYTHON) -m suites.projects $(SUITES_ARGS)
 
-# About forty programs, natively and over every transport; writes a section of docs/results/compatibility.md (COMPAT_ARGS="nginx"; as root).
+# About forty programs, natively and over every transport; writes a section of docs/results/compatibility.md (COMPAT_ARGS="nginx"; as root, with micromamba).
 compat: dev
 	@tools/debian-packages.sh iproute2 python3 >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m external.compat $(COMPAT_ARGS)

@@ -81,7 +81,8 @@ systemd         systemd-analyze
 '
 services='caddy nginx redis-server iperf3 serf postgresql haproxy apache2 apache-htcacheclean mariadb
   memcached nats-server ssh rsync vsftpd named inetutils-inetd epmd docker containerd podman podman-restart podman-auto-update
-  cni-dhcp pgbouncer prometheus nftables squid stunnel4 php8.2-fpm php8.3-fpm php8.4-fpm phpsessionclean'
+  cni-dhcp pgbouncer prometheus prometheus-alertmanager nftables squid stunnel4 php8.2-fpm php8.3-fpm php8.4-fpm
+  phpsessionclean'
 
 say() { printf '%s\n' "$*" >&2; }
 

@@ -1,4 +1,4 @@
-"""Where the programs come from: Debian, PyPI and npm; what can be had, and in which version."""
+"""Where the programs come from: Debian, PyPI, npm and conda-forge; what can be had, and in which version."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def install(packages: Iterable[str], build: Path, fetch: bool = True) -> set[str
     if fetch:
         have = versions(wanted, build)
         missing = [package for package in wanted if package not in have]
-        for kind, get in (("deb", _debian), ("pypi", _pypi), ("npm", _npm)):
+        for kind, get in (("deb", _debian), ("pypi", _pypi), ("npm", _npm), ("conda", _conda)):
             names = [package.partition(":")[2] for package in missing if package.startswith(f"{kind}:")]
             # All at once; where that fails one by one, so that the others are had.
             if names and not get(names, build) and len(names) > 1:
@@ -47,6 +47,9 @@ def versions(packages: Iterable[str], build: Path) -> dict[str, str]:
         about = build / "node_modules" / name / "package.json"
         if about.exists():
             found[f"npm:{name}"] = json.loads(about.read_text())["version"]
+    for about in build.glob("conda/conda-meta/*.json"):
+        name, release, _ = about.stem.rsplit("-", 2)
+        found[f"conda:{name}"] = release
     return {package: found[package] for package in wanted if package in found}
 
 
@@ -68,3 +71,13 @@ def _npm(names: list[str], build: Path) -> bool:
         return False
     words = ["npm", "install", "--silent", "--no-audit", "--no-fund", "--prefix", str(build), *names]
     return subprocess.run(words).returncode == 0
+
+
+def _conda(names: list[str], build: Path) -> bool:
+    if shutil.which("micromamba") is None:
+        print(f"micromamba is not installed, so these are not tried: {', '.join(names)}", file=sys.stderr)
+        return False
+    prefix = build / "conda"
+    action = "install" if prefix.exists() else "create"
+    options = ["--quiet", "--yes", "--prefix", str(prefix), "--override-channels", "--channel", "conda-forge"]
+    return subprocess.run(["micromamba", action, *options, *names]).returncode == 0

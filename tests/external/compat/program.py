@@ -39,7 +39,7 @@ class Case:
 
 @dataclass
 class Program:
-    """A program and its packages: `deb:nginx-light`, `pypi:uvloop` or `npm:ws`; the first tells the version."""
+    """A program and its packages: `deb:git`, `pypi:uvloop`, `npm:ws` or `conda:gradle`; the first tells the version."""
 
     name: str
     packages: tuple[str, ...]

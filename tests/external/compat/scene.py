@@ -29,6 +29,7 @@ SOURCES = Path(__file__).with_name("src")
 SIZE = 1 << 20
 """Bytes of what is moved."""
 
+_OUTSIDE_ADDRESS = "10.77.0.254"
 _LINE = re.compile(r"connect\(.*<(unix|tcp|remote|egress)\b")
 Argv = Sequence[str | os.PathLike[str]]
 
@@ -58,7 +59,7 @@ class Scene:
 
     place: Place
     tools: Path
-    """Where what came from PyPI and npm is: `venv/bin`, `node_modules`."""
+    """Where what came from PyPI, npm and conda-forge is: `venv/bin`, `node_modules`, `conda/bin`."""
     effort: Effort = FULL
     ends: list[End] = field(default_factory=list)
     facts: dict[str, str] = field(default_factory=dict)
@@ -85,6 +86,7 @@ class Scene:
     def write(self, name: str, text: str, mode: int = 0o644) -> Path:
         """A file in the servers' directory; `$work` in it stands for that directory."""
         path = self.work / name
+        path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text.replace("$work", str(self.work)))
         path.chmod(mode)
         return path
@@ -118,6 +120,15 @@ class Scene:
                 other = self.place.servers if switch is self.place.clients else self.place.clients
                 other.wait_service(name, port)
         return program
+
+    def outside_server(self, argv: Argv) -> tuple[Running, str]:
+        """Start a server on the lane's network, but not under AppSwitch. Return it and its address."""
+        switch = self.place.servers
+        self.place.bridge.ip(f"addr replace {_OUTSIDE_ADDRESS}/24 dev lab0")
+        words = [*self.place.bridge.enter(), *map(os.fspath, argv)]
+        server = switch.start(words, "outside", switch.mode.program_owner)
+        switch.programs.append(server)
+        return server, _OUTSIDE_ADDRESS
 
     def stop(self, server: Running, number: int = signal.SIGTERM, seconds: float = 60) -> None:
         """End a server by SIGTERM, and note how it ended: that must be as natively."""

@@ -3,7 +3,8 @@
 HEAD = """
 ## Programs
 
-`make compat` installs these programs from Debian, PyPI and npm, runs them, and writes this section. {origin}
+`make compat` installs these programs from Debian, PyPI, npm and conda-forge, runs them, and writes this section.
+{origin}
 
 Each case runs in four ways:
 
