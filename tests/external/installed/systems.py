@@ -19,6 +19,9 @@ DIST = CHECKOUT / "dist"
 SOURCES = Path(__file__).with_name("src")
 RELEASES = ("bookworm", "trixie")
 INSTALL = "apt-get install -qy --no-install-recommends -o Dpkg::Options::=--force-unsafe-io"
+_MASKED = ("timers.target", "systemd-binfmt.service", "systemd-sysctl.service")
+#: The command that boots a furnished system, without its services.
+SYSTEMD = ("/lib/systemd/systemd", "--unit=basic.target", *(f"systemd.mask={name}" for name in _MASKED))
 _MORE = "systemd dbus libpam-systemd nginx-light postgresql curl rpm iproute2 nftables wireguard-tools wireguard-go"
 _ENVIRONMENT = {"PATH": PATH, "LANG": "C.UTF-8", "HOME": "/root", "DEBIAN_FRONTEND": "noninteractive"}
 
