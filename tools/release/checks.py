@@ -93,7 +93,7 @@ def all_checks() -> list[Check]:
             for target, files in engine_tests.items()
             for suite in defaults["ENGINE_SUITES"].split()
         ),
-        Check("compat"),
+        Check("compat", reads=["docs/guides/worktrees.md"]),
         Check("suites"),
         Check("suites-projects"),
         Check("reloads"),
