@@ -1,4 +1,4 @@
-/* Creates the program's device as linux/network/device.py does: TUN, or else a veth pair with a packet socket at its
+/* Creates the program's device as linux/network/device.py does: TAP, or else a veth pair with a packet socket at its
  * peer. */
 #include "launcher.h"
 #include <arpa/inet.h>
@@ -13,9 +13,9 @@
 
 enum { UDP_SEGMENTATION = 0x20 | 0x40 };
 
-static bool set_up_tun(int fd)
+static bool set_up_tap(int fd)
 {
-    struct ifreq request = {.ifr_name = DEVICE_NAME, .ifr_flags = IFF_TUN | IFF_NO_PI | IFF_VNET_HDR};
+    struct ifreq request = {.ifr_name = DEVICE_NAME, .ifr_flags = IFF_TAP | IFF_NO_PI | IFF_VNET_HDR};
     return !ioctl(fd, TUNSETIFF, &request) &&
            (!ioctl(fd, TUNSETOFFLOAD, TUN_F_CSUM | UDP_SEGMENTATION) || !ioctl(fd, TUNSETOFFLOAD, TUN_F_CSUM));
 }
@@ -62,8 +62,8 @@ static bool open_veth(struct launch *launch)
 bool open_device(struct launch *launch)
 {
     int tun = launch->fds[DEVICE] = open("/dev/net/tun", O_RDWR | O_NONBLOCK | O_CLOEXEC);
-    launch->device_kind = tun >= 0 ? "tun-vnet" : "packet-vnet";
-    if (!(tun >= 0 ? set_up_tun(tun) : open_veth(launch)))
+    launch->device_kind = tun >= 0 ? "tap-vnet" : "packet-vnet";
+    if (!(tun >= 0 ? set_up_tap(tun) : open_veth(launch)))
         return false;
     launch->ifindex = (int)if_nametoindex(DEVICE_NAME);
     return launch->ifindex > 0;

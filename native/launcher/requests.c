@@ -176,6 +176,7 @@ bool ask_for_recipe(struct launch *launch)
         return false;
     start_request("launch");
     add_arguments(launch);
+    add(",\"device_kind\":\"%s\"", launch->device_kind);
     add(",\"ifindex\":%d,\"nodename\":\"%s\",\"hosts\":\"", launch->ifindex, system.nodename);
     add_bytes(hosts, (size_t)size);
     add("\",\"nsswitch\":\"");

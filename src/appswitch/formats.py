@@ -125,6 +125,7 @@ PART_HOSTS_FILE = 1
 #: Landlock domains have ports for each right. Ends may have the kind KERNEL, and the flag `leads_outside`. The
 #: standby's snapshot has the touched socket options, and the rows of UDP ports. Ends may have a `substitute_port`,
 #: in bytes that were zero before, and workers store the ports of hostnames.
+#: Programs may have a TAP device, `direct_dns` and `outside_links`.
 STATE = 10
 #: The earlier formats that this version can take over.
 EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8, 9)

@@ -303,6 +303,7 @@ class Launch(CheckLaunch, op="launch"):
     nodename: str  # as in uname(2)
     hosts: str  # the text of /etc/hosts
     nsswitch: str = ""  # the text of nsswitch.conf
+    device_kind: str = ""  # as in `linux.network.device`
 
 
 class DescribeVeth(ControlRequest, op="launch-veth"):

@@ -1,6 +1,6 @@
 """Creates a program's namespaces. The program's own process does this just before exec.
 
-The network namespace has loopback, the program's virtual addresses, and one point-to-point device that leads to the
+The network namespace has loopback, the program's virtual addresses, and one Ethernet device that leads to the
 switch's UDP relay. The mount namespace overrides resolv.conf and maps the hostname to the program. The host is not
 changed. native/launcher/namespaces.c does the same in C.
 
@@ -23,7 +23,7 @@ from appswitch.linux.network import device, netlink, rules
 from appswitch.linux.network.ethernet import Interface
 from appswitch.linux.sockets.sockopt import DNS_PORT, LOOPBACK_INDEX
 
-#: The point-to-point device in the program's namespace.
+#: The device that leads from the program's namespace to the relay.
 DEVICE = "as0"
 #: The device to imitate if a container's engine has made none. An imitation has DEVICE as its alternative name.
 _NO_ENGINE_DEVICE = Interface(0, "eth0", b"", [])
@@ -75,6 +75,7 @@ class NamespacePlan(NamedTuple):
     hostname_address: str = ""  # the instance address of its own hostname, or "" if that resolves to its virtual IP
     ids: tuple[int, Sequence[int]] | None = None  # its user and groups, if this process takes them only later
     kernel_generator: bool = False  # the program runs in the host's network namespace, but has UDP in this one
+    mac: bytes = b""  # the address of its device; a switch up to 0.6.0 assigns none
 
     @property
     def has_local_multicast(self) -> bool:
@@ -159,7 +160,9 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
     with _step("create a network device", "check that this kernel has the tun or veth module"):
         imitated = next(iter(plan.interfaces), _NO_ENGINE_DEVICE)
         name, like = (imitated.name, imitated) if plan.as_engine else (DEVICE, None)
-        kind, device_fd, index = device.open_device(name, like, multicast=plan.multicast or plan.has_local_multicast)
+        mac = b"" if plan.as_engine else plan.mac
+        multicast = plan.multicast or plan.has_local_multicast
+        kind, device_fd, index = device.open_device(name, like, mac=mac, multicast=multicast)
     with netlink.RouteSocket() as route:
         with _step("bring up loopback", _NO_REMEDY):
             loopback = socket.if_nametoindex("lo")
@@ -178,7 +181,7 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
                 else:
                     route.ask(*_address_messages(loopback, address))
         with _step(f"send through the device {DEVICE}", _NO_REMEDY):
-            if plan.engine is None or kind in (device.TUN, device.TUN_VNET):
+            if plan.engine is None or kind in device.TUNTAP_KINDS:
                 device.lengthen_queue(route, index, keep_qdisc=plan.engine is not None)
             if plan.as_engine:
                 route.ask(netlink.alternative_name_message(index, DEVICE))
@@ -208,14 +211,15 @@ def add_link_local_to_loopback(plan: NamespacePlan) -> None:
                 engine_devices.try_change(route, message)
 
 
-def netlink_requests(plan: NamespacePlan, index: int) -> bytes:
+def netlink_requests(plan: NamespacePlan, index: int, device_kind: str) -> bytes:
     """Return the rtnetlink requests of `populate` as one datagram, for a program with IPv6 that is not a container.
 
     The compiled launcher sends this datagram, and falls back to Python if the kernel refuses any part.
     """
     batch = netlink.Batch()
     device.lengthen_queue(batch, index)
-    device.bring_up(batch, index, multicast=plan.has_local_multicast)
+    batch.ask(netlink.mac_address_message(index, plan.mac))
+    device.bring_up(batch, index, multicast=plan.has_local_multicast, mtu=device.max_mtu(device_kind))
     _bring_up_loopback(batch, LOOPBACK_INDEX)
     for address in plan.addresses:
         batch.ask(*_address_messages(LOOPBACK_INDEX, address))

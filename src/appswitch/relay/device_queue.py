@@ -1,6 +1,6 @@
 """Bounds the bytes that a program has sent and the relay has not handled yet, and counts the packets that are dropped.
 
-A veth pair's packet socket has a limit in bytes. A TUN device limits only the number of packets, and that must be high
+A veth pair's packet socket has a limit in bytes. A TAP device limits only the number of packets, and that must be high
 for bursts of short ones. So when long packets pile up there, the relay moves them here and discards the surplus.
 """
 
@@ -32,7 +32,7 @@ class DeviceQueue:
     def __init__(self, timers: Timers, stats: Stats, program: RelayProgram, serve: Callback) -> None:
         self._stats = stats
         self._program = program
-        self._is_tun = program.kind in (device.TUN, device.TUN_VNET)
+        self._is_tun = program.kind in device.TUNTAP_KINDS
         #: The frames that have left the device and still wait, and their total size.
         self.frames = deque[bytes]()
         self._size = 0

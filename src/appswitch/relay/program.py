@@ -150,8 +150,11 @@ class RelayProgram:
         #: Returns the user of its socket at a UDP port. It is set while firewall rules in its engine namespace may
         #: match the creator of a socket.
         self.user_at: Callable[[int], credentials.Credentials | None] | None = None
-        #: For a container, the MAC address of its device, and those of its further devices by their packed addresses.
+        #: The MAC address of its device, and those of a container's further devices by their packed addresses.
         self.mac = b""
+        if self.diag is not None and device.LINK_HEADER_SIZE[self.kind]:
+            with suppress(OSError):  # the device is gone
+                self.mac = device.mac_address(self.diag.socket, DEVICE)
         self.further_macs = dict[bytes, bytes]()
         self.set_attachments(() if self.container is None else self.container.attachments)
 

@@ -280,6 +280,7 @@ def _confine_and_attach(
         sandbox=spec.sandbox,
         allow_renames=spec.allow_renames,
         hostname_address=registration.get("hostname_address", ""),
+        mac=bytes.fromhex(registration.get("mac", "")),
     )
     trace_fds = _open_trace(values.one("--trace"), switch.uid)
     report_fds = [_start_reporter()] if values.flag(_REPORT.name) else []

@@ -1,12 +1,13 @@
 """Creates the network device through which a program sends UDP, and reads and writes the packets at its far side.
 
 The relay, the process that forwards programs' datagrams, holds that far side as a descriptor. There are two kinds:
-- TUN (Documentation/networking/tuntap.rst), if /dev/net/tun can be opened.
-- Otherwise, or if it needs a MAC address, a veth pair. Its peer device is in a hidden network namespace, with a packet
-  socket (packet(7)) bound to it. That namespace lives as long as the socket.
+- TAP (Documentation/networking/tuntap.rst), if /dev/net/tun can be opened. Without a MAC address it is TUN, as for the
+  programs and switches of releases up to 0.6.0.
+- Otherwise, or if it imitates a container's device, a veth pair. Its peer device is in a hidden network namespace, with
+  a packet socket (packet(7)) bound to it. That namespace lives as long as the socket.
 
 Each read or write transfers one *frame*: [virtio-net header] [Ethernet header] IP packet. The first header (`vnet.py`)
-is present if the kernel supports it for UDP, and the second on a packet socket. A frame can be written unchanged to
+is present if the kernel supports it for UDP, and the second unless it is TUN. A frame can be written unchanged to
 another device of the same kind and MAC address. With the first header, one GSO packet can hold several UDP datagrams.
 """
 
@@ -28,16 +29,20 @@ from appswitch.linux.sockets.sockopt import SIOCGIFFLAGS
 
 MTU = 65535
 """The largest possible MTU, so that no datagram is fragmented on its way to the relay. A container has its engine's."""
-#: Packets that may wait for the relay at a TUN device. A veth pair has the buffer of its packet socket instead.
+#: Packets that may wait for the relay at a TUN or TAP device. A veth pair has the buffer of its packet socket instead.
 QUEUE_LENGTH = 8192
 #: Below this MTU, the kernel disables IPv6 on a device.
 _MIN_MTU = 1280
 
-#: The kinds of device: TUN or a veth pair with a packet socket, each without or with the virtio-net header.
-TUN, PACKET = "tun", "packet"
-TUN_VNET, PACKET_VNET = _VNET_KINDS = "tun-vnet", "packet-vnet"
+#: The kinds of device: TUN, TAP or a veth pair with a packet socket, each without or with the virtio-net header.
+TUN, TAP, PACKET = "tun", "tap", "packet"
+TUN_VNET, TAP_VNET, PACKET_VNET = _VNET_KINDS = "tun-vnet", "tap-vnet", "packet-vnet"
+#: The kinds that /dev/net/tun creates.
+TUNTAP_KINDS = (TUN, TUN_VNET, TAP, TAP_VNET)
 
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x400454CA, 0x0001, 0x1000, 0x4000
+_IFF_TAP = 0x0002
+_SIOCGIFHWADDR = 0x8927
 _TUNGETIFF = 0x800454D2
 _TUNSETOFFLOAD, _TUN_F_CSUM, _TUN_F_USO = 0x400454D0, 0x01, 0x20 | 0x40
 _SIOCETHTOOL, _ETHTOOL_GLINK, _ETHTOOL_STXCSUM = 0x8946, 0x0A, 0x17
@@ -45,16 +50,16 @@ _IFF_UP = 0x1
 _IFF_MULTICAST = 0x1000
 _ETH_P_ALL, _SOL_PACKET, _PACKET_VNET_HDR, _PACKET_IGNORE_OUTGOING = 0x0003, 263, 15, 23
 
-# Each pair is an isolated link, so all but those of containers use the same Ethernet addresses.
+# Each pair is an isolated link, so devices without a MAC address of their own can all use the same ones.
 _PROGRAM_ADDRESS = bytes([2, 0, 0, 0, 0, 1])
 _RELAY_ADDRESS = bytes([2, 0, 0, 0, 0, 2])
 _ETHERNET_HEADER_SIZE = 14
 _PEER_NAME = "relay"
-# A device without ARP sends to its own address, which is also that of every other program's device.
+# A device without ARP sends to its own address. These are the headers of one that has the usual address.
 V4_HEADER = _PROGRAM_ADDRESS + _PROGRAM_ADDRESS + b"\x08\x00"
 V6_HEADER = _PROGRAM_ADDRESS + _PROGRAM_ADDRESS + b"\x86\xdd"
 
-LINK_HEADER_SIZE = {TUN: 0, PACKET: _ETHERNET_HEADER_SIZE, TUN_VNET: 0, PACKET_VNET: _ETHERNET_HEADER_SIZE}
+LINK_HEADER_SIZE = {TUN: 0, TUN_VNET: 0} | dict.fromkeys((TAP, TAP_VNET, PACKET, PACKET_VNET), _ETHERNET_HEADER_SIZE)
 """The size of the link-layer header for each kind of device."""
 PREFIX_SIZE = {kind: size + (vnet.SIZE if kind in _VNET_KINDS else 0) for kind, size in LINK_HEADER_SIZE.items()}
 """The size of all headers before the IP packet in a frame, for each kind of device."""
@@ -74,12 +79,14 @@ class ProgramDevice(NamedTuple):
     ifindex: int
 
 
-def open_device(name: str, like: Interface | None = None, *, multicast: bool = False) -> ProgramDevice:
-    """Create the device `name` in the current network namespace and bring it up: TUN if possible, or else veth.
+def open_device(
+    name: str, like: Interface | None = None, *, mac: bytes = b"", multicast: bool = False
+) -> ProgramDevice:
+    """Create the device `name` in the current network namespace and bring it up: TAP if possible, or else veth.
 
     It carries packets as soon as this returns. It has no address and sends nothing by itself. Raises OSError if neither
     kind can be created; the process is then still in its original namespace. With `like`, a veth pair with that
-    Ethernet device's address, MTU and indexes is preferred, which needs root.
+    Ethernet device's address, MTU and indexes is preferred, which needs root. Without `mac`, TUN replaces TAP.
     """
     if like is not None and like.mac:
         for indexes in ((like.link or like.ifindex + 1, like.ifindex), (0, 0)):  # an index may be taken
@@ -87,20 +94,33 @@ def open_device(name: str, like: Interface | None = None, *, multicast: bool = F
                 kind, fd = _open_veth(name, like.mac, indexes, like.mtu, multicast=multicast)
                 return ProgramDevice(kind, fd, socket.if_nametoindex(name))
     try:
-        kind, fd = _open_tun(name)
+        kind, fd = _open_tun(name, is_tap=bool(mac))
     except OSError as tun_error:
         try:
-            kind, fd = _open_veth(name, _PROGRAM_ADDRESS, multicast=multicast)
+            kind, fd = _open_veth(name, mac or _PROGRAM_ADDRESS, multicast=multicast)
             return ProgramDevice(kind, fd, socket.if_nametoindex(name))
         except OSError as error:
             raise OSError(error.errno, f"no TUN device ({tun_error}), no veth pair ({error})") from None
     try:
+        index = socket.if_nametoindex(name)
         with netlink.RouteSocket() as route:
-            bring_up(route, socket.if_nametoindex(name), multicast=multicast)
-        return ProgramDevice(kind, fd, socket.if_nametoindex(name))
+            if mac:
+                route.ask(netlink.mac_address_message(index, mac))
+            bring_up(route, index, multicast=multicast, mtu=max_mtu(kind))
+        return ProgramDevice(kind, fd, index)
     except OSError:
         os.close(fd)
         raise
+
+
+def max_mtu(kind: str) -> int:
+    """Return the largest MTU for a kind of device. TAP counts its Ethernet header, but receives longer packets too."""
+    return MTU - _ETHERNET_HEADER_SIZE if kind in (TAP, TAP_VNET) else MTU
+
+
+def mac_address(beside: socket.socket, name: str) -> bytes:
+    """Return the address of an Ethernet device in the namespace of the socket `beside`. Raises OSError."""
+    return fcntl.ioctl(beside, _SIOCGIFHWADDR, struct.pack("16s24x", name.encode()))[18:24]
 
 
 def has_vnet_header(kind: str) -> bool:
@@ -143,14 +163,15 @@ def tun_name(fd: int) -> str:
     return os.fsdecode(fcntl.ioctl(fd, _TUNGETIFF, bytes(40))[:16].partition(b"\0")[0])
 
 
-def _open_tun(name: str) -> tuple[str, int]:
-    """Create a TUN device, and return its kind and descriptor."""
+def _open_tun(name: str, *, is_tap: bool) -> tuple[str, int]:
+    """Create a TUN or TAP device, and return its kind and descriptor."""
     fd = open_tun_control()
-    kind = TUN if features.left_out(features.VNET) else TUN_VNET
-    flags = _IFF_TUN | _IFF_NO_PI | (_IFF_VNET_HDR if kind == TUN_VNET else 0)
+    plain_kind, vnet_kind = (TAP, TAP_VNET) if is_tap else (TUN, TUN_VNET)
+    kind = plain_kind if features.left_out(features.VNET) else vnet_kind
+    flags = (_IFF_TAP if is_tap else _IFF_TUN) | _IFF_NO_PI | (_IFF_VNET_HDR if kind == vnet_kind else 0)
     try:
         fcntl.ioctl(fd, _TUNSETIFF, struct.pack("16sH22x", name.encode(), flags))
-        if kind == TUN_VNET:
+        if kind == vnet_kind:
             try:
                 fcntl.ioctl(fd, _TUNSETOFFLOAD, _TUN_F_CSUM | _TUN_F_USO)
             except OSError:  # before Linux 6.2, GSO packets are segmented in the sender's namespace
@@ -263,7 +284,7 @@ def bring_up(route: netlink.Requests, index: int, *, multicast: bool = False, mt
 
 
 def lengthen_queue(route: netlink.Requests, index: int, *, keep_qdisc: bool = False) -> None:
-    """Let a burst wait at a TUN device.
+    """Let a burst wait at a TUN or TAP device.
 
     The default qdisc never holds a packet there, but would allocate three more queues of that length. A container keeps
     it nevertheless, because any other would count as the container's own configuration.

@@ -110,6 +110,11 @@ def link_message(
     return _new_link_message(ACK, index, state, change, attribute(IFLA_MTU, struct.pack("=I", mtu)) if mtu else b"")
 
 
+def mac_address_message(index: int, mac: bytes) -> Message:
+    """Build a request that sets the address of an Ethernet device."""
+    return _new_link_message(ACK, index, 0, 0, attribute(IFLA_ADDRESS, mac))
+
+
 def queue_length_message(index: int, packets: int) -> Message:
     """Build a request that sets the length of a device's transmit queue."""
     return _new_link_message(ACK, index, 0, 0, attribute(_IFLA_TXQLEN, struct.pack("=I", packets)))

@@ -2,7 +2,7 @@
 
 The eBPF program of `responder.py` sends replies from a map. Each program has its own map, with only the successful
 replies that `replies.py` has already sent to it. They become invalid when that cache does (`table/offload_token.py`),
-when the host's resolv.conf changes, and when the relay ends. This needs root's switch and a TUN device.
+when the host's resolv.conf changes, and when the relay ends. This needs root's switch and a TUN or TAP device.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ class DnsOffload:
             on_failure.callback(os.close, replies.fd)
             tun_fd = os.dup(program.fd)
             on_failure.pop_all()
-        code = responder.program(replies.fd, self._token.fd, self._hits.fd)
+        code = responder.program(replies.fd, self._token.fd, self._hits.fd, device.LINK_HEADER_SIZE[program.kind])
         return _ProgramReplies(replies, self._thread.submit(_attach, program.name, tun_fd, code))
 
     def _count_hits(self) -> None:

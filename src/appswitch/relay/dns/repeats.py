@@ -155,7 +155,7 @@ class DnsRepeats:
         hosts_cache = None if cached.is_outside else self._hosts_caches.get(program.id)
         if hosts_cache and hosts_cache.count(query[MESSAGE_OFFSET:]):
             return  # in the kernel, its queries would not be counted
-        if cached.varies or program.container is not None or program.kind not in (device.TUN, device.TUN_VNET):
+        if cached.varies or program.container is not None or program.kind not in device.TUNTAP_KINDS:
             return
         self._cache_hits[program.id] += 1
         if self._cache_hits[program.id] < OFFLOAD_AFTER or (offload := self._open_offload()) is None:

@@ -1,4 +1,4 @@
-"""Generates the eBPF (tcx) program that answers repeated DNS queries on a TUN device, and the entries of its map.
+"""Generates the eBPF (tcx) program that answers repeated DNS queries on a device, and the entries of its map.
 
 The program parses no DNS. It looks up the whole packet, without the fields that vary between equal queries, and
 overwrites it with the stored reply. Any other packet continues to the relay.
@@ -55,14 +55,17 @@ def _zeroed(packet: bytes, *fields: int) -> bytes:
     return bytes(result)
 
 
-def program(replies_fd: int, token_fd: int, hits_fd: int) -> bytes:
-    """Return the program for the device's egress. The last two maps are arrays of 64-bit values."""
+def program(replies_fd: int, token_fd: int, hits_fd: int, link_size: int) -> bytes:
+    """Return the program for the device's egress. The last two maps are arrays of 64-bit values.
+
+    The link-layer header of `link_size` bytes serves the reply too, because the device sends to its own address.
+    """
     asm = Assembler()
     asm.mov(R6, R1)  # calls preserve R6 to R8: the packet, its source port, and its DNS ID
-    _emit_key(asm)
+    _emit_key(asm, link_size)
     _emit_copy_of_value(asm, replies_fd)
     _emit_validity_check(asm, token_fd)
-    _emit_reply(asm)
+    _emit_reply(asm, link_size)
     _emit_lookup(asm, hits_fd, _STACK_VALUE + _COUNTER, "drop")
     asm.mov(R1, 1)
     asm.increment(R0, 0, R1)
@@ -77,16 +80,17 @@ def program(replies_fd: int, token_fd: int, hits_fd: int) -> bytes:
     return asm.assemble()
 
 
-def _emit_key(asm: Assembler) -> None:
+def _emit_key(asm: Assembler, link_size: int) -> None:
     """Emit code that builds the packet's `key` on the stack."""
     asm.load(R1, R6, _SKB_GSO_SIZE, 4)
     asm.jump("pass", "!=", R1, 0)  # a batch of datagrams
     asm.load(R4, R6, _SKB_LENGTH, 4)
+    asm.add(R4, -link_size)
     _emit_length_check(asm, R4, QUERY_SIZE)
     for offset in range(0, QUERY_SIZE, 8):
         asm.store(R10, _STACK_KEY + offset, 0, 8)
     asm.mov(R1, R6)
-    asm.mov(R2, 0)
+    asm.mov(R2, link_size)
     asm.address(R3, _STACK_KEY)
     asm.call(_LOAD_BYTES)
     asm.jump("pass", "!=", R0, 0)
@@ -124,7 +128,7 @@ def _emit_validity_check(asm: Assembler, token_fd: int) -> None:
     asm.jump("pass", "!=", R1, R2)
 
 
-def _emit_reply(asm: Assembler) -> None:
+def _emit_reply(asm: Assembler, link_size: int) -> None:
     """Emit code that overwrites the packet with the reply. It reuses R7 for the reply's length."""
     reply = _STACK_VALUE + _REPLY
     asm.store(R10, reply + _PORT, R7, 2)
@@ -133,11 +137,12 @@ def _emit_reply(asm: Assembler) -> None:
     _emit_length_check(asm, R7, REPLY_SIZE)
     asm.mov(R1, R6)
     asm.mov(R2, R7)
+    asm.add(R2, link_size)
     asm.mov(R3, 0)
     asm.call(_CHANGE_TAIL)
     asm.jump("pass", "!=", R0, 0)
     asm.mov(R1, R6)
-    asm.mov(R2, 0)
+    asm.mov(R2, link_size)
     asm.address(R3, reply)
     asm.mov(R4, R7)
     asm.mov(R5, 0)

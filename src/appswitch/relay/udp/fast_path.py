@@ -28,7 +28,7 @@ from appswitch.relay.udp.repeats import Repeats
 #: The first byte of an IPv4 header without options, and the sizes of the IPv4 and IPv6 headers.
 _PLAIN_V4, _V4, _V6 = 0x45, 20, 40
 _UDP_HEADER = 8
-_USUAL_MACS = device.V4_HEADER[:12]
+_MAC_SIZE = 6
 _MAX_PAYLOAD = 65507
 #: A new conversation costs about as much as this many packets.
 NEW_CONVERSATION_COST = 8
@@ -65,10 +65,17 @@ class FastPath:
         # Offsets of the fields in a frame, computed once for each IP version.
         self._key4, self._key6 = slice(ip_offset + 12, ip_offset + 24), slice(ip_offset + 8, ip_offset + 44)
         self._flags4, self._protocol4, self._protocol6 = ip_offset + 6, ip_offset + 9, ip_offset + 6
+        # The receiver's MAC address begins the link header. The program's device puts its own there.
+        mac_offset = ip_offset - self._link_size
+        self._before_mac = slice(mac_offset)
+        self._after_mac = slice(mac_offset + _MAC_SIZE, None)
+        self._macs = program.mac * 2
+        self._ethernet4 = self._macs + device.V4_HEADER[len(self._macs) :]
+        self._ethernet6 = self._macs + device.V6_HEADER[len(self._macs) :]
         # Maps each common frame prefix to whether such a frame can be coalesced.
-        self._prefixes4 = self._common_prefixes(_V4, device.V4_HEADER)
-        self._prefixes6 = self._common_prefixes(_V6, device.V6_HEADER)
-        self._has_own_mac = bool(program.mac)
+        self._prefixes4 = self._common_prefixes(_V4, self._ethernet4)
+        self._prefixes6 = self._common_prefixes(_V6, self._ethernet6)
+        self._has_varying_macs = bool(program.mac) and program.container is not None
         # The header bytes that a batch shares, up to the addresses: all but IPv4's identification and checksum.
         self._shared_slices4 = slice(0, ip_offset + 4), slice(ip_offset + 6, ip_offset + 10)
         self._shared_slices6 = slice(0, ip_offset + 8), slice(0, 0)
@@ -93,8 +100,8 @@ class FastPath:
         ip_offset = self._ip_offset
         if len(frame) < self._min_frame:
             return 0
-        if self._has_own_mac:  # give the frame the usual addresses, as if any other program had sent it
-            frame = frame[: ip_offset - self._link_size] + _USUAL_MACS + frame[ip_offset - 2 :]
+        if self._has_varying_macs:  # a container may have further devices: treat the frame as the first one's
+            frame = frame[self._before_mac] + self._macs + frame[ip_offset - 2 :]
         first_byte = frame[ip_offset]
         if first_byte == _PLAIN_V4:
             flags = self._flags4
@@ -118,12 +125,16 @@ class FastPath:
             return 0
         to, flow = hop.to, hop.flow
         if type(to) is RelayProgram:
-            if to.kind != self._kind or to.failing:
+            is_same_kind = to.kind == self._kind
+            # The kernel also forwards between TAP and the TUN device of a program from before an upgrade.
+            if to.failing or not (is_same_kind or {to.kind, self._kind}.issubset(device.TUNTAP_KINDS)):
                 return 0
             if flow.offload_countdown:  # count it before delivery, because the receiver may reply immediately
                 flow.offload_countdown -= 1
                 if not flow.offload_countdown:
                     self._try_offload(flow, 0 if can_coalesce is None else len(frame) - ip_offset)
+            if not is_same_kind:
+                return 0
             if self._buffered and hop is self._hop and self._fits_batch(frame):
                 self._buffered.append(frame)
                 if len(self._buffered) >= self._max_batch:
@@ -140,7 +151,7 @@ class FastPath:
                 return 1
             self._stats.add("datagrams")
             try:
-                os.write(to.fd, self._addressed(frame, to) if to.mac else frame)
+                os.write(to.fd, self._addressed(frame, to))
             except OSError:
                 pass  # the device's queue is full, so the datagram is dropped
             return 1
@@ -183,8 +194,8 @@ class FastPath:
 
     def _addressed(self, frame: bytes, to: RelayProgram) -> bytes:
         """Return the frame with the receiver's MAC address, if that has one of its own."""
-        start, mac = self._ip_offset - self._link_size, to.mac_for(frame, self._ip_offset)
-        return frame[:start] + mac + frame[start + len(mac) :] if mac else frame
+        mac = to.mac_for(frame, self._ip_offset) if to.further_macs else to.mac
+        return frame[self._before_mac] + mac + frame[self._after_mac] if mac else frame
 
     def _fits_batch(self, frame: bytes) -> bool:
         first_slice, second_slice = self._shared_slices
@@ -239,7 +250,7 @@ class FastPath:
     def _forward_batch(self, frame: bytes, to: RelayProgram, hop: Hop, now: float) -> int:
         """Forward a program's own batch to a receiver that accepts batches. Return the cost as `forward` does."""
         ip_offset, link = self._ip_offset, self._link_size
-        ethernet = device.V4_HEADER if frame[ip_offset] == _PLAIN_V4 else device.V6_HEADER
+        ethernet = self._ethernet4 if frame[ip_offset] == _PLAIN_V4 else self._ethernet6
         if not self._has_header or (link and frame[ip_offset - link : ip_offset] != ethernet):
             return 0
         offload = vnet.unpack(frame[: vnet.SIZE], link)
@@ -254,6 +265,6 @@ class FastPath:
         count = batches.count(length - _UDP_HEADER, offload.segment)
         hop.flow.last_seen = now
         self._stats.add("datagrams", count)
-        with suppress(OSError):
-            os.write(to.fd, self._addressed(frame, to))
+        with suppress(OSError):  # a batch is long, so only its headers are copied
+            os.writev(to.fd, [self._addressed(frame[:udp_offset], to), memoryview(frame)[udp_offset:]])
         return batches.cost(count)

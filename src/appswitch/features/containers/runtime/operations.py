@@ -398,6 +398,7 @@ class _RuntimeCall:
                 gateway=network.gateway(engine),
                 interfaces=network.interfaces(engine),
                 multicast=container.has_multicast,
+                mac=bytes.fromhex(registration.get("mac", "")),
             )
             sysctls = network.ipv6_sysctls(engine) if plan.as_engine and container.plain else {}
             own_sysctls = config["linux"].get("sysctl") or {}

@@ -73,13 +73,14 @@ class LaunchRequests:
             nameserver=self._programs.nameserver,
             resolv_conf=self._run_dir.resolv_conf,
             source4=namespace_setup.source4(address),
+            mac=self._programs.mac_address(entry),
         )
         if address == plan.nameserver:
             raise SwitchError(f"{address} is the resolver's address")
         self._reply(
             client,
             b"".join(diagnostics.line(diagnostics.warning(sentence)) for sentence in warnings),
-            namespace_setup.netlink_requests(plan, request.ifindex),
+            namespace_setup.netlink_requests(plan, request.ifindex, request.device_kind),
             host_files.hosts(hosts, hostname, address),
             b"" if own_sources == sources else own_sources,
             _filter(debuggers=entry.options.allows_signal_tracer, sandbox=entry.options.sandbox),

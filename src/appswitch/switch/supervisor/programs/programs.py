@@ -28,10 +28,12 @@ from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Refusal, Tags
+from appswitch.model.mac_address import derived_mac
 from appswitch.model.options.exposure import Exposure
 from appswitch.model.policy.groups import group_typo_warnings
 from appswitch.model.service import TCP, program_of
 from appswitch.model.virtual_ip import resolver_address
+from appswitch.router.membership import machine_digest
 from appswitch.switch import instance_addresses, published_ports, unit_filters
 from appswitch.switch.features import Features
 from appswitch.switch.outside_claims import OutsideClaims
@@ -100,6 +102,7 @@ class Programs:
         self._isolation = isolation
         self._shutdown = shutdown
         self._default_proxy = default_proxy
+        self._host_id = f"{os.uname().nodename} {machine_digest(self._run_dir.path)}"
         self.pool = pool
         self.nameserver = resolver_address(self._registry.network)
         #: The number of programs that the compiled launcher has started under this supervisor.
@@ -178,6 +181,7 @@ class Programs:
             "vip": unpack(entry.identity.vip),
             "addresses": [unpack(entry.identity.vip)],
             "hostname_address": entry.own_address,
+            "mac": self.mac_address(entry).hex(),
             "nameserver": self.nameserver,
             "resolv_conf": self._run_dir.resolv_conf,
             "label": entry.identity.name_or_address,
@@ -190,6 +194,10 @@ class Programs:
         }
         if not self._control.reply(client, reply):
             self._control.drop(client)
+
+    def mac_address(self, entry: ProgramEntry) -> bytes:
+        """Return the address for a new program's network device."""
+        return derived_mac(self._host_id, entry.identity, entry.hostname)
 
     def admit(self, client: ControlClient, registration: RegisterProgram) -> tuple[ProgramEntry, list[str]]:
         """Give the client the identity that it requests. Return the program's entry, and warnings for its user."""
