@@ -24,6 +24,7 @@ from appswitch.gateway.context import Context, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.header.datagram import ANSWER, DENIED, NOBODY, Datagram
 from appswitch.linux.events.timers import Callback
+from appswitch.linux.sockets import ip_header
 from appswitch.model.address import pack, unpack
 from appswitch.model.cluster.gateway import RESOLVER
 from appswitch.model.service import UDP
@@ -56,6 +57,7 @@ class _Conversation:
     kept_as: str  # the key under which the supervisor may hold the socket for the next gateway process
     last_used: float = 0.0
     check_route_at: float = inf  # infinite while nothing was sent since the last reply
+    traffic_class: int | None = None  # of the socket, once this process has set it
     received: int = 0  # datagrams from outside
     is_confirmed: bool = False  # its host has said that its socket is open, when it was last asked
 
@@ -118,6 +120,9 @@ class EgressDatagrams:
         if conversation.check_route_at == inf:
             conversation.check_route_at = conversation.last_used + _ROUTE_CHECK_DELAY
         try:
+            if datagram.traffic_class != conversation.traffic_class:
+                ip_header.set_traffic_class(conversation.sock, datagram.traffic_class)
+                conversation.traffic_class = datagram.traffic_class
             conversation.sock.send(datagram.payload)
         except OSError as error:
             count_send_error(self._context.counters, error)
@@ -152,6 +157,7 @@ class EgressDatagrams:
         except OSError:
             return None
         sock.setblocking(False)
+        ip_header.receive_traffic_class(sock)
         conversation = self._conversations[key] = _Conversation(key, sock, _source_of(sock), reply_path, kept_as)
         self._journal.put(packed_key, (header_fields(first), address, sock.getsockname()[1]))
         watch_socket(self._context.loop, self._context.counters, sock, lambda _: self._on_readable(conversation))
@@ -183,12 +189,12 @@ class EgressDatagrams:
     def _on_readable(self, conversation: _Conversation) -> None:
         for _ in range(_READS_PER_EVENT):
             try:
-                payload = conversation.sock.recv(1 << 16)
+                payload, control, _, _ = conversation.sock.recvmsg(1 << 16, ip_header.CONTROL_SIZE)
             except OSError as error:
                 self._on_error(conversation, error)
                 return
             self._touch(conversation, payload)
-            self._relays.send(conversation.reply_path, payload)
+            self._relays.send(conversation.reply_path, payload, ip_header.traffic_class_in(control))
             conversation.check_route_at = inf
             conversation.received += 1
             if conversation.received >= STREAM_LENGTH:

@@ -56,7 +56,7 @@ class RelayContext:
 class ContainerPeer(Protocol):
     """The target of a hop that a hook has added to the flow table."""
 
-    def send(self, payloads: Iterable[bytes]) -> None:
+    def send(self, payloads: Iterable[bytes], traffic_class: int, hop_limit: int) -> None:
         """Send a program's datagrams to the peer."""
 
 

@@ -43,7 +43,7 @@ class Bench:
         )
         self.events: list[tuple[Any, ...]] = []
 
-    def _receive(self, egress: EgressSocket, address: tuple[str, int], data: bytes, segment: int) -> None:
+    def _receive(self, egress: EgressSocket, address: tuple[str, int], data: bytes, segment: int, _tos: int) -> None:
         self.events.append((egress.port, address, data, segment))
 
     def _unreachable(self, egress: EgressSocket, address: tuple[str, int], code: int) -> None:
@@ -89,7 +89,7 @@ def test_the_hosts_socket_belongs_to_the_programs_user(bench: Bench, server: soc
     if os.geteuid() != 0:
         pytest.skip("only root has sockets of others")
     outlet = bench.open(1, uid=4711)
-    bench.outlets.send(outlet, server.getsockname(), [b"?"], 0, 0.0)
+    bench.outlets.send(outlet, server.getsockname(), [b"?"], 0.0)
     port = server.recvfrom(10)[1][1]
     rows = [line.split() for line in Path("/proc/self/net/udp").read_text().splitlines()[1:]]
     assert [row[7] for row in rows if row[1].endswith(f":{port:04X}")] == ["4711"]
@@ -101,11 +101,11 @@ def test_an_error_is_reported_for_the_address_that_caused_it(bench: Bench, serve
         nobody = reserved.getsockname()
     outlet = bench.open(1)
     for _ in range(2):  # what is sent to others meanwhile arrives
-        assert bench.outlets.send(outlet, nobody, [b"lost"], 0, 0.0) == 0
-        assert bench.outlets.send(outlet, server.getsockname(), [b"arrives"], 0, 0.0) == 0
+        assert bench.outlets.send(outlet, nobody, [b"lost"], 0.0) == 0
+        assert bench.outlets.send(outlet, server.getsockname(), [b"arrives"], 0.0) == 0
         assert server.recv(10) == b"arrives"
     assert set(bench.events) == {(1, nobody, None, 111)}
-    assert bench.outlets.send(outlet, nobody, [b"lost"], 0, 0.0) == 0
+    assert bench.outlets.send(outlet, nobody, [b"lost"], 0.0) == 0
     before = len(bench.events)
     bench.loop.turn(DEADLINE)
     assert bench.events[before:] == [(1, nobody, None, 111)]

@@ -10,6 +10,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
+from appswitch.linux.sockets import ip_header
+
 _UDP_SEGMENT = 103
 _UDP_GRO = 104
 _MAX_DATAGRAM = 65535
@@ -63,3 +65,11 @@ def receive(sock: _socket.socket) -> tuple[bytes, int, Any]:
     """Return the next data, the size of its datagrams if it is a batch or else 0, and its sender. Raises OSError."""
     data, control, _, sender = sock.recvmsg(_MAX_DATAGRAM, _CONTROL_SIZE)
     return data, int.from_bytes(control[0][2], sys.byteorder) if control else 0, sender
+
+
+def receive_with_traffic_class(sock: _socket.socket) -> tuple[bytes, int, tuple[Any, int]]:
+    """Like `receive`, but pair the sender with the traffic class. It needs `ip_header.receive_traffic_class`."""
+    data, control, _, sender = sock.recvmsg(_MAX_DATAGRAM, _CONTROL_SIZE + ip_header.CONTROL_SIZE)
+    is_batch = control and control[0][0] == socket.IPPROTO_UDP  # UDP's messages precede those of IP
+    segment = int.from_bytes(control[0][2], sys.byteorder) if is_batch else 0
+    return data, segment, (sender, ip_header.traffic_class_in(control))

@@ -50,6 +50,7 @@ class EgressConversations:
             self._has_socket,
             self._drop_flows,
             self._count_lost,
+            self._on_time_exceeded,
         )
 
     def begin(self, program: RelayProgram, packet: Packet, now: float, to: bytes = b"") -> Hop | None:
@@ -78,16 +79,20 @@ class EgressConversations:
         self._stats.add("egress")
         return hop
 
-    def send(self, hop: Hop, payloads: Sequence[bytes], traffic_class: int, now: float) -> None:
+    def send(self, hop: Hop, payloads: Sequence[bytes], traffic_class: int, hop_limit: int, now: float) -> None:
         """Send a datagram, or the datagrams of a batch. If that fails, send the program an ICMP error."""
         if not payloads:
             return
         egress_socket, address = hop.to
+        try:
+            egress_socket.set_header(traffic_class, hop_limit)
+        except OSError:  # IPv4 has no hop limit of 0
+            return
         self._stats.add("datagrams", len(payloads))
-        code = self._egress_sockets.send(egress_socket, address, payloads, traffic_class, now)
+        code = self._egress_sockets.send(egress_socket, address, payloads, now)
         if code == errno.EMSGSIZE and not self._refuse_too_long(egress_socket, hop):
             egress_socket.forbid_fragments(False)
-            code = self._egress_sockets.send(egress_socket, address, payloads, traffic_class, now)
+            code = self._egress_sockets.send(egress_socket, address, payloads, now)
         if code:
             self._report_error(egress_socket.program, hop, code)
 
@@ -104,7 +109,7 @@ class EgressConversations:
             program.write(packets.too_big(sent, egress_socket.reported_mtu))
         return True
 
-    def _on_receive(self, egress_socket: EgressSocket, address: Address, data: bytes, segment: int) -> None:
+    def _on_receive(self, egress_socket: EgressSocket, address: Address, data: bytes, segment: int, tos: int) -> None:
         """Deliver a datagram from outside to the program, or a batch of datagrams of `segment` bytes."""
         host, port = address
         if not (ports := egress_socket.peers.get(host)):
@@ -114,7 +119,7 @@ class EgressConversations:
         reverse = hop.rewrite
         assert reverse is not None
         hop.flow.last_seen = egress_socket.last_used = time.monotonic()
-        reply = packets.udp(reverse.source, port, reverse.destination, reverse.port, data, with_checksum=False)
+        reply = packets.udp(reverse.source, port, reverse.destination, reverse.port, data, tos, with_checksum=False)
         if reply is not None:
             count = batches.count(len(data), segment)
             self._stats.add("datagrams", count)
@@ -125,6 +130,12 @@ class EgressConversations:
         host, port = address
         if (hop := egress_socket.peers.get(host, {}).get(port)) is not None:
             self._report_error(egress_socket.program, hop, code)
+
+    def _on_time_exceeded(self, egress_socket: EgressSocket, address: Address, payload: bytes, router: bytes) -> None:
+        """Tell the program which router has dropped its datagram, as traceroute expects."""
+        host, port = address
+        if (hop := egress_socket.peers.get(host, {}).get(port)) is not None:
+            egress_socket.program.write(packets.time_exceeded(hop.rewrite.reversed(), payload, router))
 
     def _report_error(self, program: RelayProgram, hop: Hop, code: int) -> None:
         assert hop.rewrite is not None

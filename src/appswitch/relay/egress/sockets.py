@@ -27,7 +27,7 @@ from typing import Any
 from appswitch.dns.forward import Stats
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import credentials
-from appswitch.linux.sockets import sockopt, udp_offload
+from appswitch.linux.sockets import ip_header, sockopt, udp_offload
 from appswitch.relay.packets import batches
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
@@ -58,6 +58,13 @@ _REPORTED_ERRNOS = (
 _EXTENDED_ERROR = struct.Struct("=IBBBxI")
 #: By origin (ICMP, ICMPv6): the "unreachable" type, and its soft codes, which a connected socket ignores too.
 _ICMP_UNREACHABLE = {2: (3, (0, 1, 4, 5, 11, 12)), 3: (1, (0, 2, 3))}
+#: The origin, type and code of "time exceeded in transit".
+_TIME_EXCEEDED = ((2, 11, 0), (3, 3, 0))
+#: By origin: where the address of the error's sender is, in the socket address after struct sock_extended_err.
+_OFFENDER = {2: slice(20, 24), 3: slice(24, 40)}
+_ERROR_MESSAGES = ((socket.IPPROTO_IP, sockopt.IP_RECVERR), (socket.IPPROTO_IPV6, sockopt.IPV6_RECVERR))
+#: An ICMP error quotes no more of a datagram than this.
+_MAX_QUOTED = 1280
 
 #: A host and port, as sendto() takes them.
 Address = tuple[str, int]
@@ -78,11 +85,21 @@ class EgressSocket:
     #: The caller's data for each outside host and port.
     peers: defaultdict[str, dict[int, Any]] = field(default_factory=lambda: defaultdict(dict))
     tos: int = 0
+    hop_limit: int = ip_header.DEFAULT_HOP_LIMIT
     received: int = 0  # datagrams from its peers
     #: Datagrams of this size or more are sent one by one, because a route has refused a batch of them.
     refused_size: int = udp_offload.MAX_BATCH_BYTES
     #: The MTU in the last error about a datagram that was too long, or 0.
     reported_mtu: int = 0
+
+    def set_header(self, tos: int, hop_limit: int) -> None:
+        """Choose the traffic class and the hop limit of the next datagrams. Raises OSError."""
+        if tos != self.tos:
+            ip_header.set_traffic_class(self.sock, tos)
+            self.tos = tos
+        if hop_limit != self.hop_limit:
+            ip_header.set_hop_limit(self.sock, hop_limit)
+            self.hop_limit = hop_limit
 
     def forbid_fragments(self, is_forbidden: bool) -> None:
         """Choose whether a datagram above its path's MTU fails with EMSGSIZE, or leaves in fragments."""
@@ -95,8 +112,9 @@ class EgressSocket:
 
 @dataclass(eq=False)
 class EgressSockets:
-    """`_on_receive` gets the data from any sender, and the size of its datagrams if it is a batch, or else 0.
+    """`_on_receive` gets any sender's data, the size of its datagrams if it is a batch or else 0, and its traffic class.
 
+    `_on_time_exceeded` gets a datagram's destination and payload, and the router at which its hop limit ran out.
     `_on_unreachable` gets an address and an errno. `_is_open` returns whether the program still has its socket.
     `_on_expire` must close an egress socket; it is called if the program has closed its own, or has too many. In the
     second case, `_on_lost` is called before it.
@@ -105,11 +123,12 @@ class EgressSockets:
     _loop: EventLoop
     _stats: Stats
     _kept: KeptSockets
-    _on_receive: Callable[[EgressSocket, Address, bytes, int], None]
+    _on_receive: Callable[[EgressSocket, Address, bytes, int, int], None]
     _on_unreachable: Callable[[EgressSocket, Address, int], None]
     _is_open: Callable[[EgressSocket], bool]
     _on_expire: Callable[[EgressSocket], None]
     _on_lost: Callable[[EgressSocket], None] = lambda _: None
+    _on_time_exceeded: Callable[[EgressSocket, Address, bytes, bytes], None] = lambda *_: None
     #: Each socket with its idle timer. Packets only update `last_used`, which the timer reads when it fires.
     _open: dict[EgressSocket, int] = field(default_factory=dict)
     _by_program: dict[int, dict[tuple[bytes, int], EgressSocket]] = field(default_factory=lambda: defaultdict(dict))
@@ -135,9 +154,10 @@ class EgressSockets:
             sock = self._open_socket(
                 program, len(source) == 4, port, host_port or (port if program.namespace_id else 0)
             )
+        ip_header.receive_traffic_class(sock)
         egress = EgressSocket(sock, program, source, port, time.monotonic(), sock.getsockname()[1], key)
         if inherited:
-            egress.tos = -1  # unknown
+            egress.tos = egress.hop_limit = -1  # unknown
         self._by_program[program.id][source, port] = egress
         self._open[egress] = self._loop.call_later(IDLE_TIMEOUT, partial(self._check_idle, egress))
         watch_socket(self._loop, self._stats, sock, partial(self._on_events, egress))
@@ -189,7 +209,7 @@ class EgressSockets:
         assured = min(_ASSURED_LIMIT, max_fds // 16)
         return min(MAX_PER_PROGRAM, max(assured, min(MAX_SHARED, max_fds // 3) - taken))
 
-    def send(self, egress: EgressSocket, to: Address, payloads: Sequence[bytes], tos: int, now: float) -> int:
+    def send(self, egress: EgressSocket, to: Address, payloads: Sequence[bytes], now: float) -> int:
         """Send datagrams of one size, of which the last may be shorter, and stop at the first error.
 
         Return an errno if the address is unreachable or a datagram is too long, otherwise 0.
@@ -199,25 +219,19 @@ class EgressSockets:
         step = udp_offload.batch_capacity(size) if size < egress.refused_size else 1
         for start in range(0, len(payloads), step):
             batch = payloads[start : start + step]
-            code = self._send_once(egress, to, batch, tos)
+            code = self._send_once(egress, to, batch)
             if len(batch) > 1 and code in udp_offload.REFUSALS:
                 egress.refused_size = size
-                return self.send(egress, to, payloads[start:], tos, now)
+                return self.send(egress, to, payloads[start:], now)
             if code in QUEUE_FULL:  # the program is not told, as on any network
                 self._stats.add("udp_dropped", len(batch))
             if code in _REPORTED_ERRNOS:
                 return code
         return 0
 
-    def _send_once(self, egress: EgressSocket, to: Address, batch: Sequence[bytes], tos: int) -> int:
+    def _send_once(self, egress: EgressSocket, to: Address, batch: Sequence[bytes]) -> int:
         """Send a datagram or a batch. Return the errno, or 0."""
         try:
-            if tos != egress.tos:
-                egress.tos = tos
-                if egress.sock.family == socket.AF_INET:
-                    egress.sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, tos)
-                else:
-                    egress.sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, tos)
             try:
                 udp_offload.send(egress.sock, batch, to)
             except BlockingIOError:
@@ -243,32 +257,36 @@ class EgressSockets:
         has_error = False
         try:
             while budget > 0:
-                data, segment, _ = each = udp_offload.receive(egress.sock)
+                data, segment, _ = each = udp_offload.receive_with_traffic_class(egress.sock)
                 received.append(each)
                 budget -= batches.cost(batches.count(len(data), segment)) if segment else 1
         except BlockingIOError:
             pass
         except OSError:
             has_error = True
-        for data, segment, sender in batches.join(received, egress.program.max_segment):
-            self._on_receive(egress, sender[:2], data, segment)
+        for data, segment, (sender, tos) in batches.join(received, egress.program.max_segment):
+            self._on_receive(egress, sender[:2], data, segment, tos)
         if has_error:
             self._read_errors(egress)
 
     def _read_errors(self, egress: EgressSocket) -> None:
-        """Read the socket's error queue, and report the hard "unreachable" errors."""
+        """Read the socket's error queue, and report "time exceeded" and the hard "unreachable" errors."""
         for _ in range(_READS_PER_EVENT):
             try:
-                _, ancillary, _, address = egress.sock.recvmsg(0, 512, socket.MSG_ERRQUEUE)
+                quoted, ancillary, _, address = egress.sock.recvmsg(_MAX_QUOTED, 512, socket.MSG_ERRQUEUE)
             except (OSError, ValueError):  # the queue is empty, or the socket was closed meanwhile
                 return
-            for _, _, data in ancillary:
+            for level, kind, data in ancillary:
+                if (level, kind) not in _ERROR_MESSAGES:
+                    continue
                 code, origin, icmp_type, icmp_code, mtu = _EXTENDED_ERROR.unpack_from(data)
                 if code == errno.EMSGSIZE:
                     egress.reported_mtu = mtu
                 unreachable, soft_codes = _ICMP_UNREACHABLE.get(origin, (-1, ()))
                 if icmp_type == unreachable and icmp_code not in soft_codes:
                     self._on_unreachable(egress, address[:2], code)
+                elif (origin, icmp_type, icmp_code) in _TIME_EXCEEDED:
+                    self._on_time_exceeded(egress, address[:2], quoted, data[_OFFENDER[origin]])
 
     def close(self, egress: EgressSocket) -> None:
         if (timer := self._open.pop(egress, None)) is not None:

@@ -207,6 +207,11 @@ def traffic_class(packet: Packet) -> int:
     return (packet.raw[0] & 15) << 4 | packet.raw[1] >> 4
 
 
+def hop_limit(raw: bytes, start: int = 0) -> int:
+    """Return the TTL or hop limit of the IP packet at offset `start`."""
+    return raw[start + 8] if raw[start] >> 4 == 4 else raw[start + 7]
+
+
 def udp(
     source: bytes,
     source_port: int,
@@ -290,6 +295,13 @@ def too_big(sent: FourTuple, mtu: int) -> bytes:
     return _icmp_error(packet, (3, 4), (2, 0), mtu)
 
 
+def time_exceeded(sent: FourTuple, payload: bytes, router: bytes) -> bytes:
+    """Build the ICMP error with which a router reports that a short datagram's hop limit has run out."""
+    packet = datagram_packet(sent, payload)
+    assert packet is not None
+    return _icmp_error(packet, (11, 0), (3, 0), sender=router)
+
+
 def refusal(packet: Packet) -> bytes | None:
     """Build the packet that tells the sender that `packet` is not forwarded. Return None if none may be sent.
 
@@ -330,15 +342,18 @@ def _unreachable(packet: Packet, code4: int, code6: int) -> bytes:
     return _icmp_error(packet, (3, code4), (1, code6))
 
 
-def _icmp_error(packet: Packet, kind4: tuple[int, int], kind6: tuple[int, int], mtu: int = 0) -> bytes:
+def _icmp_error(
+    packet: Packet, kind4: tuple[int, int], kind6: tuple[int, int], mtu: int = 0, sender: bytes = b""
+) -> bytes:
     """Build an error that quotes the packet, with the type and code of ICMP or of ICMPv6."""
+    sender = sender or packet.destination
     if len(packet.source) == 4:
         protocol, body = ICMP, struct.pack("!BBHI", *kind4, 0, mtu) + packet.raw[: _MAX_ERROR_V4 - 28]
         checksum = internet_sum(body)
     else:
         protocol, body = ICMPV6, struct.pack("!BBHI", *kind6, 0, mtu) + packet.raw[: _MAX_ERROR_V6 - 48]
-        checksum = internet_sum(_pseudo_header(packet.destination, packet.source, ICMPV6, len(body)) + body)
-    return _ip(packet.destination, packet.source, protocol, body[:2] + checksum.to_bytes(2, "big") + body[4:])
+        checksum = internet_sum(_pseudo_header(sender, packet.source, ICMPV6, len(body)) + body)
+    return _ip(sender, packet.source, protocol, body[:2] + checksum.to_bytes(2, "big") + body[4:])
 
 
 def _reset(packet: Packet) -> bytes | None:

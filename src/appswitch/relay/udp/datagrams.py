@@ -64,12 +64,12 @@ class Datagrams:
         elif isinstance(to, RemotePeer):
             self._relays.send_all(to, packet.payloads, packets.traffic_class(packet))
         elif isinstance(to, OutsidePeer):
-            self._egress.send(hop, packet.payloads, packets.traffic_class(packet), now)
+            self._egress.send(hop, packet.payloads, packets.traffic_class(packet), packets.hop_limit(packet.raw), now)
         elif isinstance(to, Reason):  # a cached denial
             program.refuse(packet, to)
         else:
             peer: ContainerPeer = to
-            peer.send(packet.payloads)
+            peer.send(packet.payloads, packets.traffic_class(packet), packets.hop_limit(packet.raw))
 
     def on_icmp_error(self, program: RelayProgram, packet: Packet) -> None:
         """Pass an ICMP error from a receiver's namespace on to the sender of the datagram."""

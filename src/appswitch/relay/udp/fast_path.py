@@ -231,7 +231,8 @@ class FastPath:
             if type(hop.to) is RemotePeer:
                 self._remote.relays.send_all(hop.to, payloads, self._traffic_class(buffered[0]))
             else:
-                self._egress.send(hop, payloads, self._traffic_class(buffered[0]), hop.flow.last_seen)
+                hop_limit = packets.hop_limit(buffered[0], self._ip_offset)
+                self._egress.send(hop, payloads, self._traffic_class(buffered[0]), hop_limit, hop.flow.last_seen)
             return
         self._stats.add("datagrams", len(buffered))
         buffered[0] = self._addressed(buffered[0], hop.to)

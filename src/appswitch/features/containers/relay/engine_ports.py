@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 from appswitch.dns.forward import Stats
 from appswitch.features.containers.relay.loopback_clients import LoopbackClients
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.sockets import ip_header
 from appswitch.linux.sockets.sockopt import DNS_PORT, IP_PKTINFO
 from appswitch.model.address import is_any, is_loopback, is_v4
 from appswitch.model.containers.detours import comes_by_detour
@@ -48,6 +49,7 @@ _READS_PER_EVENT = 64
 _PKTINFO = struct.Struct("=I4s4s")
 #: struct in6_pktinfo: the address and the interface index.
 _PKTINFO6 = struct.Struct("=16s4x")
+_CONTROL_SIZE = socket.CMSG_SPACE(_PKTINFO6.size) + ip_header.CONTROL_SIZE
 _ANY4 = bytes(4)
 _ANY6 = bytes(16)
 _LOOPBACK4 = socket.inet_aton("127.0.0.1")
@@ -83,15 +85,18 @@ class EnginePeer(NamedTuple):
     engine_address: bytes
     local_address: bytes
 
-    def send(self, payloads: Iterable[bytes]) -> None:
+    def send(
+        self, payloads: Iterable[bytes], traffic_class: int = 0, hop_limit: int = ip_header.DEFAULT_HOP_LIMIT
+    ) -> None:
         """Send the program's datagrams to the peer, from the address that the peer used."""
         if len(self.engine_address) == 4:
             source = [(int(socket.IPPROTO_IP), IP_PKTINFO, _PKTINFO.pack(0, self.engine_address, _ANY4))]
         else:
             source = [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, _PKTINFO6.pack(self.engine_address))]
+        control = source + ip_header.control_messages(self.sock, traffic_class, hop_limit)
         with suppress(OSError):  # the buffer is full or the port is closed: drop the datagrams
             for payload in payloads:
-                self.sock.sendmsg([payload], source, 0, self.address)
+                self.sock.sendmsg([payload], control, 0, self.address)
 
 
 @dataclass(eq=False)
@@ -173,6 +178,7 @@ class EnginePorts:
         """Receive at one more address and port of the engine namespace. Raises OSError."""
         self._release_port(program.namespace_id, port := binding[1])
         sock = self._open(program, binding)
+        ip_header.receive_traffic_class(sock)
         self._sockets.setdefault(program, {})[binding] = sock
         watch_socket(self._loop, self._stats, sock, partial(self._on_readable, program, sock, port))
 
@@ -232,7 +238,7 @@ class EnginePorts:
     def _on_readable(self, program: RelayProgram, sock: socket.socket, port: int, _events: int) -> None:
         for _ in range(_READS_PER_EVENT):
             try:
-                payload, ancillary, _, address = sock.recvmsg(1 << 16, socket.CMSG_SPACE(_PKTINFO6.size))
+                payload, ancillary, _, address = sock.recvmsg(1 << 16, _CONTROL_SIZE)
             except OSError:
                 return
             client = _packed(address[0])
@@ -269,7 +275,8 @@ class EnginePorts:
             else:
                 continue
             to = destination if is_to_group else local_address
-            if (packet := packets.udp(client, client_port, to, port, payload, with_checksum=False)) is not None:
+            tos = ip_header.traffic_class_in(ancillary)
+            if (packet := packets.udp(client, client_port, to, port, payload, tos, with_checksum=False)) is not None:
                 program.write(packet, packets.deferred_checksum(packet), program.further_macs.get(local_address, b""))
 
     def _is_forged(self, program: RelayProgram, client: bytes) -> bool:
