@@ -277,6 +277,8 @@ class AttachDevice(Message, op="attach_device"):
     sandbox: bool = False
     report: Fd | None = None  # as in `AttachProgram`
     hosts_writer: Fd | None = None  # the socket to the writer of its /etc/hosts (`--hosts-cache`)
+    direct_dns: bool = False
+    outside_links: Sequence[str] = ()  # as in `ProgramOptions`
 
 
 class DetachDevice(Message, op="detach_device"):

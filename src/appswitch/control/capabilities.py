@@ -12,6 +12,7 @@ from typing import Any
 from appswitch.model.capabilities import (
     ADDED_IN_0_2,
     ALLOW_LISTS,
+    DIRECT_DNS,
     EGRESS_PROXY,
     EXCLUSIVE_PORTS,
     FORWARD,
@@ -55,6 +56,7 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
         (options.get("host_port"), "--host-port", HOST_PORTS),
         (options.get("egress_allow"), "--egress-allow", ALLOW_LISTS),
         (options.get("egress_audit"), "--egress-audit", ALLOW_LISTS),
+        (options.get("direct_dns"), "--direct-dns", DIRECT_DNS),
         (options.get("sandbox"), "--sandbox", SANDBOX),
         (options.get("forward"), "--forward", FORWARD),
         (options.get("wait_in_background"), "--wait-in-background", WAIT_IN_BACKGROUND),

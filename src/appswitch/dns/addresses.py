@@ -36,12 +36,12 @@ def of_answer(answer: bytes) -> list[bytes]:
     name = answer[dns.HEADER.size : end - 5].lower()  # without the root, type and class
 
     def owner(record: dns.ResourceRecord) -> bytes:
-        return name if answer[record.offset : record.fields] == _TO_QUESTION else _expand(answer, record.offset)
+        return name if answer[record.offset : record.fields] == _TO_QUESTION else expand(answer, record.offset)
 
     for record in dns.records(answer, end, count):
         size, prefix = _FORMS.get(record.rtype, (None, b""))
         if record.rclass == dns.IN and record.rtype == dns.CNAME:
-            aliases[owner(record)] = _expand(answer, record.data)
+            aliases[owner(record)] = expand(answer, record.data)
         elif record.rclass == dns.IN and record.end - record.data == size:
             addresses.setdefault(owner(record), []).append(prefix + answer[record.data : record.end])
     while name in aliases and name not in addresses:
@@ -49,8 +49,8 @@ def of_answer(answer: bytes) -> list[bytes]:
     return addresses.get(name, [])
 
 
-def _expand(message: bytes, offset: int) -> bytes:
-    """Return the encoded name at `offset`, in lower case and without compression."""
+def expand(message: bytes, offset: int) -> bytes:
+    """Return the encoded name at `offset`, in lower case, without compression and without the root."""
     name = b""
     for _ in range(_MAX_STEPS):
         if offset >= len(message) or 63 < (length := message[offset]) < 0xC0:

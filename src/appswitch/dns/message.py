@@ -24,6 +24,7 @@ _OPCODE = 0x7800
 NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = range(6)
 A, NS, CNAME, SOA, PTR, AAAA, SRV, OPT, IXFR, AXFR, ANY = 1, 2, 5, 6, 12, 28, 33, 41, 251, 252, 255
 IN = 1
+UPDATE = 5  # an opcode (RFC 2136)
 
 
 class MalformedDns(ValueError):
@@ -114,7 +115,7 @@ def _parse_question(message: bytes) -> Question:
     return Question(tuple(labels), qtype, qclass, offset + 4)
 
 
-def _skip_name(message: bytes, offset: int) -> int:
+def skip_name(message: bytes, offset: int) -> int:
     """Return the offset after the name at `offset`. A pointer ends a name, and is not followed."""
     while offset < len(message):
         length = message[offset]
@@ -143,7 +144,7 @@ class ResourceRecord(NamedTuple):
 def records(message: bytes, offset: int, count: int) -> Iterator[ResourceRecord]:
     """Yield `count` records, starting at `offset`. Raises MalformedDns at one that cannot be read."""
     for _ in range(count):
-        fields = _skip_name(message, offset)
+        fields = skip_name(message, offset)
         data = fields + _FIELDS.size
         if data > len(message):
             raise MalformedDns("a record is cut off")

@@ -24,6 +24,7 @@ EGRESS_REPORT = "egress-report"
 WAIT_IN_BACKGROUND = "wait-in-background"
 HOSTS_CACHE = "hosts-cache"
 HEALTH_CUT = "health-cut"
+DIRECT_DNS = "direct-dns"
 #: The tags, the health reports and the private ports of `appswitch forward`.
 FORWARDERS = "forwarders"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
@@ -39,7 +40,7 @@ _ADDED_IN_0_5 = (
     EGRESS_REPORT,
 )
 _ADDED_IN_0_6 = (WAIT_IN_BACKGROUND, HOSTS_CACHE)
-_ADDED_IN_0_7 = (HEALTH_CUT, FORWARDERS)
+_ADDED_IN_0_7 = (HEALTH_CUT, DIRECT_DNS, FORWARDERS)
 CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, *_ADDED_IN_0_5, *_ADDED_IN_0_6, *_ADDED_IN_0_7)
 
 

@@ -90,6 +90,9 @@ class RelayProgram:
         #: For DNS: the future address of each name that it waits for, and the real name of each of its aliases.
         self.expected_names = dict(message.expected)
         self.aliases = dict(message.links)
+        #: Those of its aliases whose name may be an outside one.
+        self.outside_aliases = {alias: self.aliases[alias] for alias in message.outside_links}
+        self.direct_dns = message.direct_dns
         #: How it reaches the outside (`--egress`).
         self.egress = message.egress
         self.by_gateway = message.egress == "gateway"

@@ -46,6 +46,7 @@ from appswitch.relay.shared_devices import SharedDevices
 from appswitch.relay.udp.fast_path import NEW_CONVERSATION_COST
 from appswitch.relay.udp.stack import UdpStack
 from appswitch.table import changes
+from appswitch.table.outside.dns_servers import is_outside_server
 from appswitch.table.store import Table
 
 PACKET_BUDGET = 64  # per device and iteration of the loop, so that no program can starve the others
@@ -87,6 +88,7 @@ class Relay:
         """
         self._control = control
         self._stats = stats
+        self._is_outside_server = partial(is_outside_server, table, virtual_range)
         self._loop = loop = EventLoop()
         self._programs = SharedDevices()
         self._queues: dict[RelayProgram, DeviceQueue] = {}
@@ -360,7 +362,7 @@ class Relay:
         if not program.may_send_from(packet.source):
             self._stats.add("spoofed")
             return 0
-        if packet.port == DNS_PORT and packet.protocol == packets.UDP and not is_own_server(program, packet):
+        if packet.port == DNS_PORT and packet.protocol == packets.UDP and self._intercepts(program, packet):
             if self._queues[program].skips_queries:
                 return 0
             self._dns.on_packet(program, packet)
@@ -375,6 +377,12 @@ class Relay:
                 self._datagrams.on_icmp_error(program, packet)
         self._refuse(program, packet)
         return 0
+
+    def _intercepts(self, program: RelayProgram, query: packets.Packet) -> bool:
+        """Return whether the relay itself answers a datagram to port 53."""
+        if program.direct_dns and self._is_outside_server(program.container, packets.table_form(query.destination)):
+            return False
+        return not is_own_server(program, query)
 
     def _refuse(self, program: RelayProgram, packet: packets.Packet) -> None:
         """Reject a packet that the relay does not forward, with an ICMP error or a TCP reset."""

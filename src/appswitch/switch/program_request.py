@@ -63,6 +63,8 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
     tags, options = check_tags(spec.tags), _options(spec)
     if (server := _proxy_server(spec, message.get("proxy_password", ""))) is not None or options.egress_allow:
         options = replace(options, proxies=_proxies(server, message))
+    if outside_links := links.outside_aliases(spec.link, is_part=bool(app_tags.file_digests(tags))):
+        options = replace(options, outside_links=outside_links)
     if options.generator == KERNEL:
         _check_kernel(options)
     if options.forward and app_tags.file_digests(tags):
@@ -133,6 +135,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         restart_calls=spec.restart_calls,
         sandbox=spec.sandbox,
         forward=spec.forward,
+        direct_dns=spec.direct_dns,
     )
 
 

@@ -60,6 +60,7 @@ class RunOptions(TypedDict, total=False):
     egress_report: bool
     egress_proxy: str
     egress_proxy_password_file: StrPath
+    direct_dns: bool
     profile: str
     sandbox: bool
     read: Paths

@@ -86,6 +86,9 @@ class ProgramOptions:
     forward: bool = False
     wait_in_background: bool = False
     health_cut: float | None = None
+    direct_dns: bool = False
+    #: The aliases in `link` whose name is looked up outside while no program has it.
+    outside_links: tuple[str, ...] = ()
 
     @property
     def enforces_allow_list(self) -> bool:
@@ -123,7 +126,8 @@ class ProgramOptions:
             del message["wait_in_background"]
         if self.health_cut is None:
             del message["health_cut"]
-        optional = "open", "link", "host_port", "egress_allow", "egress_audit", "exclusive_ports", "sandbox"
+        optional = {"open", "link", "host_port", "egress_allow", "egress_audit", "exclusive_ports", "sandbox"}
+        optional |= {"direct_dns", "outside_links"}
         return {key: value for key, value in message.items() if value or key not in optional}
 
     @classmethod

@@ -1,5 +1,6 @@
 """A container's allow list holds on its engine's network, against resolvers, and for all that share its network."""
 
+import shlex
 from pathlib import Path
 
 import pytest
@@ -134,3 +135,21 @@ def test_aliases_need_no_entry_and_extra_hosts_can_be_listed(machine: Machine) -
 def test_an_empty_label_gives_a_warning(machine: Machine) -> None:
     for options in ("-l appswitch.egress-allow=", "--network host -l appswitch.egress-allow="):
         assert "egress-allow is empty, so it restricts nothing" in machine.sh(f"{RUN} --rm {options} {BOX} true 2>&1")
+
+
+@pytest.mark.extended
+def test_direct_dns_and_a_link_to_an_outside_name(machine: Machine) -> None:
+    echo = "192.0.2.153"
+    resolver = "192.0.2.154"
+    script = "/usr/bin/python3 -c " + shlex.quote((Path(__file__).parent / "src/direct_dns.py").read_text())
+    labels = f"-l appswitch.direct-dns=true -l appswitch.egress-allow='{echo}:53 {resolver} good.test'"
+    machine.sh(f"{RUN} -d --name direct --network shop --dns {resolver} {labels} -l appswitch.link=db=good.test {BOX}")
+    machine.sh(
+        f"ip address add {echo}/32 dev lo; ip address add {resolver}/32 dev lo; docker cp direct:/bin/probe zone"
+    )
+    machine.sh(f"{script} serve {echo} &>/dev/null & ./zone zone {resolver} good.test={SITE} &>/dev/null &")
+    for address in (echo, resolver):
+        machine.until(f"ss -Hlnu src {address} | grep -q .")
+    assert machine.sh(f"docker exec direct {script} ask {echo}").split() == ["5", "2"]
+    actions = ["look_up db", "dig evil.test", f"ask tcp {resolver} 53", f"ask udp {resolver} 53"]
+    assert probe(machine, "direct", *actions) == [SITE, "unknown", "EACCES", "EHOSTUNREACH"]

@@ -63,6 +63,13 @@ def look_up_all(names):
         for _ in names:
             assert answers.read(int.from_bytes(answers.read(2), "big"))[3] & 15 == 0
 
+def is_echoed(server, tcp, flags=0x100):
+    query = struct.pack("!HH", 1, flags) + question(["git", "test"])[4:]
+    query = struct.pack("!H", len(query)) + query if tcp else query
+    with connected(server, 53, socket.SOCK_STREAM if tcp else socket.SOCK_DGRAM) as sock:
+        sock.send(query)
+        return sock.recv(4096) == query
+
 def rcode(name, server="127.0.0.1", tcp=False, qtype=1, qclass=1):
     query = question(name.split(".") if isinstance(name, str) else name, qtype, qclass)
     with connected(server, 53, socket.SOCK_STREAM if tcp else socket.SOCK_DGRAM) as sock:

@@ -25,11 +25,11 @@ FAMILIES = [
     ("10.30.20.1", None),
 ]
 MIXED = [
-    ("tun-vnet", "packet-vnet"),
-    ("packet-vnet", "tun-vnet"),
-    ("tun-vnet", "packet"),
-    ("packet-vnet", "tun"),
-    ("tun", "packet-vnet"),
+    ("tap-vnet", "packet-vnet"),
+    ("packet-vnet", "tap-vnet"),
+    ("tap-vnet", "packet"),
+    ("packet-vnet", "tap"),
+    ("tap", "packet-vnet"),
 ]
 CASES = [(kind, kind, *each) for kind in KINDS for each in FAMILIES[: 4 if KINDS[kind].header else 1]]
 CASES += [(*kinds, *FAMILIES[at % 2]) for at, kinds in enumerate(MIXED)]

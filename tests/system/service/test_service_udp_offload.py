@@ -3,13 +3,14 @@
 import os
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from appswitch.linux import features
-from support import modes
+from support import modes, released
 from support.needs import kernel_has_tcx
 from support.program import wait_until
 from support.switch import Switch
@@ -168,7 +169,7 @@ def test_without_offload_the_relay_sees_everything(new_scene: Callable[..., Scen
 
 @pytest.mark.slow
 def test_big_sends_arrive(scene: Scene) -> None:
-    """UDP_SEGMENT, in both directions; and what is too long for this way takes the relay's, in order."""
+    """UDP_SEGMENT, in both directions, and long datagrams among short ones, in order."""
     server, client = scene.actor("server"), scene.actor("client")
     server("s = udp(4000)")
     client("c = udp(); c.connect(('server', 4000)); c.send(b'?')")
@@ -186,13 +187,36 @@ def test_big_sends_arrive(scene: Scene) -> None:
         assert that(f"[len({other}.recv(70000)) for _ in range(21)]") == [1000] * 20 + [500]
         this(f"{one}.setsockopt(IPPROTO_UDP, 103, 0)")
         assert scene.count("datagrams") == before
-    # Even a datagram that is not too long may be there before one that was, until the relay has seen the first such.
     client("c.send(bytes(30000))")
     assert server("len(s.recv(70000))") == 30000
     server("s.setsockopt(SOL_SOCKET, 33, 1 << 23)")  # SO_RCVBUFFORCE
     client("[c.send(bytes([i]) * (30000 if i % 3 else 10)) for i in range(60)]")
     assert server("[s.recv(70000)[0] for _ in range(60)]") == list(range(60))
-    assert scene.count("datagrams") >= before + 61
+    assert scene.count("datagrams") == before
+
+
+@pytest.mark.slow
+def test_a_tun_device_from_before_an_upgrade_reaches_a_tap_device(
+    switch: Switch, appswitch_command: Any, public: Path, actor_file: Path, python: str
+) -> None:
+    scene = Scene(switch, actor_file.parent, python)
+    released.use(switch, released.Versions(appswitch_command, public, "0.6.0").released)
+    switch.up()
+    released.use(switch, appswitch_command)
+    with closing(scene.actor("client")) as client:
+        switch.up("--upgrade")
+        with closing(scene.actor("server")) as server:
+            assert [bool(each("open('/sys/class/net/as0/address').read().strip()")) for each in (client, server)] == [
+                False,
+                True,
+            ]
+            server("s = udp(4000); echo(s)")
+            client("c = udp(); c.connect(('server', 4000))")
+            scene.establish(client)
+            # A long datagram from TUN needs the relay. The short ones follow it there, so that they stay in order.
+            before = scene.count("datagrams")
+            assert client("[hear(c, bytes(size)) for size in (30000, 10)]") == [True, True]
+            assert scene.count("datagrams") == before + 4
 
 
 def _none_seen(scene: Scene, client: Actor, server: Actor) -> bool:

@@ -141,7 +141,7 @@ def test_a_lone_program_has_no_rules(udp_actor: Start) -> None:
         assert not firewall.has_rules_at(f"/proc/{alone.pid}/ns/net")
 
 
-@pytest.mark.parametrize(("sending", "taking"), [("tun-vnet", "packet-vnet"), ("packet", "tun")])
+@pytest.mark.parametrize(("sending", "taking"), [("tap-vnet", "packet-vnet"), ("packet", "tap")])
 def test_batches(actor: Start, sending: str, taking: str) -> None:
     server, client = (
         equip(actor(ip="10.41.7.1", env={features.ENVIRONMENT: KINDS[kind].without})) for kind in (taking, sending)

@@ -16,8 +16,8 @@ class Kind(NamedTuple):
 
 
 KINDS = {
-    "tun-vnet": Kind("", True),
+    "tap-vnet": Kind("", True),
     "packet-vnet": Kind(features.TUN, True),
-    "tun": Kind(features.VNET, False),
+    "tap": Kind(features.VNET, False),
     "packet": Kind(f"{features.TUN},{features.VNET}", False),
 }

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.cli.commands import run
 from appswitch.cli.commands.app import COMMAND
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.parsing import options
@@ -16,6 +17,8 @@ from appswitch.cli.parsing.options import UsageError
 from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.plan import Plan
+from appswitch.model.options import run_arguments
+from appswitch.switch.program_request import check_request
 
 pytestmark = pytest.mark.security
 
@@ -92,6 +95,9 @@ def project(tmp_path, monkeypatch):
         ("open", 'egress-allow = "c.example"\nopen', "egress-allow c.example"),
         ("[web]", "egress-audit = true\n[web]", "egress-audit"),
         ("open", 'egress = "allow"\nopen', "egress allow"),
+        ("open", "direct-dns = true\nopen", "direct-dns"),
+        ("open", 'egress-allow = "b.example:53"\nopen', "egress-allow b.example:53"),
+        ("open", 'link = "db=pg.corp.example"\nopen', "link db=pg.corp.example"),
         ("open", 'generator = "ptrace"\nopen', "generator ptrace"),
     ],
 )
@@ -104,6 +110,23 @@ def test_an_edit_that_widens_needs_acceptance(project, old, new, named):
         app_copy.load_running(project.values(""))
     project.up("--accept-changes")
     assert project.up().sandbox
+
+
+def test_a_flag_that_is_false_is_not_passed(project):
+    project.up("--sandbox")
+    project.write("app.toml", f"{FILE}direct-dns = false\n")
+    assert "--direct-dns" not in project.up().parts["web"].arguments()
+
+
+def test_only_a_parts_own_links_to_foreign_names_lead_outside(project):
+    links = 'link = ["pg=pg.corp.example", "store=db.shop"]\n'
+    project.write("app.toml", f'{FILE}{links}[db]\nrun = "db"\nname = "db"\n[mail]\napp = {{ name = "mail.corp" }}\n')
+    spec = run_arguments.spec_of(options.read(run.COMMAND, project.up().parts["web"].arguments()))
+    checked = check_request(spec.request()).options
+    assert {"pg", "store", "db", "mail"} <= checked.link.keys()
+    assert checked.outside_links == ("pg",)
+    project.write("app.toml", f'{FILE}link = "pg=192.0.2.50"\n')
+    assert "`appswitch forward --name pg 192.0.2.50:PORT`" in project.refusal()
 
 
 def test_other_edits_need_none(project):

@@ -92,6 +92,7 @@ class Scene:
             has_engine_names=True,
             expected_names={},
             aliases={},
+            outside_aliases={},
             restriction=granting.restriction(allowed, False),
             enforces_allow_list=bool(allowed),
         )

@@ -465,6 +465,9 @@ other options. With a profile, a sandbox gets --leftovers stop, and its own --na
 --egress-proxy http://proxy.example:3128 has the switch open each allowed TCP connection through that proxy. The
 program connects to the sites themselves, and gets no proxy variables. What $no_proxy names is reached directly.
 
+--direct-dns is for `dig @SERVER`, nsupdate and recursive resolvers. Port 53 of an outside address is then ordinary
+traffic. An allow list must name that port, as in 192.0.2.53:53, and the server's answers allow no further address.
+
 --generator kernel makes new connections without a trap, between programs that both use it. It is for root and for
 trusted services, because the program keeps the host's network namespace.
 
@@ -502,7 +505,8 @@ Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be exe
             "--health-successes --health-cut"
         ),
         "Outside connections": (
-            "--egress --egress-allow --egress-audit --egress-report --egress-proxy --egress-proxy-password-file"
+            "--egress --egress-allow --egress-audit --egress-report --egress-proxy --egress-proxy-password-file "
+            "--direct-dns"
         ),
         "Sandbox": "--sandbox --profile --read --write --hide --home --leftovers --pass-env --env-prefix --workdir",
         "Compatibility and debugging": "--generator --restart-calls --allow-renames --trace",

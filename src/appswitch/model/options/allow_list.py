@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model import domains
 from appswitch.model.address import is_v4, pack
 from appswitch.text.number import span, whole
@@ -29,6 +30,9 @@ _FORMS = "write a name, *.name, an address or a range, with optional ports, as i
 
 #: Sorted (first, last) pairs. Empty means all ports.
 PortSpans = tuple[tuple[int, int], ...]
+#: An entry names the port of DNS only by this span, so `merge` never joins it with a wider one.
+_DNS_SPAN = (DNS_PORT, DNS_PORT)
+_ALL_PORTS_AND_DNS = ((1, DNS_PORT - 1), _DNS_SPAN, (DNS_PORT + 1, 65535))
 
 
 class AllowEntry(NamedTuple):
@@ -58,9 +62,11 @@ class AllowList:
     """Matches names and addresses, at a cost that does not depend on the number of entries.
 
     `text` must be a result of `normalize`. Names must be in lower case, without a trailing dot.
+    With `guards_dns`, only an entry that names port 53 includes it, because a DNS server passes on any query.
     """
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, *, guards_dns: bool = False) -> None:
+        self._includes = _includes_guarding_dns if guards_dns else _includes
         self._patterns: dict[str, PortSpans] = {}
         #: By whether it is IPv4, then by the number of host bits, then by the remaining bits.
         self._networks: dict[bool, dict[int, dict[int, PortSpans]]] = {True: {}, False: {}}
@@ -79,9 +85,9 @@ class AllowList:
 
     def match_name(self, name: str, port: int | None = None) -> NameMatch:
         """Return the best match among the entries that include `port`, or among all entries if that is None."""
-        if not name.startswith(domains.WILDCARD) and _includes(self._patterns.get(name), port):
+        if not name.startswith(domains.WILDCARD) and self._includes(self._patterns.get(name), port):
             return NameMatch.EXACT
-        if any(_includes(self._patterns.get(pattern), port) for pattern in domains.wildcards(name)):
+        if any(self._includes(self._patterns.get(pattern), port) for pattern in domains.wildcards(name)):
             return NameMatch.WILDCARD
         return NameMatch.NONE
 
@@ -93,17 +99,23 @@ class AllowList:
     def has_address(self, address: bytes, port: int | None = None) -> bool:
         """Return whether an address or range includes this address and `port`. A range covers only its own family."""
         number, networks = int.from_bytes(address), self._networks[is_v4(address)]
-        return any(_includes(ranges.get(number >> host_bits), port) for host_bits, ranges in networks.items())
+        return any(self._includes(ranges.get(number >> host_bits), port) for host_bits, ranges in networks.items())
 
     def prefix_length(self, address: bytes, port: int | None = None) -> int | None:
         """Return the prefix length of the narrowest entry that includes this address and `port`, or None."""
         number, networks = int.from_bytes(address), self._networks[is_v4(address)]
-        matching = [bits for bits, ranges in networks.items() if _includes(ranges.get(number >> bits), port)]
+        matching = [bits for bits, ranges in networks.items() if self._includes(ranges.get(number >> bits), port)]
         return (32 if is_v4(address) else 128) - min(matching) if matching else None
 
 
 def _includes(ports: PortSpans | None, port: int | None) -> bool:
     return ports is not None and (port is None or not ports or any(first <= port <= last for first, last in ports))
+
+
+def _includes_guarding_dns(ports: PortSpans | None, port: int | None) -> bool:
+    if port == DNS_PORT:
+        return ports is not None and _DNS_SPAN in ports
+    return _includes(ports, port) or ports == _ALL_PORTS_AND_DNS  # the latter includes a ping, whose port is 0
 
 
 def normalize(texts: Iterable[str]) -> str:
@@ -151,10 +163,14 @@ def merge(entries: Iterable[AllowEntry]) -> list[AllowEntry]:
     ports: dict[str, list[PortSpans]] = {}
     for entry in entries:
         ports.setdefault(entry.target, []).append(entry.ports)
-    return [
-        AllowEntry(target, _union(pair for spans in lists for pair in spans) if all(lists) else ())
-        for target, lists in ports.items()
-    ]
+    return [AllowEntry(target, _merge_ports(lists)) for target, lists in ports.items()]
+
+
+def _merge_ports(lists: Sequence[PortSpans]) -> PortSpans:
+    named = [pair for spans in lists for pair in spans]
+    if all(lists):
+        return _union(named)
+    return _ALL_PORTS_AND_DNS if _DNS_SPAN in named else ()
 
 
 def parse_entry(text: str) -> AllowEntry:
@@ -227,8 +243,12 @@ def parse_ports(text: str) -> PortSpans:
     return _union(spans)
 
 
-def _union(spans: Iterable[tuple[int, int]]) -> PortSpans:
-    """Sort ranges of ports, and join those that overlap."""
+def _union(spans: Sequence[tuple[int, int]]) -> PortSpans:
+    """Sort ranges of ports, and join those that overlap. Port 53 stays apart if it is given alone."""
+    if _DNS_SPAN in spans:
+        below = [(first, min(last, DNS_PORT - 1)) for first, last in spans if first < DNS_PORT]
+        above = [(max(first, DNS_PORT + 1), last) for first, last in spans if last > DNS_PORT]
+        spans = [*below, _DNS_SPAN, *above]
     result: list[tuple[int, int]] = []
     for first, last in sorted(spans):
         if result and first <= result[-1][1]:

@@ -30,7 +30,7 @@ def removed(current: str, entries: str) -> str:
 
 def still_allowed(current: str, entries: str) -> list[str]:
     """Return the entries that the list allows at some of their ports, such as by a wildcard or a wider range."""
-    matcher = AllowList(current)
+    matcher = AllowList(current, guards_dns=True)
     # If two ranges of ports overlap, one of them contains the other's first port.
     listed_ports = {first for entry in _parse(current) for first, _ in entry.ports}
 
@@ -44,6 +44,7 @@ def still_allowed(current: str, entries: str) -> list[str]:
             yield None
         for first, last in spans:
             yield first
+            yield last
             yield from (port for port in (listed_ports if first < last else ()) if first < port <= last)
 
     return [str(each) for each in _parse(entries) if any(is_allowed(each, port) for port in ports_to_try(each.ports))]

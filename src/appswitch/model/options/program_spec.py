@@ -182,6 +182,7 @@ class ProgramSpec:
     egress_proxy = Text(
         "URL", "connect to the outside through this HTTP proxy, or `none` (default with a list: as `up --egress-proxy`)"
     )
+    direct_dns = Flag("let it query outside DNS servers itself; by default the switch answers in their place")
     host_port = Repeated("PORT|all", "let it connect to this TCP port of the machine's own localhost, or to all")
     allow_renames = Flag("let it move files between folders inside a Landlock sandbox; it then cannot mount anything")
     generator = OneOf(

@@ -30,7 +30,7 @@ class Restriction(NamedTuple):
 @lru_cache(maxsize=4)
 def restriction(egress_allow: str, egress_audit: bool) -> Restriction | None:
     """Return the restriction for a program's stored options, or None if it has no list."""
-    return Restriction(AllowList(egress_allow), egress_audit) if egress_allow else None
+    return Restriction(AllowList(egress_allow, guards_dns=True), egress_audit) if egress_allow else None
 
 
 def match(allowed: AllowList, name: str, container: Container | None, port: int | None = None) -> NameMatch:

@@ -72,7 +72,8 @@ class LookupFaults:
         target = asker.aliases.get(typed, typed)
         programs = [match.name for match in names.matches(self._table, target, asker.identity, asker.container)]
         is_internal = bool(programs) or asker.has_engine_names
-        if not is_internal and self._filter.denial(asker, name.removesuffix(f".{DOMAIN}")) is not None:
+        outside_name = asker.outside_aliases.get(typed) or name.removesuffix(f".{DOMAIN}")
+        if not is_internal and self._filter.denial(asker, outside_name) is not None:
             return None
         meant = {name, typed, target, *programs}
         matching = [each for each in in_force if each.is_from(asker.id, asker.identity) and each.to.has_name(meant)]

@@ -76,7 +76,7 @@ class DnsFilter:
         for stem in (name.removesuffix(suffix) for suffix in suffixes if name.endswith(suffix)):
             if self._denied.has_logged(asker.id, stem, now):
                 return
-            if self._is_exempt(asker, stem):
+            if stem in asker.outside_aliases or self._is_exempt(asker, stem):
                 return
             if self.denial(asker, stem) is None:
                 if not _is_listed_exactly(asker, stem) or is_listed(asker, name):

@@ -6,21 +6,26 @@ import logging
 import math
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
+from appswitch.dns import aliases
 from appswitch.dns import message as dns
-from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, end_search
+from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, end_search, with_addresses
 from appswitch.dns.forward import Stats
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timers
+from appswitch.model.address import unpack
 from appswitch.model.apps import url_names
 from appswitch.model.instance_address import listed_name
+from appswitch.model.options import links
 from appswitch.model.stand_ins import REVERSE_ZONE
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.relay.dns.filtering import DnsFilter
 from appswitch.relay.dns.forwarding import Forwarding
 from appswitch.relay.dns.grants import DnsGrants
+from appswitch.relay.dns.interception import InterceptionHints
 from appswitch.relay.dns.query import Action, Deliver, DnsParts, ProgramQuery, Step
 from appswitch.relay.dns.recent_answers import FROM_TABLE, RecentAnswers
 from appswitch.relay.dns.recording import DnsRecording
@@ -29,6 +34,7 @@ from appswitch.relay.dns.resolvers import Resolvers
 from appswitch.relay.dns.stand_ins import StandIns
 from appswitch.relay.dns.views import NameViews, reserved_addresses
 from appswitch.relay.program import RelayProgram
+from appswitch.table.outside.hosts_file import HostsFile
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import INTERNAL_ERRORS
 
@@ -65,6 +71,8 @@ class DnsQueries:
         self._log_limiter = LogLimiter()
         self.views = NameViews(directory, table, decide)
         self.recording = DnsRecording(timers, table)
+        self._hints = InterceptionHints(table, virtual_range, self.recording)
+        self._hosts_file = HostsFile()
         stand_ins = StandIns(timers, table, resolver_file.search_domains)
         self._upstream = Forwarding(
             timers, table, resolvers, dns_filter, self._grants, self.recording, self.recent, stand_ins, stats
@@ -72,7 +80,9 @@ class DnsQueries:
         parts = DnsParts(table, stats, self.views, dns_filter, self._upstream)
         self._steps: list[Step] = [
             self._drop_non_queries,
+            self._hints.note,  # it takes no query
             self._inject_fault,
+            self._follow_outside_link,
             *container_steps(parts),  # containers: the engine's DNS server may know a name of the table too
             self._answer_from_table,
             self._end_search_for_reserved_name,
@@ -137,6 +147,7 @@ class DnsQueries:
         """Drop the state of a program that has ended. The grants go with the last one of its network namespace."""
         self._upstream.forget(program.id)
         self._filter.forget(program.id)
+        self._hints.forget(program.id)
         if is_last:
             self._grants.forget(program.grantee)
 
@@ -166,6 +177,31 @@ class DnsQueries:
         from appswitch.relay.dns.faults import LookupFaults  # imported late, because most switches have no faults
 
         return LookupFaults(self._table, self._stats, self._filter, self.recording, self.resolver_file)
+
+    def _follow_outside_link(self, query: ProgramQuery) -> Action | None:
+        """Resolve an alias whose name no program has. The remaining steps get a query for that name in its place."""
+        asker = query.asker
+        if asker is None or not asker.outside_aliases:
+            return None
+        if not isinstance(query.from_table, Reply) or dns.rcode(query.from_table.message) != dns.NXDOMAIN:
+            return None
+        if (name := links.outside_name(query.name, asker.outside_aliases)) is None:
+            return None
+        message = aliases.query_for(query.message, name)
+
+        def deliver(answer: bytes | None) -> None:
+            query.deliver(answer and aliases.answer_for(query.message, answer, over_tcp=query.over_tcp))
+
+        if dns.question(message).qtype in (dns.A, dns.AAAA) and (listed := self._hosts_file.addresses_of(name)):
+            return partial(deliver, with_addresses(message, list(map(unpack, listed)), over_tcp=query.over_tcp))
+        from_table = self.views.decide(message, asker, query.over_tcp)
+        for_name = replace(query, message=message, deliver=deliver, from_table=from_table)
+        action = self._choose_action(for_name, after=self._follow_outside_link)
+
+        def answer_without_caching() -> None:
+            action()
+
+        return answer_without_caching
 
     def _answer_from_table(self, query: ProgramQuery) -> Action | None:
         """Answer for the names and addresses of programs, and reject malformed queries."""

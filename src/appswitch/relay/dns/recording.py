@@ -20,7 +20,8 @@ from appswitch.model.telemetry.flow import unresolved
 from appswitch.relay.program import RelayProgram
 from appswitch.table import names
 from appswitch.table.store import Table
-from appswitch.table.telemetry import dns_names, flows
+from appswitch.table.telemetry import dns_names
+from appswitch.table.telemetry.flows import Recorder
 from appswitch.text.similar import similar_names
 
 #: In INTERVAL seconds, a program gets at most one flow per name and MAX_FLOWS in total.
@@ -51,8 +52,8 @@ class DnsRecording:
         self._similar_until = -math.inf
 
     @cached_property
-    def _flows(self) -> flows.Recorder:
-        return flows.Recorder(self._table.directory)
+    def flows(self) -> Recorder:
+        return Recorder(self._table.directory)
 
     @cached_property
     def _addresses(self) -> dns_names.DnsNameWriter:
@@ -79,7 +80,7 @@ class DnsRecording:
     def record_failure(self, asker: RelayProgram, name: str, reason: str) -> None:
         """Record a lookup that is known to fail, whatever further queries it makes."""
         assert asker.identity is not None
-        self._flows.add(unresolved(asker.identity.label, asker.id, name, reason))
+        self.flows.add(unresolved(asker.identity.label, asker.id, name, reason))
 
     def note_denial(self, asker: RelayProgram, name: str) -> None:
         """Note a denied query. It has its own flow, so the rest of the resolver's search needs none."""
@@ -144,7 +145,7 @@ class DnsRecording:
                 if not nearest and now - self._denied_at.get((asker.id, stem), -math.inf) < INTERVAL:
                     continue
                 reason = _ERRORS.get(code, _OTHER_ERROR) + (f"; did you mean {nearest!r}?" if nearest else "")
-                self._flows.add(unresolved(asker.identity.label, asker.id, name, reason))
+                self.flows.add(unresolved(asker.identity.label, asker.id, name, reason))
 
     def _nearest(self, asker: RelayProgram, name: str, now: float) -> str | None:
         """Return the most similar name of a service that the asker may connect to, or None."""

@@ -112,7 +112,7 @@ class EgressSocket:
 
 @dataclass(eq=False)
 class EgressSockets:
-    """`_on_receive` gets any sender's data, the size of its datagrams if it is a batch or else 0, and its traffic class.
+    """`_on_receive` gets any sender's data, the size of its datagrams if it is a batch or else 0, and its TOS.
 
     `_on_time_exceeded` gets a datagram's destination and payload, and the router at which its hop limit ran out.
     `_on_unreachable` gets an address and an errno. `_is_open` returns whether the program still has its socket.

@@ -24,7 +24,7 @@ from appswitch.relay.udp.conntrack import Hop, Owner, UdpFlow
 
 #: Datagrams after which a conversation is offloaded. A single request and reply is not worth creating a veth.
 OFFLOAD_AFTER = 8
-#: Larger packets, in bytes, stay with the relay, because the kernel would not add an Ethernet header to them.
+#: Larger packets, in bytes, stay with the relay, because the kernel would not add an Ethernet header to TUN's.
 MAX_PACKET_SIZE = 16000
 #: The longest wait, in seconds, for a busy sender's queue at the relay to empty before it is offloaded anyway.
 _DRAIN_TIMEOUT = 0.25

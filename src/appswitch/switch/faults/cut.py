@@ -8,7 +8,6 @@ from __future__ import annotations
 import socket
 
 from appswitch.launch import check_runner
-from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import show, unpack
 from appswitch.model.faults import InjectedFault
 from appswitch.model.routing.route import Caller
@@ -76,8 +75,8 @@ class _FaultSweep:
         matcher = FaultMatcher(self._table, OutsideNames(self._table))
         matching = {
             (program, peer)
-            for program, peer in {(end.program, end.peer) for end in stored}
-            if peer[1] != DNS_PORT and self._fault.to.matches(matcher.dialed(self._clients[program], *peer, TCP))
+            for program, peer in {(end.program, end.peer) for end in stored if not end.is_intercepted_dns}
+            if self._fault.to.matches(matcher.dialed(self._clients[program], *peer, TCP))
         }
         return {end.cookie: end for end in stored if (end.program, end.peer) in matching}
 

@@ -22,7 +22,6 @@ from functools import cache, partial
 
 from appswitch.cluster.policy_heads import CutReport
 from appswitch.linux.sockets import sock_diag
-from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import pack, show
 from appswitch.model.identity import Identity, check_tags
 from appswitch.model.service import TCP
@@ -213,7 +212,7 @@ class _Sweep:
         elif not end.server and end.kind == EGRESS and self._table.engine_namespaces.under(end.peer[0]):
             end = replace(end, peer=real_peer or end.peer)  # a detour to a virtual IP
         port = (end.local if end.server else end.peer)[1]
-        if port == DNS_PORT and not end.server:  # the switch answers DNS itself
+        if end.is_intercepted_dns:
             return True, ""
         own_party = self._access.party(self._entries[end.program].identity)
         for thorough in (False, True):  # make extra requests to other hosts only if the verdict is ambiguous

@@ -113,6 +113,7 @@ def _options_as_given(entry: ProgramEntry) -> Row:
         "sandbox": layout.describe(entry.sandbox_layout()) if options.sandbox else None,
         "egress_proxy": options.proxies.used and options.proxies.used.url,
         "no_proxy": options.proxies.no_proxy.split() if options.proxies.used else [],
+        "direct_dns": options.direct_dns,
         "restart_calls": options.restart_calls,
         "wait_for": [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         "wait_timeout": options.wait_timeout,

@@ -23,12 +23,12 @@ _PUBLIC_ADDRESS = pack("100::1")
 _DEFAULT_PORT = 443
 
 
-def parse_target(text: str, caller: Caller, access: Access) -> tuple[str, list[int]] | None:
+def parse_target(text: str, caller: Caller, access: Access, *, is_linked: bool = False) -> tuple[str, list[int]] | None:
     """Parse NAME[:PORT] into an outside name and its ports. Return None unless names can decide the connection.
 
-    Raises SwitchError for a URL.
+    `is_linked` means that an alias of the caller stands for the name. Raises SwitchError for a URL.
     """
-    if not caller.needs_names and not by_name.has_domains(access):
+    if not (is_linked or caller.needs_names or by_name.has_domains(access)):
         return None
     if suggested := allow_list.from_url(text):
         raise SwitchError(f"resolve takes NAME or NAME:PORT, not a URL: write {suggested}")

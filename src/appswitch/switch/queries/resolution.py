@@ -41,6 +41,7 @@ from appswitch.switch.registry import ProgramEntry
 from appswitch.table import instances, redirects
 from appswitch.table.cluster.reserved_names import reserved
 from appswitch.table.names import matches
+from appswitch.table.outside.dns_servers import is_outside_server
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
@@ -76,7 +77,13 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
     except (SwitchError, Refusal):
         caller = _caller(client, entry)
         access = _access(table)
-        if (target := outside_resolution.parse_target(request.target, caller, access)) is None:
+        alias, colon, digits = request.target.lower().partition(":")
+        if entry is not None and alias in entry.options.outside_links:
+            linked = entry.options.link[alias] + colon + digits
+            target = outside_resolution.parse_target(linked, caller, access, is_linked=True)
+        else:
+            target = outside_resolution.parse_target(request.target, caller, access)
+        if target is None:
             raise
         decisions = outside_resolution.decisions(_routes(view, table), caller, access, *target)
         rows: list[documents.ResolvedPort] = [
@@ -248,7 +255,10 @@ def _resolve_port(
         return routes.connect(caller, address, at_port, access=access, is_live=is_live)[0]
 
     result = _port_row(port)
-    if port == DNS_PORT:
+    has_direct_dns = entry is not None and entry.options.direct_dns
+    if port == DNS_PORT and not (
+        has_direct_dns and is_outside_server(table, str(view.network), caller.container, destination)
+    ):
         return result | {"decision": "switch", "rule": "DNS, which the switch answers"}
     decision = decide(destination, port)
     is_refused = isinstance(decision, Refuse) and caller.container is None

@@ -207,6 +207,9 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
         # Only an explicit setting changes a program's egress, because a plain `run` may have started this switch.
         if not entry.chose_egress and "egress" in settings.options:
             entry.options = replace(entry.options, egress=settings.egress)
+        if entry.options.direct_dns and settings.dns_forward == "allowed":
+            log.warning("%s loses --direct-dns, because this switch has --dns-forward allowed", entry.identity.label)
+            entry.options = replace(entry.options, direct_dns=False)
         taken = [item for item in entry.options.expose if published_ports.other_copy_at(entry, item.places(), entries)]
         try:
             # Permission for its ports was checked at its start.

@@ -138,6 +138,7 @@ class Supervisor:
             self._shutdown,
             DefaultProxy(settings),
             outside_claims,
+            settings.dns_forward,
         )
         self._extensions = self._programs.extensions
         #: The extensions that have a child process, by that child.

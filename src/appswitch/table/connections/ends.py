@@ -18,6 +18,7 @@ from itertools import islice
 from typing import Final
 
 from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.linux.storage import reserve
 from appswitch.table.connections.end_index import EndIndex
 from appswitch.table.connections.option_sets import OptionItems, OptionSets, read_sets
@@ -88,6 +89,11 @@ class End:
     @property
     def names(self) -> ConnectionNames:
         return self.program, self.local, self.shown_peer
+
+    @property
+    def is_intercepted_dns(self) -> bool:
+        """Whether it is a client at port 53 that has not left for an outside server, as with `--direct-dns`."""
+        return not self.server and self.peer[1] == DNS_PORT and self.kind != EGRESS and not self.leads_outside
 
 
 class Ends:

@@ -38,6 +38,10 @@ class HostsFile:
     def addresses(self) -> list[bytes]:
         return list(self._current())
 
+    def addresses_of(self, name: str) -> list[bytes]:
+        """Return the outside addresses of a normalized name."""
+        return [address for address, names in self._current().items() if name in names]
+
     def _current(self) -> dict[bytes, list[str]]:
         if (version := self.version()) != self._version:
             self._names = {}

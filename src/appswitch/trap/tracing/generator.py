@@ -21,6 +21,7 @@ from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.routing.route import EGRESS_DENIED
 from appswitch.model.telemetry.flow import NO_OWNER
 from appswitch.table.connections.ends import EGRESS, KINDS, REMOTE, End
+from appswitch.trap.calls import dns_connects
 from appswitch.trap.inspection.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.tracing import formatting
@@ -166,7 +167,7 @@ class TracingGenerator:
             return ""
         if self._is_nested(entry.call):
             return "in its own namespace"
-        if address[1] == DNS_PORT:
+        if address[1] == DNS_PORT and dns_connects.is_for_relay(self._worker, self._program, address[0]):
             return "answered by the switch"
         if code in (0, errno.EINPROGRESS) and (description := self._describe_connection(entry.call, address)):
             return description

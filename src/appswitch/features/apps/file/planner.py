@@ -40,6 +40,7 @@ from appswitch.model.address import pack
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.options import host_ports
+from appswitch.model.options.links import for_part
 from appswitch.model.options.program_spec import FIELDS, Flag, ProgramSpec, Repeated
 from appswitch.switch.program_request import check_request
 from appswitch.text.similar import similar_names
@@ -195,6 +196,9 @@ class Planner:
             self._check_host(host, ip, document.path, entry.line_of("name"), entry.lines.get("ip"))
         if "hostname" in options and scope.host != self._root.source.name:  # each worktree needs its own
             options["hostname"] = [f"{options['hostname'][0]}.{scope.host}"]
+        if "link" in options:
+            own_hosts = {*self._copy_hosts, *self._copy_hosts.values(), *links.values()}
+            options["link"] = [for_part(link, own_hosts) for link in options["link"]]
         explicit_aliases = {link.partition("=")[0].lower() for link in options.get("link", ())}
         links = {alias: name for alias, name in links.items() if alias not in explicit_aliases}
         tags = [f"{app_tags.PART}={host}/{entry.name}", f"{app_tags.FILE}={self._digest}"]
@@ -326,7 +330,8 @@ def _run_arguments(path: str, entry: AppEntry, options: Options, tags: list[str]
         # Not every message names its option, so find the key whose removal changes the message.
         keys = [*(key for key in entry.options if problem.startswith(f"--{key} ")), *entry.options]
         causes = (key for key in keys if _refusal_message(_without(options, key)) != problem)
-        without_dashes = re.sub(r"(?<![\w'-])--(?=[a-z])", "", problem)  # flags become the keys of app.toml
+        # Flags become the keys of app.toml, except in the advice to run `appswitch forward`.
+        without_dashes = re.sub(r"(?<![\w'-])(?<!appswitch forward )--(?=[a-z])", "", problem)
         raise FileError(path, entry.line_of(next(causes, "")), without_dashes)
     options = options | {"tag": [*options.get("tag", ()), *tags]}
     if problem := _refusal_message(options | {"tag": [*options["tag"], f"{app_tags.MANAGED}=true"]}):
@@ -338,7 +343,12 @@ def _run_arguments(path: str, entry: AppEntry, options: Options, tags: list[str]
 
 
 def _as_arguments(options: Options) -> list[str]:
-    return [f"--{key}" if key in _FLAGS else f"--{key}={value}" for key, values in options.items() for value in values]
+    return [
+        f"--{key}" if key in _FLAGS else f"--{key}={value}"
+        for key, values in options.items()
+        for value in values
+        if key not in _FLAGS or value == "true"
+    ]
 
 
 def _without(options: Options, key: str) -> Options:

@@ -85,8 +85,10 @@ def _of_program(arguments: Sequence[str], own_hosts: Collection[str]) -> Iterato
             yield from of_host_ports(host_ports.parse([value]))
         elif key == "expose" and places:
             yield from (Permission(key, f"{value} at {place}") for place in places)
-        elif key != "link" or value.partition("=")[2] not in own_hosts:
+        elif key != "link":
             yield Permission(key, value)
+        elif value.partition("=")[2] not in own_hosts:
+            yield Permission(key, value.removesuffix("."))  # as the file has it (`links.for_part`)
 
 
 def missing(wanted: Iterable[Permission], accepted: Collection[Permission]) -> list[Permission]:

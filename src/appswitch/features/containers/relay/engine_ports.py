@@ -250,7 +250,7 @@ class EnginePorts:
                 self._loopback_clients.forward(program, address, (destination, port), payload, reply)
                 continue
             # The program's reply to port 53 would be treated as a DNS query.
-            if self._is_forged(program, table_form(client)) or client_port == DNS_PORT:
+            if self._is_forged(program, table_form(client)) or (client_port == DNS_PORT and not program.direct_dns):
                 continue
             is_to_group = program.has_multicast and destination != engine_address
             if is_to_group and client in program.engine_addresses:  # its own namespace has delivered that

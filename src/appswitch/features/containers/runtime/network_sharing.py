@@ -37,6 +37,8 @@ def find_sibling(
             continue
         if (entry.options.egress_allow, entry.options.egress_audit) != (wanted.egress_allow, wanted.egress_audit):
             continue
+        if entry.options.direct_dns != wanted.direct_dns:
+            continue
         if sharing.may_share(request, new, entry.identity, entry.container):
             return entry
     return None

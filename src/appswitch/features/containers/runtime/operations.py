@@ -58,7 +58,7 @@ from appswitch.model.address import pack, unpack
 from appswitch.model.containers import detours, namespace_changes
 from appswitch.model.containers.container import POD, Container, grantee
 from appswitch.model.identity import DOMAIN, Refusal, link_local
-from appswitch.model.options import proxy_variables
+from appswitch.model.options import links, proxy_variables
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.serving import draining
 from appswitch.switch.program_request import check_request
@@ -427,10 +427,11 @@ def _request_like(entry: ProgramEntry) -> wire.Message:
         ProgramSpec.egress: options.egress,
         ProgramSpec.egress_allow: [options.egress_allow] if options.egress_allow else [],
         ProgramSpec.egress_audit: options.egress_audit or None,
+        ProgramSpec.direct_dns: options.direct_dns or None,
         ProgramSpec.wait_for: [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         ProgramSpec.wait_timeout: duration.decimal(options.wait_timeout),
         ProgramSpec.wait_in_background: options.wait_in_background or None,
-        ProgramSpec.link: [f"{alias}={name}" for alias, name in options.link.items()],
+        ProgramSpec.link: links.as_texts(options.link, options.outside_links),
     }
     return ProgramSpec(given).request()
 

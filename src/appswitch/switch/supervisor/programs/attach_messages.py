@@ -21,6 +21,8 @@ def to_relay(entry: ProgramEntry, *, answer: bool) -> AttachDevice:
         name=entry.identity.label,
         expected=[(entry.options.linked(wanted.name), unpack(wanted.vip)) for wanted in entry.options.wait_for],
         links=list(entry.options.link.items()),
+        outside_links=entry.options.outside_links,
+        direct_dns=entry.options.direct_dns,
         identity=entry.identity,
         egress=entry.options.egress,
         egress_allow=entry.options.egress_allow,

@@ -39,6 +39,15 @@ def check_enforceable(options: ProgramOptions, container: Container | None) -> N
         )
 
 
+def check_direct_dns(options: ProgramOptions, dns_forward: str) -> None:
+    """Raise Refusal if the program could send queries past the switch's setting `dns_forward`."""
+    if options.direct_dns and dns_forward == "allowed":
+        raise Refusal(
+            "--direct-dns would let any query leave the host, but the switch has --dns-forward allowed: leave the "
+            "option out, or start the switch with --dns-forward all"
+        )
+
+
 def check_request(registry: Registry, client: ControlClient, request: ControlRequest) -> None:
     """Raise SwitchError if a sandbox or a program with an allow list asks for a change, such as an upgrade."""
     if isinstance(request, _READING) or (isinstance(request, requests.ManagePolicy) and request.action != "apply"):

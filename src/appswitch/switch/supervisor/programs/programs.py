@@ -89,6 +89,7 @@ class Programs:
         shutdown: Shutdown,
         default_proxy: DefaultProxy,
         outside_claims: OutsideClaims,
+        dns_forward: str,
     ) -> None:
         self._run_dir = context.run_dir
         self._registry = context.registry
@@ -102,6 +103,7 @@ class Programs:
         self._isolation = isolation
         self._shutdown = shutdown
         self._default_proxy = default_proxy
+        self._dns_forward = dns_forward
         self._host_id = f"{os.uname().nodename} {machine_digest(self._run_dir.path)}"
         self.pool = pool
         self.nameserver = resolver_address(self._registry.network)
@@ -207,6 +209,7 @@ class Programs:
         request = self._default_proxy.apply(request, container)
         self._check_features(request.options, container)
         confinement.check_enforceable(request.options, container)
+        confinement.check_direct_dns(request.options, self._dns_forward)
         if container and request.options.generator != SECCOMP:
             raise Refusal("containers can only use the seccomp generator: leave --generator out")
         if container and request.options.host_port:
