@@ -22,7 +22,6 @@ def test_the_address_is_local_and_stable_and_differs_by_name(shared):
 def test_it_differs_by_switch_and_survives_its_restart(switch, new_switch):
     other = new_switch()
     other.up()
-    switch.up()
     first = mac(switch, "--name=web")
     switch.cli("down")
     switch.up()

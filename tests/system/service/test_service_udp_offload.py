@@ -197,8 +197,9 @@ def test_big_sends_arrive(scene: Scene) -> None:
 
 @pytest.mark.slow
 def test_a_tun_device_from_before_an_upgrade_reaches_a_tap_device(
-    switch: Switch, appswitch_command: Any, public: Path, actor_file: Path, python: str
+    new_switch: Callable[..., Switch], appswitch_command: Any, public: Path, actor_file: Path, python: str
 ) -> None:
+    switch = new_switch()
     scene = Scene(switch, actor_file.parent, python)
     released.use(switch, released.Versions(appswitch_command, public, "0.6.0").released)
     switch.up()

@@ -125,7 +125,7 @@ def test_a_programs_descriptors_are_refused_when_one_thing_is_wrong(switch: Swit
         assert "`fds` must be" in refusal(right, fds=list(counts))
         for no_packets in (right[diag], null):
             assert wrong in refusal([right[0], no_packets, *right[2:]], device={"kind": "packet"})
-        assert wrong in refusal(right, device={"kind": "packet" if "tun" in attach["device"]["kind"] else "tun"})
+        assert wrong in refusal(right, device={"kind": "packet" if "tap" in attach["device"]["kind"] else "tun"})
         for device in ({}, {"kind": []}, {"kind": "wire"}):
             assert "of an unknown kind" in refusal(right, device=device)
         assert refusal(right) == "None"

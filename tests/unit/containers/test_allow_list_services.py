@@ -136,7 +136,13 @@ def test_a_search_is_at_most_one_denial(allowed, wanted, expected):
     dns_filter.exempt(lambda _, name: name == "neighbour")
     restriction = granting.restriction(allowed, False)
     asker = SimpleNamespace(
-        id=1, identity=CLIENT, container=POD, restriction=restriction, enforces_allow_list=True, proxies=NO_PROXIES
+        id=1,
+        identity=CLIENT,
+        container=POD,
+        restriction=restriction,
+        enforces_allow_list=True,
+        proxies=NO_PROXIES,
+        outside_aliases={},
     )
     steps = [] if wanted.endswith(".") else [f"{wanted}.{domain}" for domain in POD.search_domains]
     for name in (*steps, wanted.removesuffix(".")):

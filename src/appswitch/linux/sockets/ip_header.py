@@ -15,6 +15,9 @@ DEFAULT_HOP_LIMIT = 64
 #: The space for the control message with a received traffic class.
 CONTROL_SIZE = socket.CMSG_SPACE(4)
 
+_IP_RECVTOS = 13
+_IPV6_HOPLIMIT = 52
+_IPV6_RECVTCLASS = 66
 #: The level and number of each option, by address family.
 _TRAFFIC_CLASS: dict[int, tuple[int, int]] = {
     socket.AF_INET: (socket.IPPROTO_IP, socket.IP_TOS),
@@ -25,8 +28,7 @@ _HOP_LIMIT: dict[int, tuple[int, int]] = {
     socket.AF_INET6: (socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS),
 }
 #: IPv6 has another number for the control message than for the option.
-_HOP_LIMIT_MESSAGE = _HOP_LIMIT | {socket.AF_INET6: (socket.IPPROTO_IPV6, socket.IPV6_HOPLIMIT)}
-_IP_RECVTOS = 13
+_HOP_LIMIT_MESSAGE = _HOP_LIMIT | {socket.AF_INET6: (socket.IPPROTO_IPV6, _IPV6_HOPLIMIT)}
 
 ControlMessage = tuple[int, int, bytes]
 
@@ -56,7 +58,7 @@ def receive_traffic_class(sock: _socket.socket) -> None:
     if sock.family == socket.AF_INET:
         sock.setsockopt(socket.IPPROTO_IP, _IP_RECVTOS, 1)
     else:
-        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVTCLASS, 1)
+        sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_RECVTCLASS, 1)
 
 
 def traffic_class_in(control: Iterable[ControlMessage]) -> int:
