@@ -17,7 +17,7 @@ from appswitch.linux import features
 from appswitch.linux.network import device, netlink
 
 
-def no_tun(name: str) -> tuple[str, int]:
+def no_tun(name: str, *, is_tap: bool) -> tuple[str, int]:
     raise OSError(f"no TUN device for {name} in this test")
 
 
