@@ -59,6 +59,12 @@ def test_a_working_target_is_probed_only_on_request(internet, host, forward):
     await_state(host, "probed", "unhealthy")
 
 
+def test_port_53_leads_to_the_target_and_not_to_the_switch(internet, host, forward, actor_on):
+    with listen(internet.outside, OLD, 53) as listener:
+        forward(host, "--name=zones", f"5353:{OLD}:53")
+        assert_reaches(actor_on(host), "zones", 5353, listener)
+
+
 def test_a_silent_address_of_the_target_is_skipped(internet, host, forward, actor_on):
     internet.records["two.corp.test"] = [OLD, NEW]
     internet.outside.drop(f"ip daddr {OLD} tcp dport 7002")

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.identity import Refusal, check_name, quoted
 from appswitch.model.options import forwarder_tags, health
 from appswitch.model.options.program_spec import ProgramSpec
@@ -148,8 +149,11 @@ def with_tags(options: RunOptions, *tags: tuple[str, str]) -> RunOptions:
 def as_client(job: Job, options: RunOptions) -> RunOptions:
     """Return the options with which a forwarder reaches its targets. A target on localhost is the machine's."""
     options = options | {"transport": ["tcp"]}  # only TCP passes resets on
-    ports = [str(forward.port) for forward in job.forwards if forward.is_to_loopback]
-    if job.via or not ports:
+    if job.via:
+        return options
+    if any(forward.port == DNS_PORT for forward in job.forwards):
+        options["direct-dns"] = ["true"]  # otherwise the switch would answer in the target's place
+    if not (ports := [str(forward.port) for forward in job.forwards if forward.is_to_loopback]):
         return options
     options["host-port"] = [*options.get("host-port", ()), *ports]
     return with_tags(options, forwarder_tags.MACHINE_LOCALHOST)
