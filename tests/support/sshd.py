@@ -18,7 +18,7 @@ UsePAM no
 PidFile none
 SetEnv APPSWITCH_RUN_DIR={run_dir} PATH={folder}/empty
 """
-# The last three are typical of a host for interactive logins, and must not disturb a forwarder.
+# The last four are typical of a host for interactive logins or tunnels, and must not disturb a forwarder.
 _CLIENT_CONFIG = """\
 Host staging plain
 HostName {address}
@@ -31,6 +31,7 @@ BatchMode yes
 Host staging
 RequestTTY force
 RemoteCommand tmux attach
+SessionType none
 LocalForward 5432 localhost:1
 """
 

@@ -2,10 +2,14 @@
 
 import os
 import signal
+import socket
 from contextlib import ExitStack
 
 import pytest
 
+from appswitch.features.forward.client_owners import ClientOwners
+from appswitch.linux.sockets import sock_diag
+from appswitch.model.address import pack
 from support import released
 from support.modes import MODES, MYSELF, ORDINARY
 from support.program import DEADLINE, wait_until
@@ -77,6 +81,7 @@ def test_mistakes_are_explained(internet, forward, actor_on):
             "--name cache cache:6379": "is this forwarder itself",
             "--name cache --ip 10.9.9.9 10.9.9.9:6379": "is this forwarder itself",
             "--name cache --egress deny 192.0.2.1:6379": "192.0.2.1:6379 is denied",
+            "--egress deny 192.0.2.1:6379": "192.0.2.1:6379 is denied",
             "--weight 2 stats:8000": "add --name",
         }.items():
             assert message in forward(host, *words.split(), fails=True).errors()
@@ -104,6 +109,29 @@ def test_clients_beyond_its_descriptors_wait(internet, appswitch_command, actor_
         for client in clients:
             assert client.recv(2) == b"ok"
             client.close()
+
+
+@pytest.mark.slow
+@pytest.mark.security
+def test_the_user_of_a_client_that_closed_in_the_queue_is_remembered_and_never_guessed():
+    with socket.create_server(("127.0.0.1", 0)) as listener, sock_diag.open_socket() as netlink:
+        server = pack("127.0.0.1"), listener.getsockname()[1]
+        owners = ClientOwners(netlink, [listener.fileno()])
+
+        def owner_after_close():
+            with socket.create_connection(listener.getsockname()) as sock:
+                os.fchown(sock.fileno(), ORDINARY.uid, ORDINARY.gid)
+                client = server[0], sock.getsockname()[1]
+            wait_until(lambda: sock_diag.tcp_owner(client, server) is None, lambda: "the kernel to forget the user")
+            with listener.accept()[0]:
+                owner = owners.find(client, server)
+            assert owner in (None, ORDINARY.uid)
+            return owner
+
+        # On a busy machine, the thread can miss a client.
+        wait_until(lambda: owner_after_close() or not sock_diag.keeps_uid_after_close(), lambda: "a remembered user")
+        listener.shutdown(socket.SHUT_RDWR)
+        owners.thread.join()
 
 
 @pytest.mark.slow

@@ -83,6 +83,7 @@ def test_a_slow_reader_holds_up_neither_memory_nor_other_streams(bench):
     slow, sender = bench.pair()
     sent = bench.fill(sender)
     assert 0 < bench.ends[0].streams[1]._queued <= protocol.window(1)
+    assert sent - tcp_queues.unsent(sender) - tcp_queues.unread(slow) < 2 * protocol.window(1)  # with the kernel's part
     client, server = bench.pair()
     server.send(b"mine")
     assert bench.recv(client) == b"mine"

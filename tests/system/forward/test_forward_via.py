@@ -2,7 +2,7 @@
 
 import os
 import signal
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -23,6 +23,12 @@ def ssh(internet, appswitch_command):
 
 def far_ends(host):
     return [row["pid"] for row in host.ask("ps") if row["command"][:2] == ["appswitch", "forward"]]
+
+
+def end_far_ends(host):
+    for pid in far_ends(host):
+        with suppress(ProcessLookupError):  # an earlier test's may be exiting
+            os.kill(pid, signal.SIGKILL)
 
 
 def test_one_login_carries_all_connections_and_leaves_nothing(internet, ssh, forward, actor_on):
@@ -54,8 +60,7 @@ def test_a_lost_link_resets_open_connections_and_new_ones_wait(internet, ssh, fo
     with connect(laptop, 6379) as client:
         server("sock = take(listener)[0]")
         ssh.process.terminate()
-        for pid in far_ends(staging):
-            os.kill(pid, signal.SIGKILL)
+        end_far_ends(staging)
         with pytest.raises(ConnectionResetError):
             client.recv(1)
     program.wait_output("(?s)the link to staging is lost.*Connection refused")
@@ -63,6 +68,27 @@ def test_a_lost_link_resets_open_connections_and_new_ones_wait(internet, ssh, fo
         client.sendall(b"early")
         ssh.start()
         assert server("take(listener)[0].recv(5).decode()") == "early"
+
+
+@pytest.mark.parametrize("fixed_ip", ["", pytest.param('ip = "10.8.8.9"', marks=pytest.mark.extended)])
+def test_a_new_login_does_not_wait_for_an_application_that_is_down(internet, ssh, forward, actor_on, python, fixed_ip):
+    staging, laptop = internet
+    toml = f'name = "shop"\n{fixed_ip}\n[web]\nrun = "{python} -m http.server -b ::1 8000"\nready = 8000'
+    (staging.work / "app.toml").write_text(toml)
+    actor_on(staging, "other")("greet(listen(7000), 'other')")
+    try:
+        staging.cli("app", "up", "-d", user=ORDINARY)
+        program = forward(laptop, "shop/web:8000", "other:7000", "--via=staging", ssh=ssh)
+        staging.cli("app", "down", user=ORDINARY)
+        end_far_ends(staging)
+        program.wait_output("is lost")
+        assert greeting(laptop, 7000) == "other"
+        staging.cli("app", "up", "-d", user=ORDINARY)
+        with connect(laptop, 8000) as client:
+            client.sendall(b"GET / HTTP/1.0\r\n\r\n")
+            assert client.recv(12) == b"HTTP/1.0 200"
+    finally:
+        staging.cli("app", "down", user=ORDINARY)
 
 
 def test_failures_on_the_other_host_are_explained(internet, ssh, forward, actor_on, appswitch_command, public):

@@ -83,13 +83,12 @@ def _far_end(values: Values) -> int:
         tracks_health=request.tracks_health,
         probe_interval=request.probe_interval,
         is_strict=request.is_strict,
+        parts=request.parts,
     )
     _require_support(values)
     listings = _listings(values)
-    for index, forward in enumerate(job.forwards):
+    for forward in job.forwards:
         listings.check_near_end(forward, request.pid)
-        if index in request.parts and not listings.knows(forward):
-            raise ForwardError(f"{forward.host} is not running yet")
     options = jobs.as_client(job, {"tag": list(request.tags)})
     return _become_program(values, *_check_targets(values, listings, job, options))
 

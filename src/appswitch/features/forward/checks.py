@@ -31,7 +31,8 @@ class Listings:
         """Return a warning if the target is not up. Raises ForwardError if it cannot be forwarded."""
         if not self.knows(forward):
             if "/" in forward.host:
-                raise ForwardError(f"no part {forward.host} is running: {self._advice(forward.host)}")
+                advice = self._advice(forward.host) or "see `appswitch app ps --all`"
+                raise ForwardError(f"no part {forward.host} is running: {advice}")
             return None
         if {row["protocol"] for row in self._at_port(forward)} == {"udp"}:
             raise ForwardError(
@@ -56,10 +57,13 @@ class Listings:
         """
         advice = {each.host: self._advice(each.host) for each in job.forwards if not self.knows(each)}
         hosts = {each.target: each.host.partition("/")[0] for each in job.forwards if "/" in each.host}
-        private = {each.target: row for each in job.forwards if (row := self._private_part(each))}
+        private = dict(job.parts)
+        for forward in job.forwards:
+            if row := self._private_part(forward, may_assume="name" not in options):
+                private[forward.target] = {key: row.get(key) for key in ("name", "vip", "tags", "bound")}
         for target, row in private.items():
-            hosts[target] = LOCALHOST if row.get("bound") in (None, "127.0.0.1") else row["bound"]
-        job = job._replace(advice=advice, hosts=hosts)
+            hosts[target] = LOCALHOST if row["bound"] in (None, "127.0.0.1", "::1") else row["bound"]
+        job = job._replace(advice=advice, hosts=hosts, parts=private)
         if not private:
             return job, options
         target, part = next(iter(private.items()))
@@ -73,14 +77,19 @@ class Listings:
         copy = next((row for row in self._programs if row["name"] == part["name"] and row["part"]), part)
         tags |= {(app_tags.FILE, digest) for digest in app_tags.file_digests(app_tags.pairs(copy["tags"]))}
         tags.add((app_tags.PART, f"{part['name']}/{app_tags.COMMAND_PART}"))
-        return job, with_tags(options | {"name": [part["name"]]}, *sorted(tags))
+        return job, with_tags(options | {"name": [part["name"]], "ip": [part["vip"]]}, *sorted(tags))
 
-    def _private_part(self, forward: PortForward) -> _Row | None:
-        """Return a row of the target if that is a part which listens only on localhost, or does not listen yet."""
+    def _private_part(self, forward: PortForward, *, may_assume: bool) -> _Row | None:
+        """Return a row of the target if that is a part which listens only on localhost.
+
+        With `may_assume`, a part that does not listen yet counts too.
+        """
         rows = [row for row in self._at_port(forward) if row["protocol"] == "tcp"]
         if any(not ip_address(row["bound"]).is_loopback for row in rows):
             return None
-        return next((row for row in rows or _rows_of(forward.host, self._programs) if row["part"]), None)
+        if not rows and may_assume:
+            rows = _rows_of(forward.host, self._programs)
+        return next((row for row in rows if row["part"]), None)
 
     def _at_port(self, forward: PortForward) -> list[_Row]:
         return [row for row in _rows_of(forward.host, self._instances) if row["port"] == forward.port]
@@ -88,7 +97,7 @@ class Listings:
     def _advice(self, host: str) -> str:
         labels = sorted({app_tags.row_label(row) for row in (*self._instances, *self._programs) if row["name"]})
         similar = [label for label in labels if label.endswith(f"/{host}")] or similar_names(host, labels)
-        return f"did you mean {similar[0]!r}?" if similar else "check it, or see `appswitch services`"
+        return f"did you mean {similar[0]!r}?" if similar else ""
 
 
 def _rows_of(host: str, rows: Sequence[_Row]) -> list[_Row]:

@@ -9,7 +9,7 @@ import re
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.identity import Refusal, check_name, quoted
@@ -119,7 +119,9 @@ class Job(NamedTuple):
     is_strict: bool = False
     #: The hosts to connect to in place of those that the user has named, by target.
     hosts: Mapping[str, str] = {}
-    #: What to advise if a name does not resolve, by name.
+    #: The targets that are on an application's localhost, each with some fields of its row of `services` or `ps`.
+    parts: Mapping[str, Mapping[str, Any]] = {}
+    #: For each host that is not a program, what to advise if it does not resolve.
     advice: Mapping[str, str] = {}
 
     def command(self) -> list[str]:

@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any, Protocol
 
+from appswitch.features.forward.client_owners import ClientOwners
 from appswitch.features.forward.job import ForwardError, Job, PortForward
 from appswitch.gateway.splice import MAX_PIPES
 from appswitch.linux.events.acceptor import RETRY_DELAY, Acceptor
@@ -86,7 +87,6 @@ class ForwarderPorts:
         self._backend = backend
         self._warn = warn
         self._next_warning = 0.0
-        self._netlink = socket.socket(fileno=job.netlink) if job.netlink >= 0 else None
         self._acceptors: list[Acceptor] = []
         groups: Sequence[Sequence[int]] = job.listeners or [_open_as_program(forward) for forward in job.forwards]
         for index, fds in enumerate(groups):
@@ -94,6 +94,8 @@ class ForwarderPorts:
                 os.set_blocking(fd, False)
                 address, port = view(fd).getsockname()[:2]
                 self._acceptors.append(Acceptor(loop, fd, partial(self._on_accept, index, (pack(address), port))))
+        all_fds = [acceptor.fd for acceptor in self._acceptors]
+        self._owners = ClientOwners(socket.socket(fileno=job.netlink), all_fds) if job.netlink >= 0 else None
         spare = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _RESERVED_DESCRIPTORS - len(self._acceptors)
         self._max_connections = max(1, spare // 2)
         self._accept_if_possible()
@@ -117,8 +119,8 @@ class ForwarderPorts:
 
     def _on_accept(self, index: int, server: tuple[bytes, int], fd: int, peer: Any) -> None:
         client = socket_of(fd)
-        if self._netlink is not None:
-            owner = sock_diag.tcp_owner((pack(peer[0]), peer[1]), server, self._netlink)
+        if self._owners is not None:
+            owner = self._owners.find((pack(peer[0]), peer[1]), server)
             if owner != os.geteuid():
                 self._refuse(client, server[1], owner)
                 return

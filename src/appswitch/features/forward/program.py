@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import _socket
 import ipaddress
+import json
 import os
 import resource
 import signal
@@ -133,9 +134,7 @@ class _FarEnd:
         self._is_open = True
         self._tunnel = Tunnel(loop, 0, 1, self._on_frame, self._on_close)
         self._targets = _start_targets(loop, job, self._on_status)
-        for index, forward in enumerate(job.forwards):
-            if forward.target in job.hosts:
-                self._tunnel.send(FrameKind.PART, index)
+        self._tunnel.send(FrameKind.PARTS, 0, json.dumps(job.parts).encode())
 
     def run(self) -> None:
         while self._is_open:

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from appswitch import formats
 
@@ -43,7 +43,7 @@ class FrameKind(IntEnum):
     CREDIT = 6  # a `NUMBER` of further bytes
     STATUS = 7  # from the far end, with a forward's index as the stream; one byte for `is_mistake`, then the failure
     PING = 8
-    PART = 9  # from the far end, with the index of a forward whose target is an application's part
+    PARTS = 9  # from the far end: `Job.parts` as JSON
 
 
 class ProtocolError(Exception):
@@ -53,8 +53,7 @@ class ProtocolError(Exception):
 class Request(NamedTuple):
     """What the far end is to do. `pid` is that of the near end. The first fields are as in `Job`.
 
-    `parts` has the indexes that an earlier login has reported by a PART frame. The far end may need their
-    application's identity from its start, so it cannot start before they run.
+    `parts` is what an earlier login has reported, so that the far end can start while that application is down.
     """
 
     forwards: Sequence[str]
@@ -63,7 +62,7 @@ class Request(NamedTuple):
     probe_interval: float
     is_strict: bool
     pid: int
-    parts: Sequence[int]
+    parts: Mapping[str, Any]
 
     def encode(self) -> bytes:
         return json.dumps(self).encode() + b"\n"
@@ -76,7 +75,7 @@ class Request(NamedTuple):
         except (ValueError, RecursionError):
             fields = None
         match fields:
-            case [list(forwards), list(tags), bool(tracks), float(interval), bool(strict), int(pid), list(parts), *_]:
+            case [list(forwards), list(tags), bool(tracks), float(interval), bool(strict), int(pid), dict(parts), *_]:
                 return cls(list(map(str, forwards)), list(map(str, tags)), tracks, interval, strict, pid, parts)
         raise ProtocolError("an invalid request")
 

@@ -8,6 +8,7 @@ import socket
 import threading
 from collections.abc import Callable, Sequence
 
+from appswitch.features.forward.job import LOCALHOST
 from appswitch.linux.events.event_loop import EventLoop
 
 #: The most addresses of one name that a connect tries.
@@ -28,7 +29,7 @@ class Resolver:
 
     def __init__(self, loop: EventLoop, host: str) -> None:
         self._host = host
-        self._addresses = addresses_of(host, socket.AI_NUMERICHOST)
+        self._addresses = ["127.0.0.1", "::1"] if host == LOCALHOST else addresses_of(host, socket.AI_NUMERICHOST)
         self._is_address = bool(self._addresses)
         #: The callers that share the lookup in progress.
         self._waiting: list[Callable[[Sequence[str]], None]] = []

@@ -24,6 +24,8 @@ from appswitch.model.identity import quoted
 _REMOTE_COMMAND = """sh -c 'PATH="$PATH:$HOME/.local/bin"; exec appswitch forward --stdio'"""
 #: These override settings that are meant for interactive logins. The last also ends a ControlMaster whose link is lost.
 _OPTIONS = ("-T", "-a", "-x", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oServerAliveInterval=20")
+#: These override settings that are meant for `ssh -L`. OpenSSH has them since version 8.7.
+_NEW_OPTIONS = ("-oSessionType=default", "-oStdinNull=no", "-oForkAfterAuthentication=no")
 #: A ProxyCommand may pass the destination to a shell, so it has only the characters of users, hosts and ssh:// URLs.
 _DESTINATION_PUNCTUATION = frozenset("._-@:/[]+")
 #: Seconds that ssh gets to exit by itself, and again after SIGTERM.
@@ -46,13 +48,15 @@ def start(destination: str) -> int:
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     if os.fork() == 0:
         ours.close()
-        command = [program, *_OPTIONS, "--", destination, _REMOTE_COMMAND]
-        forked.run_and_exit("running ssh", partial(_serve, theirs, command))
+        forked.run_and_exit("running ssh", partial(_serve, theirs, program, destination))
     theirs.close()
     return ours.detach()
 
 
-def _serve(forwarder: socket.socket, command: list[str]) -> None:
+def _serve(forwarder: socket.socket, program: str, destination: str) -> None:
+    version = subprocess.run([program, *_NEW_OPTIONS, "-V"], stdin=subprocess.DEVNULL, capture_output=True)
+    options = _OPTIONS if version.returncode else (*_OPTIONS, *_NEW_OPTIONS)
+    command = [program, *options, "--", destination, _REMOTE_COMMAND]
     with suppress(ConnectionError):  # the forwarder has exited
         while True:
             message, fds, _, _ = socket.recv_fds(forwarder, 1, 2)

@@ -15,9 +15,12 @@ from appswitch.gateway import splice
 from appswitch.gateway.splice import LINGER_TIMEOUT, Linger
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.sockets import tcp_queues
+from appswitch.linux.sockets.sockopt import TCP_NOTSENT_LOWAT
 from appswitch.peer.tcp import END_AT_CLOSE, has_failed, reset_on_close
 
 _URGENT = int(socket.MSG_OOB)
+#: Otherwise the kernel would hold several megabytes at each end for every slow reader.
+_KERNEL_BUFFER_SIZE = 1 << 19
 
 
 class StreamOwner(Protocol):
@@ -61,6 +64,8 @@ class TunnelStream:
             self._reset()
             return
         splice.prepare(sock)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _KERNEL_BUFFER_SIZE)
+        sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, _KERNEL_BUFFER_SIZE)
         if self._is_closed:
             sock.close()
             return

@@ -64,8 +64,9 @@ class ForwardTarget:
         self._next_probe = Timer(loop, partial(self.connect, None))
 
     def start(self) -> None:
-        """Find the first status. That takes a connection only if health is tracked."""
-        if self._job.tracks_health:
+        """Find the first status. That takes a connection if health is tracked, or to check the egress rules."""
+        is_outside = self._forward.host in self._job.advice and not self._forward.is_to_loopback
+        if self._job.tracks_health or (self._job.is_strict and is_outside):
             self.connect(None)
         elif self._job.is_strict:
             self._resolver.resolve(lambda addresses: self._set_status(self._judge(addresses)))
@@ -79,8 +80,9 @@ class ForwardTarget:
     def _judge(self, addresses: Sequence[str]) -> TargetStatus:
         host = self._forward.host
         if not addresses:
-            advice = self._job.advice.get(host, "check the name, and see `appswitch flows`")
-            return TargetStatus(f"unknown name {host!r}: {advice}", is_mistake=True)
+            advice = self._job.advice.get(host) or "check it, and see `appswitch flows` for why its lookup fails"
+            problem = "cannot resolve" if "." in host else "unknown name"  # its DNS server may be down, or denied
+            return TargetStatus(f"{problem} {host!r}: {advice}", is_mistake=True)
         if any(map(self._is_own, addresses)):
             advice = "name the server by its own address, or as localhost if it runs on this machine"
             return TargetStatus(f"{self._forward.target} is this forwarder itself: {advice}", is_mistake=True)

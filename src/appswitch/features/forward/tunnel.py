@@ -26,7 +26,7 @@ _MAX_PIECES_PER_WRITE = 512
 class Tunnel:
     """Takes ownership of the descriptors `incoming` and `outgoing`.
 
-    `on_frame` gets the frames of the kinds OPEN, STATUS and PART. `on_close` gets the reason when the tunnel ends,
+    `on_frame` gets the frames of the kinds OPEN, STATUS and PARTS. `on_close` gets the reason when the tunnel ends,
     which is "" if the other end has closed it.
     """
 
@@ -171,7 +171,7 @@ class Tunnel:
             end = HEADER.size + size
             if len(data) < end:
                 break
-            if kind in (FrameKind.OPEN, FrameKind.STATUS, FrameKind.PART):
+            if kind in (FrameKind.OPEN, FrameKind.STATUS, FrameKind.PARTS):
                 self._on_frame(kind, number, data[HEADER.size : end])
             elif (stream := self.streams.get(number)) is not None:  # frames may cross a RESET
                 stream.receive(kind, data[HEADER.size : end])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _socket
 import itertools
+import json
 import os
 import socket
 from collections.abc import Callable
@@ -55,7 +56,7 @@ class TunnelClient:
         self._next_login = Timer(loop, self._log_in)
         self._login_timeout = Timer(loop, partial(self._end_login, "the login takes too long"))
         self._was_ready = False
-        self._parts: set[int] = set()
+        self._parts: dict[str, object] = {}
         # The state of the current login:
         self._pipes: tuple[int, int] | None = None  # from ssh and to ssh, until the tunnel takes them
         self._received = b""
@@ -125,14 +126,15 @@ class TunnelClient:
             probe_interval=float(job.probe_interval),
             is_strict=not self._was_ready,  # later, one missing service must not keep the others from working
             pid=os.getpid(),
-            parts=sorted(self._parts),
+            parts=self._parts,
         )
 
     def _on_frame(self, kind: int, index: int, payload: memoryview) -> None:
         if kind == FrameKind.OPEN or index >= len(self._job.forwards):
             raise ProtocolError("an unexpected frame")
-        if kind == FrameKind.PART:
-            self._parts.add(index)
+        if kind == FrameKind.PARTS:
+            with suppress(ValueError, RecursionError):  # only the far end reads it, at the next login
+                self._parts = json.loads(bytes(payload))
             return
         failure = bytes(payload[1:]).decode(errors="replace")
         self._on_status(index, TargetStatus(failure and f"on {self._job.via}: {failure}", any(payload[:1])))

@@ -9,7 +9,7 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 from typing import NamedTuple
@@ -225,20 +225,38 @@ def tcp_ports_connected(netlink: socket.socket) -> set[int]:
     return {int.from_bytes(body[_PORT]) for body in _inet_sockets(netlink, socket.IPPROTO_TCP, _UNFINISHED)}
 
 
-def tcp_owner(local: tuple[bytes, int], peer: tuple[bytes, int], netlink: socket.socket | None = None) -> int | None:
+def tcp_owner(
+    local: tuple[bytes, int],
+    peer: tuple[bytes, int],
+    netlink: socket.socket | None = None,
+    closed: Mapping[int, int] | None = None,
+) -> int | None:
     """Return the uid of the socket with exactly these endpoints (addresses as IPv6), or None if that is unknown.
 
-    A closed socket has no inode. Since Linux 6.17 it keeps its uid until its FIN is acknowledged, and earlier shows 0.
+    `closed` has earlier results of `closing_tcp_owners`.
     """
     body = _receiver(local, peer, netlink=netlink)
     if not body or _peer(body) != peer:  # without such a connection, the kernel returns a listener on that port
         return None
-    uid = _number(body, _UID)
-    is_known = any(body[_INODE]) or (1 << body[1] == _FIN_WAIT1 and (uid != 0 or _keeps_uid_after_close()))
-    return uid if is_known else None
+    return _number(body, _UID) if _shows_uid(body) else (closed or {}).get(_number(body, _COOKIE))
 
 
-def _keeps_uid_after_close() -> bool:
+def closing_tcp_owners(netlink: socket.socket) -> list[tuple[int, int]]:
+    """Return the cookie and the uid of each socket whose FIN is not acknowledged yet, if the uid is known."""
+    bodies = _inet_sockets(netlink, socket.IPPROTO_TCP, _FIN_WAIT1)
+    return [(_number(body, _COOKIE), _number(body, _UID)) for body in bodies if _shows_uid(body)]
+
+
+def _shows_uid(body: bytes) -> bool:
+    """Return whether the uid in an inet_diag_msg is true.
+
+    A closed socket has no inode. Since Linux 6.17 it keeps its uid until its FIN is acknowledged, and earlier shows 0.
+    """
+    return any(body[_INODE]) or (1 << body[1] == _FIN_WAIT1 and (any(body[_UID]) or keeps_uid_after_close()))
+
+
+@cache
+def keeps_uid_after_close() -> bool:
     numbers = os.uname().release.replace("-", ".").split(".")[:2]
     return [int(number) if number.isdecimal() else 0 for number in numbers] >= [6, 17]
 
