@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, NotRequired, Unpack, get_args, get_origin, get_type_hints, is_typeddict
 
 from appswitch import client, pytest_plugin, testing
-from appswitch.switch.api import documents
 
 PAGE = Path(__file__).parents[1] / "docs/reference/python.md"
 
@@ -31,7 +30,6 @@ AppSwitch has these public Python interfaces. All of its other modules are inter
 | [pytest fixtures](#pytest-fixtures) | give each [test](../guides/testing.md) a private network |
 | [`appswitch.testing`](#appswitchtesting) | start programs and inject faults from any Python program |
 | [`appswitch.client`](#appswitchclient) | read the state of a running switch through its [HTTP API](api.md) |
-| [`appswitch.client.documents`](#appswitchclientdocuments) | look up the keys of the client's results |
 
 This page is generated from the docstrings by `make python-reference`."""
 
@@ -59,9 +57,10 @@ for instance in Client().services():
 ```"""
 
 _DOCUMENTS = """\
-Each document is a typed dictionary. Where a description says null, the value in Python is `None`. A later version may
-add keys. A key that ends in `_s` holds seconds, a key that ends in `_us` holds microseconds, and `vip` is a program's
-virtual IP. [Concepts](../concepts.md) explains the other terms."""
+Each document is a typed dictionary of the module `appswitch.client.documents`. [`Client.openapi`](#clientopenapi)
+and the API's `/openapi.json` describe all keys. Where a description says null, the value in Python is `None`. A later
+version may add keys. A key that ends in `_s` holds seconds, a key that ends in `_us` holds microseconds, and `vip` is a
+program's virtual IP."""
 
 
 def type_name(annotation: Any) -> str:
@@ -164,43 +163,11 @@ def _fixtures() -> Iterator[str]:
             yield _docstring(member)
 
 
-def _dictionaries_in(annotation: Any) -> Iterator[type]:
-    """Yield the typed dictionaries that a type consists of, including those in their values."""
-    if is_typeddict(annotation):
-        yield annotation
-    for part in get_type_hints(annotation).values() if is_typeddict(annotation) else get_args(annotation):
-        yield from _dictionaries_in(part)
-
-
-def _key_row(key: str, hint: Any) -> str:
-    is_optional = get_origin(hint) is NotRequired
-    if is_optional:
-        [hint] = get_args(hint)
-    description = get_args(hint)[1] if get_origin(hint) is Annotated else ""
-    # In a table, GitHub and Python-Markdown disagree on how to escape the bar of a union.
-    alternatives = " or ".join(f"`{name}`" for name in type_name(hint).split(" | "))
-    return f"| `{key}`{' (optional)' if is_optional else ''} | {alternatives} | {description} |"
-
-
-def _documents() -> Iterator[str]:
-    """Yield a section for each document that a method of the client returns."""
-    methods = [member for name, member in vars(client.Client).items() if not name.startswith("_")]
-    returned = {each for method in methods for each in _dictionaries_in(get_type_hints(method)["return"])}
-    for name, document in sorted(vars(documents).items()):
-        if is_typeddict(document) and document in returned:
-            yield f"### {name}"
-            if document.__doc__:
-                yield _docstring(document)
-            rows = [_key_row(key, hint) for key, hint in get_type_hints(document, include_extras=True).items()]
-            yield "\n".join(["| Key | Type | Notes |", "|---|---|---|", *rows])
-
-
 def text() -> str:
     parts = [_INTRODUCTION]
     parts += ["## pytest fixtures", _FIXTURES, *_fixtures()]
     parts += ["## appswitch.testing", _TESTING, *_classes(testing)]
-    parts += ["## appswitch.client", _CLIENT, *_classes(client)]
-    parts += ["## appswitch.client.documents", _DOCUMENTS, *_documents()]
+    parts += ["## appswitch.client", _CLIENT, _DOCUMENTS, *_classes(client)]
     return "\n\n".join(parts) + "\n"
 
 

@@ -145,7 +145,7 @@ class ProgramSpec:
     weight = Count("its share of its service's connections, 1 to 1000", default=1, maximum=1000)
     exclusive_ports = Flag("share no port with other programs of its name on this host: the second gets EADDRINUSE")
     health = Text(
-        "CHECK", "health check; it gets no traffic while this fails: tcp[:PORT], http[:PORT]:/PATH or cmd:COMMAND"
+        "CHECK", "health check; it gets no new clients while this fails: tcp[:PORT], http[:PORT]:/PATH or cmd:COMMAND"
     )
     health_interval = Duration("interval between health checks", default=5.0, limits=(0.1, 3600))
     health_timeout = Duration("timeout of a health check, at most the interval", default=2.0, limits=(0.1, 3600))
