@@ -29,5 +29,6 @@ WAITING_SERIAL = 0
 #: Asks the tracer to send this `CALL` again.
 RESEND = 6
 
-#: 64-bit words of shared memory. The word at `id % SLOTS` holds a call's id for as long as its thread waits.
+#: 64-bit words of shared memory. The word at `id % SLOTS` holds a call's id for as long as its thread waits. Further
+#: waiting calls fail with ENOBUFS.
 SLOTS = 1 << 16

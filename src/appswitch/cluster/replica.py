@@ -30,7 +30,8 @@ MAX_HOSTS, MAX_WAITING, MAX_WAITING_TOTAL = 16384, 1024, 8192
 MAX_ROWS, MAX_BYTES = 1 << 18, 256 << 20
 #: The bytes of rows in one response to a fetch. A host that has more is sent alone.
 MAX_FETCH_SIZE = 8 << 20
-#: How many recent broadcasts are kept, for peers whose checksum shows that they have missed one.
+#: How many recent broadcasts are kept, for peers whose checksum shows that they have missed one. The periodic
+#: comparison repairs the loss of an older one.
 MAX_RECENT = 256
 #: The key under which a signature travels with the rows. It is not one of them.
 SIGNATURE = b"!"

@@ -26,7 +26,7 @@ from appswitch.linux.sockets import tcp_queues
 from appswitch.peer.tcp import END_AT_CLOSE, RESET_AT_CLOSE, has_failed, unanswered_probes
 from appswitch.table.telemetry.counters import Counters
 
-#: The maximum number of pipes, and the size of each in bytes.
+#: The maximum number of pipes, and the size of each in bytes. Further connections copy their data.
 MAX_PIPES, PIPE_SIZE = 48, 1 << 20
 #: Idle seconds before the kernel sends keep-alive probes.
 KEEPALIVE_IDLE = 300

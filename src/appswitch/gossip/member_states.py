@@ -20,6 +20,7 @@ from appswitch.gossip.refused import Rejected
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.wire import Alive, Dead, MemberEntry, Message, PushPull, Suspect
 
+#: The number of departures of unknown members that are remembered. Further ones are not.
 _MAX_DEPARTED = 4096
 
 

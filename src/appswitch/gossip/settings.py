@@ -91,7 +91,8 @@ class GossipLimits:
     packet: int = 1400
     #: The bytes of a full state, after decompression.
     stream: int = 24 << 20
-    #: The number of concurrent inbound TCP connections, and the bytes buffered for all connections together.
+    #: The number of concurrent inbound TCP connections, and the bytes buffered for all connections together. Further
+    #: connections are refused, and counted as `gossip_busy`.
     streams: int = 128
     streams_total: int = 64 << 20
     #: The number of members, including dead ones.
@@ -99,7 +100,7 @@ class GossipLimits:
     #: The number and total bytes of queued broadcasts. Beyond them, those sent most often are dropped.
     queue: int = 8192
     queue_octets: int = 8 << 20
-    #: The number of concurrent indirect probes for other members.
+    #: The number of concurrent indirect probes for other members. Further ones are refused.
     relays: int = 1024
 
 

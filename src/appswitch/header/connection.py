@@ -32,6 +32,7 @@ _PROOF, _TAGS, _MAC, _PARTY = 0xE0, 0xE1, 0xE2, 0xE3
 _PROOF_VALUE = struct.Struct("!Q8s8sQ4s")
 _PROOF_FIELD = struct.Struct("!BHQ8s8sQ4s")
 _EMPTY_MAC_FIELD = proxy2.field(_MAC, bytes(MAC_SIZE))
+#: Once a worker has reached this many listeners of other hosts, it continues as a new sender.
 _MAX_EPOCHS = 10_000
 
 

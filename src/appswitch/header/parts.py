@@ -13,6 +13,7 @@ from appswitch.header.datagram import ANSWER, DATA, FIRST, MAX_SIZE, REST, Datag
 from appswitch.linux.events.timers import Timers
 
 #: The maximum number of parts that wait for their other half, for all senders together, and their timeout in seconds.
+#: Beyond that number, the oldest is dropped, and counted as `udp_incomplete`.
 MAX_WAITING, TIMEOUT = 64, 1.0
 
 

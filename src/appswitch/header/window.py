@@ -13,11 +13,14 @@ import struct
 
 from appswitch.limits.bounded_dict import BoundedDict
 
-#: How far a counter may lag behind the highest, unless gaps are kept.
+#: How far a counter may lag behind the highest, unless gaps are kept. An earlier datagram is refused (`udp_replayed`).
+#: An earlier connection is remembered as a gap.
 SIZE = 8192
-#: The maximum number of senders for one listener. A sender is one run of a worker process on another host.
+#: The maximum number of senders for one listener. A sender is one run of a worker process on another host. Beyond it,
+#: replay protection starts afresh, and refuses headers that are on their way (`header_stale`, `udp_stale`).
 MAX_SENDERS = 4096
-#: The maximum number of words, of 64 counters each, whose gaps are kept for one listener. The oldest is forgotten.
+#: The maximum number of words, of 64 counters each, whose gaps are kept for one listener. The oldest is forgotten. Its
+#: connections are refused if they still arrive (`header_replayed`).
 MAX_GAPS = 4096
 
 _WORDS = SIZE // 64 + 1  # one extra, because the window may start in the middle of a word

@@ -14,6 +14,7 @@ TCP, UDP = 6, 17
 PROTOCOLS = {TCP: "tcp", UDP: "udp"}
 #: The `transport` of a listener whose program's connections are routed by BPF (`--generator kernel`).
 KERNEL_LISTENER = "kernel"
+#: The width of a listener's serial number. The numbers wrap around, and skip those in use.
 _SERIAL_BITS = 24
 
 

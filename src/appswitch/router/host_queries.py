@@ -24,6 +24,7 @@ from appswitch.gossip.sockets import STREAM_ERRORS
 from appswitch.router import other_hosts
 from appswitch.router.extension import ClusterSecurity
 
+#: The number of requests to other hosts at a time. Further ones wait.
 _MAX_CONCURRENT = 128
 #: The maximum size of one host's reply, in bytes.
 _MAX_REPLY_SIZE = 8 << 20

@@ -33,6 +33,7 @@ from appswitch.trap.program import TrappedProgram
 if TYPE_CHECKING:
     from appswitch.table.fault_matching import FaultMatcher
 
+#: The maximum number of cached routes. Beyond it, all are dropped.
 _MAX_DECISIONS = 10_000
 #: The maximum number of cached rotations.
 _MAX_ROTATIONS = 512

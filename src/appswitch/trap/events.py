@@ -25,6 +25,7 @@ log = logging.getLogger("appswitch.worker")
 WATCHDOG_TIMEOUT = 1.0
 _WATCHDOG_RESET_INTERVAL = WATCHDOG_TIMEOUT / 2
 #: Smaller handles are the descriptors of seccomp listeners. Python's epoll returns a handle as a signed 32-bit number.
+#: At the end of the range, handles start again, and skip those in use.
 _HANDLES = range(1 << 24, 1 << 31)
 
 

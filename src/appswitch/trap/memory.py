@@ -30,6 +30,7 @@ _CHECK_INTERVAL = 0.05
 #: Each sweep takes about 10 ms, so the delay doubles up to the maximum.
 MANY_ENDS = 8192
 FIRST_SWEEP_DELAY = 10.0
+#: The longest time, in seconds, until a worker with many connections looks for closed ones.
 _MAX_SWEEP_DELAY = 600.0
 #: Garbage is collected after this many programs have exited, and one more for each _ENDS_PER_EXIT connections.
 _EXITS_PER_COLLECTION = 64

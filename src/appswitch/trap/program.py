@@ -46,10 +46,14 @@ from appswitch.trap.signals.interruptions import Interruptions
 from appswitch.trap.slow_paths import SlowPaths
 
 _INT_SIZE = 4
+#: The limit on cached descriptors for a program's threads. The oldest is closed.
 _MAX_PIDFDS = 512
 _MAX_CACHED_THREADS = 1 << 14
 _MAX_CACHED_NAMESPACES = 4096
+#: The limit on sockets that have options but no connection. It also limits each of the refused connects, interrupted
+#: binds and requested resets that a program may repeat. For the oldest, a repeated call counts as a new one.
 MAX_TRACKED_SOCKETS = 4096
+#: The limit on cached descriptors for a program's files in /proc. The oldest is closed.
 MAX_FDINFO_FILES = 64
 
 Borrowed = View  # a view of our copy of a program's descriptor

@@ -1,13 +1,13 @@
-"""Real switches past the lowered limits of docs/reference/limits.md."""
+"""Real switches past lowered limits."""
 
 import socket
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 
 import pytest
 
 from appswitch.linux.sockets.sockopt import IP_MTU_DISCOVER, PMTUDISC_DO
-from support import bounds
 from support.constants import environment_with
 from support.program import DEADLINE, wait_until
 from system.health.pools import restart
@@ -16,6 +16,9 @@ from system.service.acting import source
 from system.service.loads import footprint
 
 pytestmark = pytest.mark.slow
+
+#: Names the constants that limit a cache.
+CACHE_LIMITS = Path(__file__).with_name("cache_limits.txt")
 
 
 @pytest.fixture
@@ -30,7 +33,7 @@ def program(actor_on):
 
 @pytest.mark.extended
 def test_no_result_depends_on_the_size_of_a_cache(hosts, program, tmp_path):
-    lowered = {each.name: 2 for each in bounds.listed() if each.section == "Caches" and not each.name.endswith("SIZE")}
+    lowered = dict.fromkeys(CACHE_LIMITS.read_text().split(), 2)
     environment = environment_with(tmp_path, lowered)
     here, there = lab = hosts(2)
     here.up("--node-interface", "eth0", "--workers", "1", env=environment)

@@ -1,4 +1,4 @@
-"""Takes tables and counters of docs/reference/limits.md past their limits. Most others are tested with their owners."""
+"""Takes tables and counters past their limits. Most others are tested with their owners."""
 
 import itertools
 import mmap

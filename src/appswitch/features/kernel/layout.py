@@ -17,6 +17,8 @@ from appswitch.linux.bpf import maps
 from appswitch.linux.bpf.maps import NO_PREALLOC, MapSpec
 from appswitch.model.address import ANY
 
+#: The limits on a service's instances for one client, on outside address ranges, and on the cluster's keys. A worker
+#: makes the connections to further ranges, and further keys do not authenticate direct connections.
 MAX_BACKENDS, MAX_RANGES, MAX_KEYS = 32, 256, 4
 #: The size of one program's route map.
 MAX_ROUTES = 1 << 17
@@ -54,14 +56,18 @@ MAPS = {
     "ends": MapSpec(maps.SOCKET_STORAGE, U32.size, _END.size, 0, NO_PREALLOC | maps.CLONE),  # each SocketState
     "programs": MapSpec(maps.HASH_OF_MAPS, U32.size, U32.size, 4096, NO_PREALLOC),  # each program's ROUTES
     "turns": MapSpec(maps.LRU_HASH, 20, U32.size, 8192),  # round-robin positions
+    # If this map is full, a worker makes the connections to further listeners.
     "backends": MapSpec(maps.HASH, U64.size, BACKEND.size, 1 << 16, NO_PREALLOC),  # listeners, by gate id
     "gates": MapSpec(maps.HASH, U32.size, _GATE.size, 1 << 16, NO_PREALLOC),
+    # If this map is full, the server sees the oldest handshake's client as 0.0.0.0.
     "arrivals": MapSpec(maps.LRU_HASH, CALLER.size, ARRIVAL.size, 1 << 15),  # the clients of unfinished handshakes
     "used_macs": MapSpec(maps.LRU_HASH, U64.size, 1, 1 << 18),  # against replays of our TCP option
+    # If this map is full, further flows are not recorded.
     "flows": MapSpec(maps.HASH, FLOW.size, U64.size, 1 << 14, NO_PREALLOC),  # counts of connects
     "bell": MapSpec(maps.RING, 0, 0, mmap.PAGESIZE),  # wakes the process that writes the maps
     # Programs' listeners, by real port. This map and the next come last, because 0.3.0 lacks them.
     "listeners": MapSpec(maps.REUSEPORT_SOCKETS, U32.size, U32.size, 1 << 16),
+    # If this map is full, a further connection is not checked for a duplicate.
     "connections": MapSpec(maps.HASH, 44, 1, 1 << 16, NO_PREALLOC),  # the addresses of bound clients
 }
 

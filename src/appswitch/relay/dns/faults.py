@@ -25,6 +25,7 @@ from appswitch.table.store import Table
 
 #: Seconds without a query after which a lookup is over.
 _LOOKUP_TIMEOUT = 1.0
+#: The number of recent lookups. A further query of a forgotten one counts as a new lookup.
 _MAX_LOOKUPS = 1024
 
 

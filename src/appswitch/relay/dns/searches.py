@@ -14,6 +14,7 @@ from appswitch.model.containers.container import Container
 
 #: The seconds within which queries count as steps of one search.
 SEARCH_TIME = 10.0
+#: The number of recent searches. A further query of a forgotten one counts as a new lookup.
 _MAX_SEARCHES = 4096
 
 

@@ -20,6 +20,7 @@ from appswitch.model.service import PeerEndpoint
 RENEWAL_INTERVAL = 0.75 * DURATION
 #: Leases are requested after this many queries, each within that interval of the last. Rarer queries are cheaper alone.
 MIN_QUERIES = 3
+#: The number of closed ports that are remembered. The oldest is forgotten, and its hosts are asked again.
 MAX_PORTS = 1024
 
 

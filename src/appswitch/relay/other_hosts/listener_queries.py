@@ -32,6 +32,7 @@ TCP_QUERY_SIZE = QUERY_NUMBER.size + 1
 #: A row query has these bytes after its number, and names the listener's instance.
 _ROW_SUFFIX = bytes([TCP, 0])
 ROW_QUERY_SIZE = QUERY_NUMBER.size + len(_ROW_SUFFIX)
+#: The limit on unanswered queries. Beyond it, a call waits briefly, and the service table decides.
 _MAX_PENDING = 4096
 #: A name on more hosts than this is not waited for, because each listen() would ask them all several times.
 MAX_ROW_QUERY_HOSTS = 64

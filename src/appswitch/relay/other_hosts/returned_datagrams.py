@@ -19,6 +19,7 @@ from appswitch.relay.udp.conntrack import Hop, Key
 _MARKER = b"\1"
 #: Seconds for which further datagrams of a conversation may come back after its flow was dropped.
 _LIFETIME = 2.0
+#: The conversations whose datagrams another host can return. Beyond this, the oldest gets no second attempt.
 _MAX_CONVERSATIONS = 1024
 #: How often in a row a conversation is routed again. This ends a loop with a host whose answers contradict each other.
 MAX_ROUNDS = 256

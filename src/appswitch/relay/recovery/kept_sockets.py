@@ -25,7 +25,8 @@ from appswitch.linux.events.timers import Timer
 PREFIX = "udp/"
 #: A socket is worth keeping once it has received this many datagrams.
 STREAM_LENGTH = 4
-#: The limit on kept sockets. They may also take no more than an eighth of the supervisor's descriptors.
+#: The limit on kept sockets. They may also take no more than an eighth of the supervisor's descriptors. The others are
+#: opened again after a restart, and may get another port.
 MAX_KEPT = 4096
 _RETRY_INTERVAL = 0.05
 

@@ -14,6 +14,7 @@ from zlib import crc32
 
 from appswitch.model.cluster.refusal_lease import DURATION, ServicePort
 
+#: Ports are hashed into this many groups. Opening another port of a leased group costs one local message.
 SLOTS = 512
 _TIME = struct.Struct("=d")
 

@@ -44,6 +44,7 @@ _OPTIONS, _OPTIONS_OFFSET = struct.Struct("=I"), 52
 _SUBSTITUTE_PORT = struct.Struct("=H")
 _SUBSTITUTE_PORT_OFFSET = 56
 _COOKIE = struct.Struct("=Q")
+#: When the slots are full, the records of closed connections are removed, and the file doubles if necessary.
 _INITIAL_SLOTS = 4096
 #: The initial size in bytes of the file of ends.
 INITIAL_SIZE = _INITIAL_SLOTS * _RECORD.size

@@ -8,7 +8,8 @@ from typing import Any
 from appswitch.model.address import MAPPED, is_v4
 from appswitch.table.storage import TableStorage
 
-#: The limit of one set. At least the latest half of that is always kept.
+#: The limit of one set. At least the latest half of that is always kept. A forgotten address from outside DNS must be
+#: looked up again.
 MAX_ADDRESSES = 4096
 
 

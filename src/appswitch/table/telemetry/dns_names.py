@@ -19,6 +19,7 @@ from appswitch.table.telemetry import history
 
 log = logging.getLogger("appswitch.flows")
 
+#: The ring of the outside names that flows show. The oldest is overwritten.
 _LAYOUT = history.Layout(0, 4096, 256 << 10)
 _FILE = "dns-names-1"  # the number is the format version
 

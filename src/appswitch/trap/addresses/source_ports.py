@@ -15,8 +15,10 @@ from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT, LAST_EPHEMERAL
 from appswitch.table.connections.ends import Ends
 
 PORTS = range(FIRST_EPHEMERAL_PORT, LAST_EPHEMERAL_PORT + 1)
+#: The source addresses whose position is remembered. Beyond this, each address continues at a random port.
 _MAX_ADDRESSES = 65_536
 #: With more ends than this, it takes too long to ask the kernel for the closed ones in each pass over the ports.
+#: Recently closed connections then count as open.
 _MAX_ENDS_TO_SWEEP = 16_384
 #: If a smaller share of the ports is free, passes would be too frequent, so connections share ports.
 _MIN_FREE_SHARE = 1 / 8

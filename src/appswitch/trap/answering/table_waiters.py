@@ -20,7 +20,8 @@ _MIN_POLL_INTERVAL = 0.001
 Recheck = Callable[[], bool]  # reads the table again, and returns whether the connect keeps waiting
 Key = tuple[int, bytes, int]  # thread, virtual IP and port
 
-#: The maximum number of entries in each dictionary. Interrupted calls may never remove theirs.
+#: The maximum number of entries in each dictionary. Interrupted calls may never remove theirs. Beyond it, all calls
+#: keep waiting. If a signal interrupts one of the oldest, the program must repeat it, and its timeout starts again.
 _MAX_ENTRIES = 1024
 
 

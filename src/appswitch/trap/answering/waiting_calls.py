@@ -26,6 +26,7 @@ from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.events import Events
 from appswitch.trap.program import TrappedProgram
 
+#: The number of waiting calls that are recorded. Further calls are not recovered if the worker crashes.
 _SLOTS = 1 << 16
 #: The bytes of that file whose disk space is reserved from the start.
 RESERVED = 1 << 14

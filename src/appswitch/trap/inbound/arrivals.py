@@ -48,7 +48,8 @@ log = logging.getLogger("appswitch.worker")
 
 #: The maximum number of strangers' connections at one listener that have not sent their header.
 MAX_HEADERLESS = 128
-#: The same for a whole worker's connections from *known hosts*, the addresses that have sent it a valid header.
+#: The same for a whole worker's connections from *known hosts*, the addresses that have sent it a valid header. They
+#: may also take no more than a quarter of the worker's limit of open files.
 MAX_LATE_HEADERS = 8192
 #: Seconds for their headers. TCP repeats one that a full queue has dropped after at most 120 s, and the handshake may
 #: complete long before that.

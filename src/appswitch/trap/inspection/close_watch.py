@@ -13,7 +13,8 @@ from appswitch.trap.events import Events
 _IN_CLOSE_WRITE = 0x8
 #: struct inotify_event without a name: the watch, and the mask.
 _EVENT = struct.Struct("=iI8x")
-#: Watches count against a limit for each user, which editors and file watchers need too.
+#: Watches count against a limit for each user, which editors and file watchers need too. Further listeners are checked
+#: periodically.
 MAX_WATCHES = 1024
 #: The number of closes that are handled in one go, so that calls are served in between.
 _BATCH_SIZE = 16

@@ -28,6 +28,7 @@ from appswitch.model.cluster.relay_messages import (
 from appswitch.model.service import Service
 from appswitch.trap.events import Events
 
+#: The limit on a worker's unanswered questions. Beyond it, a call waits briefly, and the service table decides.
 _MAX_UNANSWERED = 1024
 
 AnswerCallback = Callable[[bool], None]

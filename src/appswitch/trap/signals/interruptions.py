@@ -21,6 +21,7 @@ from appswitch.linux.syscalls.seccomp import Call
 _FIRST_PERIOD = 10.0
 _PERIOD_GROWTH = 4
 #: The size of each dictionary that is keyed by thread. The oldest entry makes room, because threads exit unnoticed.
+#: That thread's repeated call then counts as a new one.
 MAX_THREADS = 4096
 #: The errors of a handler that gave up because its call was gone, and those that only report a socket's state.
 _NOT_REPEATED = (errno.ENOENT, errno.ENOBUFS, errno.EFAULT, errno.EBADF, errno.EISCONN, errno.EALREADY)

@@ -18,6 +18,7 @@ from appswitch.trap.transports.detached import DetachedConnect
 
 #: Seconds for which an abandoned tunnel waits for the next connect.
 LIFETIME = 1.0
+#: The abandoned tunnels that a worker keeps. Beyond this, the oldest is reset, and its next connect opens another.
 MAX_ABANDONED = 256
 #: A new connect checks this many of the oldest connects and of the newest for whether the program has closed them.
 _CHECKED_CONNECTS = 4

@@ -23,6 +23,7 @@ from appswitch.features.apps.runner.turns import Turns
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.linux.process import procfs
 
+#: The number of commands from a sandbox at a time. Further ones are refused.
 MAX_CONNECTIONS = 16
 _LINES_PER_ANSWER = 2000
 _MAX_TAIL = 10**9

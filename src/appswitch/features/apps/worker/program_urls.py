@@ -51,7 +51,7 @@ from appswitch.trap.worker import Worker
 
 #: The maximum number of connections that are held for one program, once the worker is at its `reading_limit`. Those
 #: that have waited for a fault or a service do not count: they are released all at once, and each has had a descriptor
-#: in the worker already.
+#: in the worker already. Beyond the limit, the oldest is treated as if it named no host.
 MAX_HELD = 1024
 
 

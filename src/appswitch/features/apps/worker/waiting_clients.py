@@ -15,9 +15,10 @@ from appswitch.trap.events import Events
 
 #: Seconds that a client may take to send its header, and to read an error.
 TIMEOUT = 10.0
-#: The maximum number of a worker's clients that have not named a host. A burst may connect long before it sends.
+#: The maximum number of a worker's clients that have not named a host. A burst may connect long before it sends. They
+#: may also take no more than a third of the worker's limit of open files. Beyond that, the oldest is closed.
 MAX_READING = 16_384
-#: The maximum number of a worker's clients that are reading an error.
+#: The maximum number of a worker's clients that are reading an error. Beyond it, the oldest is closed.
 MAX_REFUSED = 256
 #: Seconds until a silent client gets a stand-in.
 SILENCE = 0.1

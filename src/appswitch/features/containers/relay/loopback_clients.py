@@ -21,7 +21,7 @@ from appswitch.relay.program import RelayProgram
 
 #: Seconds without a datagram after which a client's socket is closed.
 _IDLE_TIMEOUT = 30.0
-#: The limit on one program's clients.
+#: The limit on one program's clients. Beyond it, the least recently used gets no more replies.
 _MAX_CLIENTS = 256
 _READS_PER_EVENT = 64
 #: An address at which a server on the wildcard receives, but the relay's own DNS socket at 127.0.0.1 does not.

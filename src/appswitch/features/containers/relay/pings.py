@@ -23,7 +23,8 @@ _ECHO_REPLY = {ICMP: b"\0\0", ICMPV6: b"\x81\0"}
 _HEADER_SIZE = 8
 #: Seconds without a request after which a program's socket is closed.
 IDLE_TIMEOUT = 30.0
-#: How many (destination, identifier) pairs one program may be awaiting replies for.
+#: How many (destination, identifier) pairs one program may be awaiting replies for. Beyond that, the oldest gets no
+#: reply until its next request.
 MAX_TARGETS = 1024
 _READS_PER_EVENT = 64
 

@@ -34,6 +34,7 @@ log = logging.getLogger("appswitch.router")
 
 #: Seconds for the exchange with one member.
 TIMEOUT = 4.0
+#: The number of requests to other hosts at a time. Further ones wait.
 _MAX_CONCURRENT = 128
 
 

@@ -40,6 +40,7 @@ _TINY = 64
 _KEEPALIVE = bytes(MIN_MTU - 52)
 #: A size has failed once it went unanswered in this many rounds in which a tiny datagram, sent after it, was answered.
 _CONFIRMATIONS, _MAX_ROUNDS, _ROUND_TIMEOUT = 3, 5, 0.5
+#: The limits on attempts to bind the port, and on incoming probes over TCP. Further probes are closed.
 _MAX_BIND_ATTEMPTS, _MAX_CLIENTS = 32, 256
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 

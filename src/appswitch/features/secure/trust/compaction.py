@@ -18,7 +18,8 @@ from appswitch.features.secure.trust.ledger import MAX_REVOCATIONS, Ledger
 from appswitch.features.secure.trust.signing import Signer
 from appswitch.features.secure.trust.statements import Checkpoint
 
-#: With more former hosts than the first number, all but the second number of the most recent ones are dropped.
+#: With more former hosts than the first number, all but the second number of the most recent ones are dropped. All of
+#: them stay removed.
 MAX_FORMER, RETAINED = 64, 16
 
 

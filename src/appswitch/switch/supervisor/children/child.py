@@ -29,6 +29,7 @@ from appswitch.switch.supervisor.responses import Responses
 log = logging.getLogger("appswitch.supervisor")
 
 _PID = struct.Struct("=Q")
+#: The number of process IDs in the ring. The oldest that no longer runs is overwritten.
 _RING_SIZE = 4096
 #: This many retired workers' IDs stay in the ring, because their connections may still be in listeners' queues.
 _MAX_RETIRED_PIDS = 512

@@ -32,6 +32,7 @@ from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
 
+#: The number of programs that `stop` has ended and that are remembered. The oldest is forgotten.
 _MAX_REMEMBERED = 1000
 
 
