@@ -2,6 +2,9 @@
 
 Most clients use the first address, so a cache would otherwise send all of them to one. Only the addresses move. Names
 and compression pointers stay in place, and a signature does not depend on the order (RFC 4034, 6.3).
+
+Each lookup of a name with several addresses is forwarded until the order has changed, or has been the same
+`FIXED_AFTER` times. Only then does the cache answer.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Remembers which upstream DNS servers have stopped answering, and says how long to wait for them. It does no I/O."""
+"""Remembers which upstream DNS servers have stopped answering, and says how long to wait for them. It does no I/O.
+
+As without AppSwitch, the answer of the second resolver counts only when the first has failed or timed out. Once a
+resolver has timed out, later lookups wait at most 0.3 s for it before they take the next resolver's answer. This lasts
+until the first resolver answers again.
+
+The switch is more careful when a later resolver says that a name does not exist, because the silent resolver might be
+the only one that knows the name. Such a lookup waits for the full timeout, unless the silent resolver has left eight
+questions in a row unanswered.
+"""
 
 from __future__ import annotations
 

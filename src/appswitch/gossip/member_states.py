@@ -3,6 +3,9 @@
 Messages about a member are ordered by its incarnation, a counter that only the member itself raises. Two rules differ
 from memberlist. A higher incarnation may also bring a new address, because hosts' addresses change. And each member
 declares a failure by itself, because another's verdict may come from the far side of a partition that has just ended.
+
+Such a verdict counts only as a suspicion, and the member asks the suspect directly. The end of an outage therefore does
+not disturb hosts that never lost contact, although they may be listed as `suspect` for a moment.
 """
 
 from __future__ import annotations

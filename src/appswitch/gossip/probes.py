@@ -157,7 +157,7 @@ class Prober:
         self._outbox.post(ping, target)
 
     def _new_seq(self) -> int:
-        self._seq = (self._seq + 1) & 0xFFFFFFFF
+        self._seq = (self._seq + 1) & 0xFFFFFFFF  # a number returns long after its last use
         return self._seq
 
     def _start_probe(self, now: float) -> None:

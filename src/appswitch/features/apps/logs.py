@@ -1,4 +1,7 @@
-"""Keeps the output of an application's parts in rotating logs, and sanitizes text for a terminal."""
+"""Keeps the output of an application's parts in rotating logs, and sanitizes text for a terminal.
+
+If the user deletes the log files or their folder, they are created again.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 A host has a singleton from its start until `app down` there, also while the part or the host is down. Every host keeps
 and publishes all assignments, so that they outlast any one host. Of two assignments, the higher generation wins.
+
+A singleton can run twice if a host runs 0.5.0 or older. Those versions reject a file with the key, and check nothing
+without it.
 """
 
 from __future__ import annotations

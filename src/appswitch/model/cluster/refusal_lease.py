@@ -4,6 +4,11 @@ A *refusal lease* is one host's promise to another that a port stays closed for 
 lease first. The holder counts that time from its request, and the granting host from the request's arrival, so the
 holder's time always ends first. A message is the payload of an ASK between relays. Hosts up to 0.5.0 ignore it, so they
 grant no lease.
+
+Renewing the lease costs two packets for each host every 1.5 seconds, however often the clients try.
+
+There are no leases for UDP ports from 32768 to 60999, because the kernel can give such a port to a socket without a
+bind(). Without a lease, each attempt asks again.
 """
 
 from __future__ import annotations

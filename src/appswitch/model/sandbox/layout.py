@@ -2,6 +2,8 @@
 
 All paths are absolute, and have no symbolic link except as their last component. An entry applies to everything below
 it, unless a deeper entry says otherwise. A path that no entry covers does not exist.
+
+If the user has entered the project through a symbolic link, that link exists in the sandbox too.
 """
 
 from __future__ import annotations

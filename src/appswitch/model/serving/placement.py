@@ -6,6 +6,11 @@ The choice is made before the program runs and is final, so it is a guess from w
 A new program gets a worker without programs if there can be one. Otherwise it avoids, in this order: busy workers, the
 workers of parts that it needs, of programs in its command line, and of programs in its variables, then the worker with
 the likeliest server, and workers with many programs. A program that needs or names the new one counts likewise.
+
+The command line includes `--wait-for` and `--link`. A variable counts if it has a running program's name or IPv4
+address, such as `db` in `DATABASE_URL=postgres://ann:secret@db/shop`. Values that start with `/` are paths, and do not
+count. Variables may hold secrets, so they are not sent to the switch. Instead, `run` gets names and addresses of the
+host's newest programs, and reports which of them it has found.
 """
 
 from __future__ import annotations

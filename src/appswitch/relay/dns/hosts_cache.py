@@ -2,6 +2,9 @@
 
 A resolver reads that whole file for each lookup, so it gets only a few names. The relay sees no more queries for those,
 so it starts counting anew after a while.
+
+Aliases, names that share an address, and names with a dot that are asked for without `.appswitch` stay in DNS, because
+the file would change their canonical or reverse names.
 """
 
 from __future__ import annotations

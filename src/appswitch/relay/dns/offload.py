@@ -3,6 +3,17 @@
 The eBPF program of `responder.py` sends replies from a map. Each program has its own map, with only the successful
 replies that `replies.py` has already sent to it. They become invalid when that cache does (`table/offload_token.py`),
 when the host's resolv.conf changes, and when the relay ends. This needs root's switch and a TUN or TAP device.
+
+The relay still answers these queries itself:
+
+- those of containers, and of programs whose user cannot open `/dev/net/tun`;
+- those for names that do not exist;
+- those for outside names whose addresses rotate, or that share an address with another name that the program looks up;
+- those for outside names, if the program is behind a proxy or its allow list is only audited;
+- those over TCP or to an IPv6 server;
+- those for names of more than about 100 characters, or with an answer of more than 292 bytes.
+
+Any change of a name, a fault, the policy or an allow list discards the replies at once.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Records what DNS answers reveal: failed lookups, for `appswitch flows`, and the names of outside addresses."""
+"""Records what DNS answers reveal: failed lookups, for `appswitch flows`, and the names of outside addresses.
+
+If a container's allow list has a name of `extra_hosts`, `appswitch flows` and `appswitch policy suggest` show
+connections to its address under that name.
+"""
 
 from __future__ import annotations
 

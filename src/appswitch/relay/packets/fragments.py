@@ -1,6 +1,8 @@
 """Joins the IP fragments that a program sends, and splits the packets that exceed its device's MTU.
 
 The rest of the relay therefore sees only whole packets (RFC 791, 3.2; RFC 8200, 4.5).
+
+The IDs of fragments have 16 bits in IPv4 and 32 bits in IPv6, and wrap around.
 """
 
 from __future__ import annotations

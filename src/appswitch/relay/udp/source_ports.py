@@ -3,6 +3,14 @@
 All programs of a name have one address, so their sockets may have equal ports. A client keeps its own port if that is
 free, and otherwise gets the one that has been unused longest. The port of an evicted conversation *rests* for a while,
 because the receiver may still reply to it. This module does no I/O.
+
+When the switch reclaims a conversation with a port in `EPHEMERAL_PORTS`, the port rests for 30 seconds. What the server
+sends to it meanwhile is dropped and counted as `udp_late`, and another program that has the same port appears under a
+different one. If all free ports are resting, the one that has rested longest is used early. A restart of the relay ends
+all rests.
+
+A port also rests after its last datagram if two programs had it at the same time. Otherwise, a program that binds a
+port after another has closed it can get what is still sent there, as it would without AppSwitch.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 A connect that hangs or is delayed becomes a `DetachedConnect`, so the program waits as it would for a slow network.
 The connects of a health command are exempt, so that they neither use up a fault nor count as its hits.
+
+If a fault holds back a connection of a container that has firewall rules, and that connection must cross the engine's
+network, it is refused if the switch is upgraded or its worker restarts meanwhile. The rules may match the user who
+connected, whom a new worker does not know.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ A listener's `row` is its entry in the service table. Once it has closed, its co
 
 While a connection waits for space in the listener's queue, the real port does not accept. Further clients then wait in
 the kernel, and their headers are verified and judged by the policy when their turn comes.
+
+A connection's header must arrive within 10 seconds, or 130 if its address has sent a valid one before. Only a limited
+number of connections may wait for theirs.
 """
 
 from __future__ import annotations

@@ -6,6 +6,13 @@ A process that was costly to scan gets a census (epoll_census.py), which replace
 many descriptors is first probed (epoll_probe.py), because most programs register a socket only after connect().
 
 Root's switch avoids most of this with the subclass in epolls_by_reader.py.
+
+Where the search would take too long, the connection stays TCP. This happens in a process that has hundreds of file
+descriptors and keeps creating epolls. Without the epoll reader, it also happens in these cases:
+
+- The socket is in an epoll with about 200 sockets or more.
+- The process has more than 16 epolls.
+- The process has an epoll and 1,024 file descriptors.
 """
 
 from __future__ import annotations

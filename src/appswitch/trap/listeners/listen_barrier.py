@@ -3,6 +3,8 @@
 Usually that is unnecessary, because a host asks before it refuses an unknown port (`calls/unknown_port.py`). But it
 does not ask while it has another row for the port, whose listener may be closed. Nor can the kernel generator ask.
 A host that holds a refusal lease asks again once that is withdrawn (`other_hosts/lease_barrier.py`).
+
+The wait is usually a few milliseconds. If the name runs on more than 64 other hosts, listen() does not wait.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 They match the inodes in /proc/net/tcp with those of each process's descriptors. listen() replaces the program's TCP
 socket (the *native* one) by a Unix socket, so the process gets a copy of the native one at a high number. The worker
 cannot close that copy. It shuts the socket down with the listener, and lets the port be bound again.
+
+A forked child keeps the copy, and exec closes it.
+A process that opens many listeners in turn collects copies, until the 32 numbers that the switch uses are taken. The
+tools then cannot name the process of a later listener.
 """
 
 from __future__ import annotations

@@ -8,4 +8,15 @@ A signal handler without SA_RESTART makes the call fail instead. `failed_calls` 
 had begun to wait, and makes it detach for the program's own debuggers.
 
 `exit_requests` judges whether a thread that `--wait-for` holds must return to its event loop after a signal.
+
+A program can still notice these differences:
+
+- If a signal ends a blocked `accept()` or `connect()` and the program then closes the socket, the socket may really
+  close somewhat later.
+- If a program deliberately calls `connect()` or `bind()` a second time right after an `SA_RESTART` handler has run, it
+  can get the first call's result again.
+- When a handler with `SA_RESTART` interrupts an `accept()` that has `SO_RCVTIMEO`, the call is restarted with a new
+  timeout. Natively it gives `EINTR`.
+- If a signal ends a `connect()` that `--wait-for` is holding, poll reports immediately that the socket is ready.
+  Calling `connect()` again, or reading `SO_ERROR`, waits for the real outcome.
 """

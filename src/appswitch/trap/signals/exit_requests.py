@@ -3,6 +3,12 @@
 An event loop's handler only notes the signal, so the loop must run again before the program can exit. The kernel does
 not report which signal has interrupted a call. The judgement therefore rests on the signals that the process handles,
 and on whether a child's exit explains the interruption.
+
+After such a signal, the thread's connects wait in the background. The switch cannot see which signal it was, so this
+applies to any signal of a process that handles SIGTERM, SIGINT, SIGHUP or SIGQUIT. A client that reads `SO_ERROR` next,
+as Python does, may be told of success early, and its data then waits. The exception is a signal that comes just as a
+child exits, which counts as SIGCHLD unless one of those four has killed the child. A signal that another thread handles
+does not release the held thread.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 It never blocks or withholds a signal that has an effect, so the program can do without it at any time. It detaches from
 each thread that a debugger inside the program asks for, and attaches again when the debuggers have exited. It exits
 when the switch closes the link.
+
+If the tracer dies, the program continues and gets a new one, but a blocking read or write that an ignored signal had
+interrupted reports too few bytes.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 A connection is queued by a *carrier*, a Unix connection to the listener that passes the server's socket and a `Note`
 with the virtual addresses. Of a socket pair, `ours` goes to the client and `theirs` to the server. A `row` describes
 the server's listener, and an `End` is the worker's record of the client's socket.
+
+A full accept queue matters for a connection within one host that stays TCP. A non-blocking `connect()` may then succeed
+immediately, while the connection waits in the switch for room in the queue. A blocking `connect()` waits. If a signal
+interrupts it, the program has to call it again, unless calls are restarted.
 """
 
 from __future__ import annotations

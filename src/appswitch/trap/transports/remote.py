@@ -7,6 +7,12 @@ of that socket, a `Note` has its virtual addresses, and a `Reach` is the routing
 worker's C fast path, which starts common connects and leaves the difficult ones to this file.
 
 A client that would give up at the first instance's error holds a placeholder instead (`model.routing.client_kinds`).
+
+A program can notice these differences from a native connection:
+
+- The listener's TCP options apply from `accept()` on, and not during the handshake.
+- The client's socket cannot be bound again.
+- `TCP_INFO` may show one retransmission.
 """
 
 from __future__ import annotations

@@ -28,6 +28,22 @@ EPIPE]. Before Linux 6.9 it answers SO_PEEK_OFF. After shutdown() it polls as PO
 cannot be bound or connected. If a parent binds and its child listens, the parent's poll sees arrivals 50 ms late until
 its first accept() or listen(). Accepted sockets do not inherit TCP_INQ, and IPV6_V6ONLY may differ. After a refused
 connect() or connect(AF_UNSPEC), getsockname() may give another address or port than natively.
+
+Some socket options and calls differ on a Unix pair as well:
+
+- TCP_INFO reports only the states ESTABLISHED and CLOSE_WAIT.
+- TCP_ULP fails with ENOENT, so a program that tries kernel TLS falls back to its own.
+- TCP_REPAIR, TCP_MD5SIG, TCP_AO_… and TCP_INQ fail. So do IP_PKTINFO, IP_RECVERR and their IPv6 forms.
+- SO_MARK, SO_BUSY_POLL and SO_PREFER_BUSY_POLL are lost if the program sets them before connect().
+- After connect(AF_UNSPEC), a peer that has already shut down its sending side reads a clean end [a reset].
+- SIOCOUTQ counts buffers [bytes].
+
+Even with `--transport unix`, a connection is TCP if the client's socket cannot be replaced by a Unix socket:
+
+- The socket is shared with another process.
+- It has an IPv6 link-local address.
+- It has `SO_LINGER {1, 0}`, `SO_ZEROCOPY`, `SO_RCVLOWAT`, `SO_TIMESTAMP…`, `TCP_INQ`, `TCP_ULP` or `TCP_MD5SIG` set.
+- It is in an epoll with `EPOLLONESHOT`, and has already fired.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Recognizes release folders behind a link named `current`, such as /srv/shop/current -> releases/42.
 
 A path through that link identifies an application across its releases. All other links are resolved.
+
+A copy that 0.5.0 has started is found through the link too, and its first deploy stops all its parts on that host. Its
+sandbox's settings are not known for the link, so `app up` needs either `--sandbox` or `--no-sandbox`.
 """
 
 from __future__ import annotations

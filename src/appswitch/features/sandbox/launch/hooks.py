@@ -1,4 +1,8 @@
-"""Finds the git hooks that would behave differently in a sandbox, where git itself would exit with 0."""
+"""Finds the git hooks that would behave differently in a sandbox, where git itself would exit with 0.
+
+`run` warns of hooks that the sandbox cannot see. For a confined application, `app up` prints these warnings once. Its
+parts and `app run` do not repeat them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Carries out `--leftovers`: ends the processes that a sandbox's command has left behind."""
+"""Carries out `--leftovers`: ends the processes that a sandbox's command has left behind.
+
+A process gets SIGTERM, and SIGKILL after one second, or after 0.2 seconds while one has the terminal open. Other
+programs of the same name are not touched.
+"""
 
 from __future__ import annotations
 

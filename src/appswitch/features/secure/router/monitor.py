@@ -1,6 +1,10 @@
 """Probes the tunnel to each member of a secure cluster, fits its MTU to the path, and collects evidence if it fails.
 
 The decisions are in model/secure/tunnel_health.py and model/secure/path_mtu.py, and the probes in probes.py.
+
+Each host probes one of its tunnels every second, in turn, with a small packet. It measures a working tunnel's MTU again
+when a TCP connection in it stalls, when its route changes, or when another tunnel's MTU has changed. Otherwise it
+measures one tunnel every 20 s, so a path that silently shrinks while it carries only UDP is noticed later.
 """
 
 from __future__ import annotations

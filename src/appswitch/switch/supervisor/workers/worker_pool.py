@@ -1,4 +1,7 @@
-"""Decides which workers (processes that answer trapped calls) run, and which one serves a new program."""
+"""Decides which workers (processes that answer trapped calls) run, and which one serves a new program.
+
+Each worker takes some memory, so a worker that was started on demand exits after 10 s without a program.
+"""
 
 from __future__ import annotations
 
