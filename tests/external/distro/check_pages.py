@@ -37,7 +37,7 @@ def follow(machine: Machine, user: str) -> Iterator[Follow]:
 
 @pytest.mark.parametrize("user", ["root", PIPX_USER])
 def test_the_readme(follow: Follow, user: str) -> None:
-    """The README cannot mark the commands that need an outside site, so similar ones stand in for them."""
+    """The README only describes allow lists and sandboxes, so this adds a command for each."""
     fetch = f"--egress-allow git.example.com -- curl -sS http://git.example.com/  # prints {OUTSIDE_PAGE}"
     sandbox = f"--sandbox --user {DEB_USER}" if user == "root" else "--sandbox"
     *first_examples, _stop_the_switch = readme_without_git()
