@@ -2,6 +2,9 @@
 
 A fault applies on the client's host, after the access checks, so it can only take away. A *hit* is one connect,
 datagram, lookup or open connection that it has affected. Times are by the monotonic clock. See docs/guides/faults.md.
+
+If several faults match an attempt, only the oldest applies. If its `--first` or `--rate` spares the attempt, the next
+oldest is tried. `fault add` warns if an older fault with the same destination spares nothing.
 """
 
 from __future__ import annotations

@@ -3,6 +3,12 @@
 Each named program has an *instance address* in the range of the virtual IPs, and a hostname of its own has another,
 which all programs with that hostname share. They are only destinations: servers still see the virtual IP, and a
 program's connections still come from it. Both are hashes, so a program that restarts usually gets them again.
+
+The addresses of single instances come from the range of the virtual IPs, and can fill at most half of it. One name can
+have about 2,000 of them on one host. For any further instance, DNS gives the service's virtual IP, which leads to any
+instance.
+
+An instance without a hostname appears under a generated name, such as `100-70-1-3.instances.web.appswitch`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""`appswitch events`: lists the services, programs, hosts, policies and keys that were added, removed or changed."""
+"""`appswitch events`: lists the services, programs, hosts, policies and keys that were added, removed or changed.
+
+Each host keeps its own events, so the events of a failed host are missing until it is back.
+"""
 
 from __future__ import annotations
 

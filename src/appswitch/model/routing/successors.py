@@ -2,6 +2,9 @@
 
 Clients learn of a close late, so they still choose the closed listener for a while. Its *successors* are the other
 listeners of this host for the same name, virtual IP and port. A `row` is a listener's entry in the service table.
+
+For up to 10 s, other hosts' connections go to a successor, if the policy allows them. Clients that were waiting for
+room in the old queue go there too, however long that takes.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A hit is a *lookup*, which consists of several queries: one for each address family and search domain, and their
 retries. All of them get the verdict of the first.
+
+Other effects, such as `--refuse`, never affect the queries that the switch answers.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Applies injected faults (`appswitch fault`) to UDP. The relay imports this module when it meets the first.
 
 A datagram that a fault takes begins no conversation, so the next one is judged again, and nothing is offloaded.
+
+`--rate` selects conversations and not single datagrams: once one datagram has passed, the rest of its conversation
+passes too. Datagrams that a program sends to its own ports are never affected.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 `start` begins a check, `read` consumes available results, and `stop` releases its resources. A probe calls `report`
 with the reason for a failure, or with "" on success.
+
+An `http` check sends the program's name as the `Host` header. If the server refuses that name, the check uses
+`localhost` instead.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ The next ledger certifies the same names, keys and tunnel addresses, so no tunne
 took part, which also drops all former hosts. A *succession* is a statement with which the old authority names the new
 one and these hosts: [old certificate, new certificate, keys of the hosts, names of those left out, user, host].
 Once a host has followed it, nothing that the old key signs counts there.
+
+A host that answered when `rotate` began, but lost contact before it ended, stays a member. It trusts the old key until
+it reaches any member again.
 """
 
 from __future__ import annotations
