@@ -18,13 +18,14 @@ from appswitch.model.options.health import COMMAND
 from appswitch.model.options.proxy import ProxyServer
 from appswitch.model.routing import balance
 from appswitch.model.routing.cluster_ip import Translate
-from appswitch.model.routing.results import Decision, Deny, Direct, DirectFirst, Reach
+from appswitch.model.routing.results import Decision, Deny, Direct, DirectFirst, Reach, Refuse
 from appswitch.model.routing.route import Caller, Lookup, route_address
 from appswitch.model.service import TCP, Service
-from appswitch.model.telemetry.flow import Flow
+from appswitch.model.telemetry.flow import NO_LISTENER, Flow
 from appswitch.peer.balancer import Balancer, OpenConnections
 from appswitch.peer.handoff import Note
 from appswitch.peer.hosts import Hosts
+from appswitch.table import redirects
 from appswitch.table.outside.outside_names import NameDependency
 from appswitch.table.routes import Dependencies, Routes
 from appswitch.table.store import Table
@@ -117,6 +118,8 @@ class Decisions:
                     self._known[key] = CachedDecision(version, decision, dependencies, may_meet_fault, may_be_url)
                     return decision
         decision, dependencies = self._routes.connect(program.caller, destination, port)
+        if isinstance(decision, Reach) and self._leads_to_wrong_node(program, destination, port, decision):
+            decision = Refuse(NO_LISTENER, service=decision.instances[0].label)
         urls = self.localhost_urls if is_loopback(destination) else None
         may_be_url = urls is not None and isinstance(decision, Reach) and urls.is_read(program, port, decision)
         has_faults = self._table.has_faults()
@@ -125,6 +128,18 @@ class Decisions:
             self.forget()
         self._known[key] = CachedDecision(version, decision, dependencies, may_meet_fault, may_be_url)
         return decision
+
+    def _leads_to_wrong_node(self, program: TrappedProgram, destination: bytes, port: int, reach: Reach) -> bool:
+        """Return whether a node that has bound its own hostname at this port calls another that does not listen yet.
+
+        That hostname would fall back to the rest of the name, so the node would join itself, and split its cluster.
+        """
+        if not reach.is_redirected or (TCP, port) not in program.hostname_ports.addresses:
+            return False
+        node = redirects.to_instance(self._table, destination)
+        if node is None or node.vip != program.identity.vip:
+            return False
+        return node.programs.isdisjoint((row.host, row.program) for row in reach.instances)
 
     def may_meet_fault(self, program: TrappedProgram, destination: bytes, port: int) -> bool:
         """Return whether an injected fault may apply to the connect that `decide` has just decided."""

@@ -67,6 +67,37 @@ def test_fast_open_is_not_offered_and_its_option_is_harmless(pair, actor_on, opt
     assert program("read_all(sock)") == "hello"
 
 
+@pytest.mark.parametrize("side", ["server", "client", "neither"])
+def test_a_process_that_maps_the_runtime_of_dotnet_keeps_tcp(pair, actor_on, side):
+    name = f"dotnet-{side}"
+    actors = {"server": actor_on(pair[0], name), "client": actor_on(pair[0])}
+    if side in actors:
+        actors[side]("import faulthandler, mmap; faulthandler.enable(); fd = os.memfd_create('doublemapper')")
+        actors[side]("os.ftruncate(fd, 1); code = mmap.mmap(fd, 1)")
+    actors["server"]("listener = listen(80); accepted = []")
+    for _ in range(2):
+        actors["client"](f"sock = call({name!r}, 80)")
+        actors["server"]("accepted.append(take(listener))")
+    transports = {row["transport"] for row in pair[0].cli("ps", "--connections", "-o", "json") if row["name"] == name}
+    assert transports == {"unix" if side == "neither" and pair[0].mode.has_unix_pairs else "tcp"}
+
+
+def test_a_node_that_joins_a_starting_seed_is_refused(pair, actor_on):
+    seed = actor_on(pair[0], "ring", options=["--hostname=ring-1"])
+    nodes = [actor_on(host, "ring", options=[f"--hostname=ring-{number}"]) for number, host in enumerate(pair, 2)]
+    for node in nodes:
+        node("greet(listen(7946, gethostname()), 'another node')")
+    actor_on(pair[0], "ring")("greet(listen(5432), 'no node')")
+    pair[1].wait_service("ring", 5432)
+    for node in nodes:
+        assert node("outcome('ring-1', 7946)") == "ECONNREFUSED"
+        assert node("outcome('ring-1', 5432)") == "no node"
+    assert actor_on(pair[0])("outcome('ring-1', 7946)") == "another node"  # as released
+    seed("greet(listen(7946), 'seed')")
+    for node in nodes:
+        wait_until(lambda node=node: node("outcome('ring-1', 7946)") == "seed", lambda: "the seed")
+
+
 def test_a_bound_hostname_is_read_back(hosts, actor_on):
     [host] = hosts(1)
     host.up("--workers", "1")

@@ -6,7 +6,8 @@ the client reads SO_ERROR before it uses the socket. tests/system/hosts/test_hos
 clients that are named here.
 
 A Unix pair reports POLLHUP as soon as the server has closed. Java and Bun take that for a failed connect, although the
-reply is there to read, so they get TCP.
+reply is there to read, so they get TCP. So do the clients and servers of .NET, which aborts connections with
+connect(AF_UNSPEC): a Unix pair cannot reset a peer that has half-closed.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ _TOLERANT_EXECUTABLES = re.compile(r"(?:python|php|php-fpm)[0-9.t]*|node|nginx|h
 #: The type and name of the ELF note with Go's build ID.
 _GO_NOTE = b"\4\0\0\0Go\0\0"
 _JAVA_FILES = re.compile(r"/(?:libjvm\.so|java(?: \(deleted\))?$)", re.MULTILINE)
+#: The runtime of .NET, or the memory for its compiled code, which an application in a single file has too.
+_DOTNET_FILES = re.compile(r"/libcoreclr\.so|/memfd:doublemapper")
 #: The version of Bun's exported symbols. A program that Bun has compiled into one file has it too, under any name.
 _BUN_SYMBOL_VERSION = re.compile(rb"\0BUN_[0-9]+\.[0-9]")
 
@@ -44,3 +47,8 @@ def classify(executable: str, memory_map: str, first_page: bytes) -> ClientKind:
 def fails_at_hang_up(memory_map: str, executable_start: bytes) -> bool:
     """Return whether POLLHUP fails a process's connect, given its /proc/PID/maps and the start of its executable."""
     return bool(_JAVA_FILES.search(memory_map) or _BUN_SYMBOL_VERSION.search(executable_start))
+
+
+def aborts_connections(memory_map: str) -> bool:
+    """Return whether a process's runtime aborts connections, given its /proc/PID/maps."""
+    return bool(_DOTNET_FILES.search(memory_map))

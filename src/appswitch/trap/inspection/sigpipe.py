@@ -11,8 +11,9 @@ from dataclasses import replace
 from functools import lru_cache
 from socket import SOCK_CLOEXEC
 
-from appswitch.linux.process.procfs import Dispositions, dispositions
+from appswitch.linux.process.procfs import Dispositions, dispositions, mapped_files
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.routing.client_kinds import aborts_connections
 from appswitch.model.states import UP
 from appswitch.trap import options
 from appswitch.trap.options import AUTO_TCP
@@ -41,13 +42,19 @@ def dispositions_of(tid: int, _call_site: int) -> Dispositions:
         return _UNKNOWN
 
 
+def _aborts(call: Call) -> bool:
+    """Return whether a server runs in .NET, which also needs TCP. That runtime always handles SIGSEGV."""
+    handles_faults = not dispositions_of(call.tid, call.ip).are_default(signal.SIGSEGV)
+    return handles_faults and aborts_connections(mapped_files(call.tid))
+
+
 def at_listen(call: Call, requested: str) -> str:
     """Return a new listener's transport. A program that handles SIGCHLD may have children with other dispositions.
 
     It therefore gets TCP until `at_accept` has seen who accepts.
     """
     signals = dispositions_of(call.tid, call.ip)
-    is_safe = not signals.are_default(signal.SIGPIPE) and signals.are_default(signal.SIGCHLD)
+    is_safe = not signals.are_default(signal.SIGPIPE) and signals.are_default(signal.SIGCHLD) and not _aborts(call)
     return requested if is_safe or requested != options.AUTO else AUTO_TCP
 
 
@@ -63,7 +70,7 @@ def at_accept(worker: Worker, program: TrappedProgram, call: Call, listener: Lis
     inherited = not flags & SOCK_CLOEXEC and not signals.are_default(signal.SIGCHLD)
     listening_pid, _ = listener.holder  # 0 if unknown
     passes_on = inherited and listening_pid in (0, program.group(call.tid))
-    if passes_on or signals.are_default(signal.SIGPIPE):
+    if passes_on or signals.are_default(signal.SIGPIPE) or (len(listener.accepted_by) == 1 and _aborts(call)):
         listener.needs_tcp = True
     set_transport(worker, listener, AUTO_TCP if listener.needs_tcp else options.AUTO)
 

@@ -1,4 +1,4 @@
-"""Finds the clients that a Unix pair would break: those that SIGPIPE kills, and those whose connect fails at POLLHUP.
+"""Finds the clients that a Unix pair would break: those that SIGPIPE kills, and those of some runtimes.
 
 `sigpipe` and `model.routing.client_kinds` have the reasons. A `call_site` is the address from which a thread calls
 connect(). It changes after an exec, so a script and the program that replaces it are examined separately.
@@ -11,7 +11,7 @@ from functools import lru_cache
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import image
-from appswitch.model.routing.client_kinds import ClientKind, classify, fails_at_hang_up
+from appswitch.model.routing.client_kinds import ClientKind, aborts_connections, classify, fails_at_hang_up
 from appswitch.trap.inspection.sigpipe import dispositions_of
 
 _MAX_CACHED = 4096
@@ -28,11 +28,11 @@ def client_needs_tcp(tid: int, call_site: int) -> bool:
     if signals.are_default(signal.SIGPIPE):
         return True
     if signals.are_default(signal.SIGSEGV):
-        return False  # Java and Bun handle it, so short commands such as curl need no closer look
+        return False  # Java, Bun and .NET handle it, so short commands such as curl need no closer look
     executable = image.executable_of(tid)
     key = executable, call_site
     if key not in _examined:
         may_be_bun = classify(executable, "", b"") is ClientKind.UNKNOWN
         process = image.read(tid, _SYMBOLS_SIZE if may_be_bun else 0)
-        _examined[key] = fails_at_hang_up(process.memory_map, process.start)
+        _examined[key] = fails_at_hang_up(process.memory_map, process.start) or aborts_connections(process.memory_map)
     return _examined[key]
