@@ -80,8 +80,16 @@ def all_checks() -> list[Check]:
         Check("demo-cluster"),
         Check("test-extended", reads=_ALL_TESTS),
         Check("test-other-modes", reads=_ALL_TESTS),
-        Check("test-no-core", "rest", {"NO_CORE_TESTS": "other_mode or same_without_core or extended"}, reads=[f"tests/system/{folder}/*" for folder in ("trap", "hostile", "security")],),
-        *(Check("test-settings", setting, {"SETTINGS": setting}, reads=settings_tests) for setting in defaults["SETTINGS"].split()),
+        Check(
+            "test-no-core",
+            "rest",
+            {"NO_CORE_TESTS": "other_mode or same_without_core or extended"},
+            reads=[f"tests/system/{folder}/*" for folder in ("trap", "hostile", "security")],
+        ),
+        *(
+            Check("test-settings", setting, {"SETTINGS": setting}, reads=settings_tests)
+            for setting in defaults["SETTINGS"].split()
+        ),
         Check("pythons", reads=["tests/system/sandbox/test_sandbox_leftovers.py"]),
         Check("test-packages", reads=["tests/external/installed/*", *_PACKAGED]),
         Check("test-agents", reads=["tests/external/agents/*"]),
@@ -109,7 +117,9 @@ def all_checks() -> list[Check]:
 
 def _kernel_check(machine: str, part: str) -> Check:
     variables = {"KERNELS_ARGS": f"--machine {machine} --part {part}"}
-    return Check("kernels", f"{machine}/{part}", variables, is_parallel=True, reads=re.findall(r"tests/\S+\.py", PARTS[part]))
+    return Check(
+        "kernels", f"{machine}/{part}", variables, is_parallel=True, reads=re.findall(r"tests/\S+\.py", PARTS[part])
+    )
 
 
 def _soak_check(test: str) -> Check:

@@ -4,7 +4,6 @@ import pytest
 
 from appswitch.model.switch_health import NOT_REACHABLE
 from support import nat
-from support.hosts import PATIENCE
 from support.program import wait_until
 from support.released import Versions, use
 
@@ -30,7 +29,7 @@ def test_up_warns_and_status_has_the_problem_until_there_is_a_way_back(hosts):
     assert not is_unreachable(seed)
 
     seed.namespace.ip(f"route add {nat.INNER_ADDRESS} via {router.address}")
-    wait_until(lambda: not is_unreachable(laptop), laptop.describe, PATIENCE)
+    wait_until(lambda: not is_unreachable(laptop), laptop.describe)
 
 
 @pytest.mark.extended
@@ -50,7 +49,7 @@ def test_an_advertised_address_is_a_problem_only_while_its_port_is_not_forwarded
     assert laptop.control(*join, "7000", status=0).stderr == ""
     assert not is_unreachable(laptop)
     laptop.namespace.drop("tcp dport 7000", "udp dport 7000")
-    wait_until(lambda: is_unreachable(laptop), laptop.describe, PATIENCE)
+    wait_until(lambda: is_unreachable(laptop), laptop.describe)
 
 
 @pytest.mark.extended

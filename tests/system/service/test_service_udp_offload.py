@@ -216,7 +216,7 @@ def test_a_tun_device_from_before_an_upgrade_reaches_a_tap_device(
             scene.establish(client)
             # A long datagram from TUN needs the relay. The short ones follow it there, so that they stay in order.
             before = scene.count("datagrams")
-            assert client("[hear(c, bytes(size)) for size in (30000, 10)]") == [True, True]
+            assert client("[len(talk(c, bytes(size))) for size in (30000, 10)]") == [30000, 10]
             assert scene.count("datagrams") == before + 4
 
 
