@@ -24,9 +24,18 @@ static Object value_after(const struct call *call, Object end)
                         GET(call->program, acting_uid)));
 }
 
+/* Return whether the call's socket is a real TCP connection that will not be replaced. */
+static bool is_final_tcp(const struct call *call)
+{
+    Object cookie = cookie_of(caller_copy(call, INT_ARGUMENT(call, 0))), end = lookup(core.ends_by_cookie, cookie);
+    return end && GET_INT(end, kind) != UNIX && !contains(FINAL(GET(core.worker, background)), cookie);
+}
+
 bool handle_setsockopt(struct call *call)
 {
     int name = INT_ARGUMENT(call, 2);
+    if (INT_ARGUMENT(call, 1) == SOL_SOCKET && (name == SO_LINGER || name == SO_OOBINLINE)) /* as proxies set them */
+        return is_final_tcp(call) && leave_to_kernel(call);
     if (INT_ARGUMENT(call, 1) != IPPROTO_TCP || name == TCP_INFO || name == TCP_FASTOPEN_CONNECT)
         return false;
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));

@@ -76,12 +76,18 @@ class Splices:
         server: _socket.socket,
         retry: Callable[[], None] | None = None,
         allowed: Callable[[], bool] | None = None,
+        *,
+        is_client_prepared: bool = False,
     ) -> None:
         """Take ownership of both sockets, and start forwarding between them.
 
         If the server resets before any data has passed, the client's socket is left open and `retry` is called.
-        `allowed` tells `cut` whether the pair may stay connected.
+        `allowed` tells `cut` whether the pair may stay connected. `is_client_prepared` means that the client's socket
+        has the options of `prepare` already.
         """
+        if not is_client_prepared:
+            prepare(client)
+        prepare(server)
         client_side, server_side = _Side(self, client), _Side(self, server)
         client_side.other, server_side.other = server_side, client_side
         self.unused[client_side] = retry
@@ -127,7 +133,6 @@ class _Side:
     other: _Side
 
     def __init__(self, splices: Splices, sock: _socket.socket) -> None:
-        prepare(sock)
         self.splices, self.sock, self.fd = splices, sock, sock.fileno()
         self.pipe: Pipe | None = None
         self.buffered, self.blocked, self.ended, self.fresh = 0, False, False, True
@@ -169,8 +174,8 @@ class _Side:
                 self._count_forwarded(self.buffered)
                 self._flush()
             elif not self._copy():  # splice(2) returns 0 at EOF, and may do so at an urgent byte
-                if has_failed(self.sock) and not tcp_queues.has_received_fin(self.sock):
-                    raise ConnectionResetError  # an earlier call has consumed the socket's error
+                if tcp_queues.is_truncated(self.sock):
+                    raise ConnectionResetError
                 self._forward_fin()
         except BlockingIOError:
             pass
@@ -234,7 +239,7 @@ class _Side:
     def _finish(self) -> None:
         """Close the pair once its data is sent, because the kernel soon gives up on the data of a closed socket."""
         socks = self.sock, self.other.sock
-        if not any(map(tcp_queues.unsent, socks)):
+        if not any(map(tcp_queues.has_unsent_data, socks)):
             self.close(reset=False)
             return
         self._stop_watching()

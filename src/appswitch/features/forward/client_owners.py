@@ -1,7 +1,7 @@
 """Finds the user of a client at the machine's loopback, even if it has sent its data and closed before its turn.
 
-The kernel shows a closed socket's user only until its FIN is acknowledged, which takes 40 ms. So while clients are
-queued, a thread keeps listing the sockets that are closing, and remembers their users.
+The kernel shows a closed socket's user only until its FIN is acknowledged, which after data takes 40 ms. So while
+clients are queued, a thread keeps listing the sockets that are closing, and remembers their users.
 """
 
 from __future__ import annotations

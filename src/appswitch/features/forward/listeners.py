@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from appswitch.features.forward.client_owners import ClientOwners
 from appswitch.features.forward.job import ForwardError, Job, PortForward
-from appswitch.gateway.splice import MAX_PIPES
+from appswitch.gateway.splice import MAX_PIPES, prepare
 from appswitch.linux.events.acceptor import RETRY_DELAY, Acceptor
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.sockets import sock_diag, tcp_queues
@@ -38,7 +38,7 @@ class ForwarderBackend(Protocol):
         """The number of its connections."""
 
     def forward(self, index: int, client: _socket.socket) -> None:
-        """Take ownership of a client of the forward with this index."""
+        """Take ownership of a client of the forward with this index. It has the options of `splice.prepare`."""
 
 
 def open_on_machine(forward: PortForward) -> tuple[PortForward, list[int]]:
@@ -51,6 +51,7 @@ def open_on_machine(forward: PortForward) -> tuple[PortForward, list[int]]:
                 sock = stack.enter_context(socket.socket(family))
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 sock_diag.mark_as_private(sock)
+                prepare(sock)  # its clients inherit that, which saves them several trapped calls
                 sock.bind((address, port))
                 sock.listen(_BACKLOG)
             except OSError as error:
@@ -119,7 +120,10 @@ class ForwarderPorts:
 
     def _on_accept(self, index: int, server: tuple[bytes, int], fd: int, peer: Any) -> None:
         client = socket_of(fd)
-        if self._owners is not None:
+        if self._owners is None:
+            prepare(client)
+        else:
+            client.setblocking(False)
             owner = self._owners.find((pack(peer[0]), peer[1]), server)
             if owner != os.geteuid():
                 self._refuse(client, server[1], owner)

@@ -123,7 +123,7 @@ class _DirectClient:
         if server is None:
             reset(client)
         else:
-            self._splices.join(client, server)
+            self._splices.join(client, server, is_client_prepared=True)
 
 
 class _FarEnd:

@@ -109,7 +109,7 @@ class TunnelStream:
         return True
 
     def _on_end(self, sock: _socket.socket) -> None:
-        if has_failed(sock) and not tcp_queues.has_received_fin(sock):
+        if tcp_queues.is_truncated(sock):
             self._reset()
             return
         self._has_sent_fin = True
@@ -212,7 +212,7 @@ class TunnelStream:
 
     def _close_when_delivered(self, sock: _socket.socket) -> None:
         """Close once the peer has all data. After a reset, a peer that does not read gets only a short time."""
-        if self._has_forwarded_fin and not tcp_queues.unsent(sock):
+        if self._has_forwarded_fin and not tcp_queues.has_unsent_data(sock):
             self.close()
             return
 

@@ -16,7 +16,6 @@ from appswitch.features.forward.resolver import Resolver
 from appswitch.linux.events.acceptor import RETRY_DELAY
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
-from appswitch.peer.tcp import is_connecting
 
 #: Seconds after which a name's next address is tried too (RFC 8305).
 _NEXT_ADDRESS_DELAY = 0.25
@@ -192,7 +191,9 @@ class _Dial:
         self._pending.remove(sock)
         self._loop.forget(sock.fileno())  # first, because the switch may replace the socket in the next call
         code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        if not code and is_connecting(sock):  # the event was spurious, or the switch is trying another instance
+        poll = select.poll()
+        poll.register(sock, select.POLLOUT)
+        if not code and not poll.poll(0):  # the event was spurious, or the switch is trying another instance
             self._await_handshake(sock)
         else:
             self._finish(sock, code)

@@ -26,7 +26,7 @@ from appswitch.features.forward.target import TargetStatus
 from appswitch.features.forward.tunnel import Tunnel
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
-from appswitch.peer.tcp import reset, reset_on_close
+from appswitch.peer.tcp import reset
 
 #: Seconds for which a client waits for a lost link. That is about as long as TCP retries a handshake.
 _CLIENT_TIMEOUT = 120.0
@@ -77,7 +77,6 @@ class TunnelClient:
             return
         if not self._waiting and self._next_login.pending:
             self._next_login.start(_FIRST_DELAY)
-        reset_on_close(client)
         self._waiting[client] = index, self._loop.call_later(_CLIENT_TIMEOUT, partial(self._give_up, client))
 
     def _give_up(self, client: _socket.socket) -> None:
@@ -85,8 +84,8 @@ class TunnelClient:
         reset(client)
 
     def _log_in(self) -> None:
-        incoming, their_output = os.pipe()
-        their_input, outgoing = os.pipe()
+        incoming, their_output = _channel()
+        their_input, outgoing = _channel()
         socket.send_fds(self._ssh, [b"+"], [their_input, their_output])
         os.close(their_input)
         os.close(their_output)
@@ -182,3 +181,9 @@ class TunnelClient:
         self._end_login("")
         self._next_login.start(min(self._delay, _MAX_DELAY_WITH_CLIENTS) if self._waiting else self._delay)
         self._delay = min(2 * self._delay, _MAX_DELAY)
+
+
+def _channel() -> tuple[int, int]:
+    """Return the reading and the writing end of a Unix socket pair, which copies faster than a pipe."""
+    reader, writer = socket.socketpair()
+    return reader.detach(), writer.detach()

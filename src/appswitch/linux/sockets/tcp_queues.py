@@ -5,6 +5,7 @@ from __future__ import annotations
 import _socket
 import errno
 import fcntl
+import select
 import socket
 import sys
 
@@ -27,6 +28,18 @@ def unsent(sock: _socket.socket) -> int:
 def unacknowledged(sock: _socket.socket) -> int:
     """Return the number of bytes that the peer has not acknowledged, including unsent ones."""
     return _ioctl(sock, _SIOCOUTQ)
+
+
+def has_unsent_data(sock: _socket.socket) -> bool:
+    """Return whether more than its FIN is unsent. In a program, this usually avoids the trapped call of `unsent`."""
+    return unacknowledged(sock) > 1 and unsent(sock) > 0
+
+
+def is_truncated(sock: _socket.socket) -> bool:
+    """Return whether a stream that reads as ended was cut by a failure, whose error an earlier call has consumed."""
+    poll = select.poll()
+    poll.register(sock, 0)  # a socket that has failed reports a hang-up
+    return bool(poll.poll(0)) and not has_received_fin(sock)
 
 
 def is_at_urgent_byte(sock: _socket.socket) -> bool:
