@@ -38,5 +38,9 @@ two machines are network namespaces, so all processes share the same cores.
 {made(run, "make bench-forward", NAME)}
 
 {tables}
+
+New connections are bound by trapped calls: a forwarder makes more than a dozen for each, most of them to pass resets and
+half-closes on. With `--via`, the data passes through one more process at each end, and here those compete with ssh's
+encryption for the cores.
 """
     return reflow(text) + "\n"
