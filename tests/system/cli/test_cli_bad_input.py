@@ -265,7 +265,7 @@ def test_numbers_are_ascii_digits_and_bounded(text: str) -> None:
         (["--run-dir", "x", "ps"], "options come after the command, as in `appswitch ps --run-dir …`"),
         (["\x1b[2J\n"], "unknown command '\\x1b[2J\\n'"),
         ([""], "unknown command ''"),
-        (["run", "-p", "80:80", "true"], "unknown option -p; see"),
+        (["run", "-q", "true"], "unknown option -q; see"),
         (["ps", "--conections"], "unknown option --conections (did you mean --connections?)"),
         (["ps", "-\x07"], "unknown option -\\x07"),
         (["run", "--tag", "group=1,2", "true"], "give --tag several times"),

@@ -255,6 +255,7 @@ def test_a_client_may_choose_its_port(actor: Start) -> None:
         server("c, where = take(l)")
         assert tell_the_same(server, client)[1] == ["10.20.30.70", 1023]
         client("s.close()")
+        server("c.close()")  # or it would see the next client under another port
     assert client.errno("call('kappa', 80, bind=('10.9.9.9', 0))") == "EADDRNOTAVAIL"
 
 

@@ -16,6 +16,9 @@ _UDP_SEGMENT = 103
 _UDP_GRO = 104
 _MAX_DATAGRAM = 65535
 _CONTROL_SIZE = socket.CMSG_SPACE(4)
+_BOTH_CONTROL_SIZE = _CONTROL_SIZE + ip_header.CONTROL_SIZE
+#: The control messages of most datagrams, which need no parsing: a traffic class of 0 in either family, and no batch.
+_UNMARKED = ([(socket.IPPROTO_IP, socket.IP_TOS, bytes(1))], [(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, bytes(4))])
 
 #: The limits on a batch that every kernel accepts: its datagrams, and their total bytes.
 MAX_BATCH_COUNT = 64
@@ -69,7 +72,9 @@ def receive(sock: _socket.socket) -> tuple[bytes, int, Any]:
 
 def receive_with_traffic_class(sock: _socket.socket) -> tuple[bytes, int, tuple[Any, int]]:
     """Like `receive`, but pair the sender with the traffic class. It needs `ip_header.receive_traffic_class`."""
-    data, control, _, sender = sock.recvmsg(_MAX_DATAGRAM, _CONTROL_SIZE + ip_header.CONTROL_SIZE)
+    data, control, _, sender = sock.recvmsg(_MAX_DATAGRAM, _BOTH_CONTROL_SIZE)
+    if control in _UNMARKED:
+        return data, 0, (sender, 0)
     is_batch = control and control[0][0] == socket.IPPROTO_UDP  # UDP's messages precede those of IP
     segment = int.from_bytes(control[0][2], sys.byteorder) if is_batch else 0
     return data, segment, (sender, ip_header.traffic_class_in(control))
