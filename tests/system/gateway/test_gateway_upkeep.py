@@ -96,6 +96,7 @@ def test_only_silent_conversations_are_closed(monkeypatch, tmp_path):
         server.bind(("127.0.0.1", 0))
         here = pack("127.0.0.1")
         same = {"sender": b"relay", "source": here, "destination": here, "port": server.getsockname()[1]}
+        same["traffic_class"] = 0
 
         def send(port):
             found = SimpleNamespace(**same, source_port=port, payload=b"?", instance=0, tags=(), party=Party("x", here))
