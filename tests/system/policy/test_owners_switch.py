@@ -6,6 +6,7 @@ from ipaddress import IPv4Network
 import pytest
 
 from appswitch.control import wire
+from appswitch.control.requests import ChangeTags
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.virtual_ip import derived_vip
@@ -103,3 +104,14 @@ def test_the_launcher_starts_only_the_owners_program(switch, appswitch_command):
         started = switch.start(without_python(program, "--name", name, "--", "echo", "started"), "run", modes.MYSELF)
         started.wait()
         assert started.output().startswith(wanted)
+
+
+@pytest.mark.slow
+@only(SHARED)
+def test_new_tags_apply_at_once_to_a_port_that_was_just_denied(switch, udp_on):
+    udp_on(switch, "db1", tags=["group=a"])(SERVE)
+    client = udp_on(switch, "web")
+    client("s = udp(); s.connect(('db1', 80))")
+    assert client("outcome_of(lambda: talk(s, b'?'))") == DENIED[1]
+    switch.request(ChangeTags(target="web", changes=["group=a"]))
+    assert client("outcome_of(lambda: talk(s, b'?'))") == ALLOWED[1]

@@ -15,6 +15,7 @@ from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.service import UDP
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
+from appswitch.relay.packets.packets import Reason
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.udp.conntrack import FlowTable, UdpFlow
 from appswitch.table.outside.outside_names import OutsideNames
@@ -72,9 +73,14 @@ def drop_isolated(table: Table, flows: FlowTable, program: RelayProgram) -> None
 
 
 def retag(flows: FlowTable, program: RelayProgram, tags: Tags) -> None:
-    """Make the program's conversations send its new tags to other hosts, which apply policy by them."""
-    for hop in flows.hops(program.id).values():
-        if isinstance(remote := hop.to, RemotePeer) and remote.party is not None:
+    """Make the program's conversations send its new tags to other hosts, which apply policy by them.
+
+    Its cached denials are dropped, because they were decided for the old tags.
+    """
+    for hop in list(flows.hops(program.id).values()):
+        if hop.to is Reason.POLICY:
+            flows.drop(hop.flow)
+        elif isinstance(remote := hop.to, RemotePeer) and remote.party is not None:
             remote.tags, remote.party, remote.retagged = tags, remote.party._replace(tags=tags), True
 
 
