@@ -102,7 +102,7 @@ def boot(system: System) -> None:
 def installed(request: pytest.FixtureRequest) -> Iterator[System]:
     """It has the package, and its systemd starts with `boot`."""
     init = ("bash", "-c", 'until [ -e /boot-now ]; do sleep 0.05; done; exec "$@"', "init", *SYSTEMD)
-    with systems.running(systems.furnished(request.param), *init) as system:
+    with systems.running(systems.provisioned(request.param), *init) as system:
         install(system)
         yield system
         print(system("journalctl -n 80", None))  # pytest shows it after a failure

@@ -114,7 +114,7 @@ class Operator:
 @pytest.fixture
 def operator(tmp_path: Path) -> Iterator[Operator]:
     """The hosts have the package, and are a secure cluster."""
-    root = systems.furnished("bookworm", "shop", SERVICES)
+    root = systems.provisioned("bookworm", "shop", SERVICES)
     with ExitStack() as stack:
         bridge = stack.enter_context(closing(bridge_of_ports()))
         bridge.ip("addr add 10.77.0.100/24 dev lab0")

@@ -141,7 +141,7 @@ def test_the_deb_loads_the_apparmor_profile_only_where_it_is_needed() -> None:
 
 def test_the_lifecycle_of_the_rpm() -> None:
     """On Debian, whose packages rpm does not know: so it cannot check what the rpm requires."""
-    with systems.running(systems.furnished("bookworm")) as system:
+    with systems.running(systems.provisioned("bookworm")) as system:
         assert "digests OK" in system("rpm --checksig /mnt/*.rpm")
         assert "python3dist(lmdb) >= " in system("rpm --install /mnt/*.rpm", 1)
         system("dpkg --purge python3-xstatic-dagre; rpm --install --nodeps /mnt/*.rpm; rpm --verify --nodeps appswitch")

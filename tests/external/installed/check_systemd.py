@@ -24,7 +24,7 @@ KERNEL_CURL = "appswitch run --generator kernel -- curl -so /dev/null -w '%{http
 
 @pytest.fixture(scope="module", params=systems.RELEASES)
 def booted(request: pytest.FixtureRequest) -> Iterator[System]:
-    with systems.running(systems.furnished(request.param), *systems.SYSTEMD) as system:
+    with systems.running(systems.provisioned(request.param), *systems.SYSTEMD) as system:
         system.until("systemctl is-active basic.target", "active")
         system.write("/etc/systemd/logind.conf", "[Login]\nUserStopDelaySec=0\n")
         system("dpkg -i /mnt/*.deb; systemctl start dbus systemd-logind systemd-user-sessions")

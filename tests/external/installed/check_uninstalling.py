@@ -33,7 +33,7 @@ nft list tables
 
 @pytest.fixture
 def system() -> Iterator[System]:
-    with systems.running(systems.furnished("bookworm"), *systems.SYSTEMD) as system:
+    with systems.running(systems.provisioned("bookworm"), *systems.SYSTEMD) as system:
         system.until("systemctl is-active basic.target", "active")
         system("dpkg -i /mnt/*.deb; systemctl start dbus systemd-logind systemd-user-sessions")
         for engine in ENGINE_FILES:

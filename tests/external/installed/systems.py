@@ -20,7 +20,7 @@ SOURCES = Path(__file__).with_name("src")
 RELEASES = ("bookworm", "trixie")
 INSTALL = "apt-get install -qy --no-install-recommends -o Dpkg::Options::=--force-unsafe-io"
 _MASKED = ("timers.target", "systemd-binfmt.service", "systemd-sysctl.service")
-#: The command that boots a furnished system, without its services.
+#: The command that boots a provisioned system, without its services.
 SYSTEMD = ("/lib/systemd/systemd", "--unit=basic.target", *(f"systemd.mask={name}" for name in _MASKED))
 _MORE = "systemd dbus libpam-systemd nginx-light postgresql curl rpm iproute2 nftables wireguard-tools wireguard-go"
 _ENVIRONMENT = {"PATH": PATH, "LANG": "C.UTF-8", "HOME": "/root", "DEBIAN_FRONTEND": "noninteractive"}
@@ -111,7 +111,7 @@ def bare(release: str) -> Path:
     return root
 
 
-def furnished(release: str, name: str = "more", services: str = _MORE) -> Path:
+def provisioned(release: str, name: str = "more", services: str = _MORE) -> Path:
     """With systemd, services, and what the deb depends on. It is kept for the next run."""
     root, packages = CHECKOUT / f"build/roots/{release}-{name}", f"{services} {_needed()}"
     note = root / "made"
