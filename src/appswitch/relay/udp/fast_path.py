@@ -102,6 +102,8 @@ class FastPath:
             return 0
         if self._has_varying_macs:  # a container may have further devices: treat the frame as the first one's
             frame = frame[self._before_mac] + self._macs + frame[ip_offset - 2 :]
+
+        # Find the conversation's key. `can_coalesce` is None for an uncommon prefix, as a program's own batches have.
         first_byte = frame[ip_offset]
         if first_byte == _PLAIN_V4:
             flags = self._flags4
@@ -115,50 +117,74 @@ class FastPath:
             can_coalesce = self._prefixes6.get(frame[:ip_offset])
         else:
             return 0
-        if (hop := self._hops.get(key)) is None and (precedent := self._precedents.get((self._id, key[:-4], key[-2:]))):
-            self.flush()  # an eviction may end the conversation of the buffered datagrams
-            cost = self.forward(frame, now, False) if self._repeats.begin(precedent, key, now) else 0
-            return cost and cost + NEW_CONVERSATION_COST
-        if hop is not None and type(hop.to) is OutsidePeer:
+
+        hop = self._hops.get(key)
+        if hop is None:
+            return self._forward_first(frame, key, now)
+        if type(hop.to) is OutsidePeer:
             return self._forward_outside(frame, hop, now) if can_coalesce else 0
-        if hop is None or hop.rewrite is not None:
+        if hop.rewrite is not None:
             return 0
-        to, flow = hop.to, hop.flow
-        if type(to) is RelayProgram:
-            is_same_kind = to.kind == self._kind
-            # The kernel also forwards between TAP and the TUN device of a program from before an upgrade.
-            if to.failing or not (is_same_kind or {to.kind, self._kind}.issubset(device.TUNTAP_KINDS)):
-                return 0
-            if flow.offload_countdown:  # count it before delivery, because the receiver may reply immediately
-                flow.offload_countdown -= 1
-                if not flow.offload_countdown:
-                    self._try_offload(flow, 0 if can_coalesce is None else len(frame) - ip_offset)
-            if not is_same_kind:
-                return 0
-            if self._buffered and hop is self._hop and self._fits_batch(frame):
-                self._buffered.append(frame)
-                if len(self._buffered) >= self._max_batch:
-                    self.flush()
-                return 1
-            if can_coalesce is None:  # an uncommon prefix, as the program's own batches have
-                return self._forward_batch(frame, to, hop, now)
-            if len(frame) - ip_offset > to.mtu:
-                return 0
-            flow.last_seen = now
-            if self._buffered:
+        if type(hop.to) is RelayProgram:
+            return self._forward_local(frame, hop.to, hop, now, more_follow, can_coalesce)
+        if type(hop.to) is RemotePeer:
+            self._program.sends_to_hosts = True
+            return 0 if can_coalesce is None else self._forward_remote(frame, hop, now, more_follow)
+        return 0
+
+    def _forward_first(self, frame: bytes, key: bytes, now: float) -> int:
+        """Begin a conversation like an earlier one from another source port. Return the cost as `forward` does."""
+        addresses, destination_port = key[:-4], key[-2:]
+        precedent = self._precedents.get((self._id, addresses, destination_port))
+        if precedent is None:
+            return 0
+        self.flush()  # an eviction may end the conversation of the buffered datagrams
+        if not self._repeats.begin(precedent, key, now):
+            return 0
+        cost = self.forward(frame, now, more_follow=False)
+        return cost + NEW_CONVERSATION_COST if cost else 0
+
+    def _forward_local(
+        self, frame: bytes, to: RelayProgram, hop: Hop, now: float, more_follow: bool, can_coalesce: bool | None
+    ) -> int:
+        """Write a frame to a program of this host, or buffer it until `flush`. Return the cost as `forward` does."""
+        size = len(frame) - self._ip_offset
+        is_same_kind = to.kind == self._kind
+        # The kernel also forwards between TAP and the TUN device of a program from before an upgrade.
+        if to.failing or not (is_same_kind or {to.kind, self._kind}.issubset(device.TUNTAP_KINDS)):
+            return 0
+        if hop.flow.offload_countdown:  # count it before delivery, because the receiver may reply immediately
+            self._count_toward_offload(hop.flow, 0 if can_coalesce is None else size)
+        if not is_same_kind:
+            return 0
+
+        if self._buffered and hop is self._hop and self._fits_batch(frame):
+            self._buffered.append(frame)
+            if len(self._buffered) >= self._max_batch:
                 self.flush()
-            if more_follow and can_coalesce and to.max_segment and self._start_batch(frame, hop):
-                return 1
-            self._stats.add("datagrams")
-            try:
-                os.write(to.fd, self._addressed(frame, to))
-            except OSError:
-                pass  # the device's queue is full, so the datagram is dropped
             return 1
-        if type(to) is not RemotePeer:
+        if can_coalesce is None:
+            return self._forward_batch(frame, to, hop, now)
+        if size > to.mtu:
             return 0
-        self._program.sends_to_hosts = True
-        return 0 if can_coalesce is None else self._forward_remote(frame, hop, now, more_follow)
+
+        hop.flow.last_seen = now
+        if self._buffered:
+            self.flush()
+        if more_follow and can_coalesce and to.max_segment and self._start_batch(frame, hop):
+            return 1
+        self._stats.add("datagrams")
+        try:
+            os.write(to.fd, self._addressed(frame, to))
+        except OSError:
+            pass  # the device's queue is full, so the datagram is dropped
+        return 1
+
+    def _count_toward_offload(self, flow: UdpFlow, packet_size: int) -> None:
+        """Count a datagram of a conversation, and offer the conversation to the kernel once it is busy enough."""
+        flow.offload_countdown -= 1
+        if not flow.offload_countdown:
+            self._try_offload(flow, packet_size)
 
     def _forward_remote(self, frame: bytes, hop: Hop, now: float, more_follow: bool) -> int:
         """Send a datagram to another host, or buffer it until `flush`. Return the cost as `forward` does."""

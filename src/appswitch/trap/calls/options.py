@@ -12,15 +12,16 @@ import select
 import socket
 from functools import partial
 from socket import AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
+from typing import NamedTuple
 
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.sockets import sockopt
 from appswitch.linux.sockets.sockopt import SO_PRIORITY, SO_RCVTIMEO
-from appswitch.linux.sockets.view import release
+from appswitch.linux.sockets.view import Borrowed, release
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff
 from appswitch.peer.tcp import state_of
-from appswitch.table.connections.ends import HIDDEN_REUSE, HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
+from appswitch.table.connections.ends import HIDDEN_REUSE, HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, End, Options
 from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.calls import dont_fragment, restarts
 from appswitch.trap.calls.connect import connect_to
@@ -69,6 +70,15 @@ _UNSUPPORTED = {
 }
 
 
+class _Emulated(NamedTuple):
+    """A connection or a listener whose options the worker answers for, with the values that it has stored."""
+
+    family: int
+    listening: bool
+    options: Options
+    cookie: int
+
+
 def is_netfilter(level: int, name: int) -> bool:
     return (level == IPPROTO_IP and name >= _NETFILTER_IP) or (level == IPPROTO_IPV6 and name in _NETFILTER_IPV6)
 
@@ -81,7 +91,7 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if (level, name) == _FASTOPEN_CONNECT and _emulate_fast_open(program, call):
         program.reply(call)
         return
-    if (emulated := _emulated_socket(worker, program, call, level, name)) is None:
+    if (emulated := _prepare_set(worker, program, call, level, name)) is None:
         if (level, name) in dont_fragment.OPTIONS:
             dont_fragment.report(worker, program, call)
         program.proceed(call)
@@ -171,7 +181,7 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if (level, name) == _FASTOPEN_CONNECT and _has_set_fast_open(program, call):
         _answer_int(program, call, 1)
         return
-    emulated = _emulated_socket(worker, program, call, level, name, setting=False)
+    emulated = _prepare_get(worker, program, call, level, name)
     if emulated is None:
         program.proceed(call)
         return
@@ -322,44 +332,74 @@ def _is_untimed(program: TrappedProgram, call: Call) -> bool:
         return bool(sock.getsockopt(SOL_SOCKET, SO_RCVTIMEO, len(MIN_TIMEOUT)) == MIN_TIMEOUT)
 
 
-def _emulated_socket(
-    worker: Worker, program: TrappedProgram, call: Call, level: int, name: int, *, setting: bool = True
-) -> tuple[int, bool, Options, int] | None:
-    """Return (family, listening, stored options, cookie) of the call's socket, or None if the kernel handles the call.
-
-    When `setting` an option on a socket that connect() has yet to replace, this also notes that option.
-    """
+def _prepare_set(worker: Worker, program: TrappedProgram, call: Call, level: int, name: int) -> _Emulated | None:
+    """Check and note a setsockopt(). Return its socket, or None if the kernel sets the option. Raises Failure."""
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
-        end = worker.end_of(cookie, sock) if setting else end_or_blank(worker, program, sock)
-        if end is not None:
-            asks_destination = not setting and name == sockopt.SO_ORIGINAL_DST and is_netfilter(level, name)
-            if asks_destination and program.network.tracks_original_destination(sock):
-                return None  # a proxy asks where a connection led before a rule in that namespace redirected it
-            if end.kind in HOST_NETWORK_KINDS and (is_netfilter(level, name) or (level, name) in _BINDING):
-                raise Failure(errno.EPERM)  # these would act on the host
-            if setting and (level, name) == _REUSEADDR:
+        if (end := worker.end_of(cookie, sock)) is not None:
+            _deny_host_options(end, level, name)
+            if (level, name) == _REUSEADDR:
                 end.binding &= ~HIDDEN_REUSE
-            if setting and cookie in worker.background:
+            if cookie in worker.background:  # its connect() may still replace it
                 program.touch(cookie, level, name)
-            # Every socket hides its real peer from getsockopt(), and a host's socket also its real family.
-            is_hidden = (level, name) == _PEERNAME or (end.kind in (REMOTE, INGRESS) and (level, name) == _DOMAIN)
-            is_emulated = end.kind == UNIX or (not setting and is_hidden)
-            return (end.family, False, end.options, cookie) if is_emulated else None
-        if (listener := worker.listeners.of(cookie, sock)) is not None:
-            return listener.family, True, listener.options, cookie
-        if (
-            setting
-            and sock.getsockopt(SOL_SOCKET, SO_DOMAIN) in (AF_INET, AF_INET6)
-            and sock.getsockopt(SOL_SOCKET, SO_TYPE) == SOCK_STREAM
-        ):
-            if (level, name) in REUSEPORT:
-                raise Failure(errno.ENOPROTOOPT)  # the switch does the balancing, and runs no program's BPF
-            if (level, name) != _INFO:
-                program.touch(cookie, level, name)
-            if (level, name) == _TOS:
-                program.touch(cookie, SOL_SOCKET, SO_PRIORITY)
+            return _emulated_connection(cookie, end) if end.kind == UNIX else None
+        if (listener := _emulated_listener(worker, cookie, sock)) is not None:
+            return listener
+        if _is_ip_stream(sock):
+            _note_for_connect(program, cookie, level, name)
         return None
     finally:
         release(sock)
+
+
+def _prepare_get(worker: Worker, program: TrappedProgram, call: Call, level: int, name: int) -> _Emulated | None:
+    """Check a getsockopt(). Return its socket, or None if the kernel answers. Raises Failure."""
+    sock = program.borrow(call, call.a0)
+    try:
+        cookie = cookie_of(sock)
+        if (end := end_or_blank(worker, program, sock)) is None:
+            return _emulated_listener(worker, cookie, sock)
+        asks_destination = name == sockopt.SO_ORIGINAL_DST and is_netfilter(level, name)
+        if asks_destination and program.network.tracks_original_destination(sock):
+            return None  # a proxy asks where a connection led before a rule in that namespace redirected it
+        _deny_host_options(end, level, name)
+        return _emulated_connection(cookie, end) if end.kind == UNIX or _is_hidden(end, level, name) else None
+    finally:
+        release(sock)
+
+
+def _emulated_connection(cookie: int, end: End) -> _Emulated:
+    return _Emulated(family=end.family, listening=False, options=end.options, cookie=cookie)
+
+
+def _emulated_listener(worker: Worker, cookie: int, sock: Borrowed) -> _Emulated | None:
+    if (listener := worker.listeners.of(cookie, sock)) is None:
+        return None
+    return _Emulated(family=listener.family, listening=True, options=listener.options, cookie=cookie)
+
+
+def _deny_host_options(end: End, level: int, name: int) -> None:
+    """Raise Failure if the socket belongs to the host's network, and the option would act on that."""
+    if end.kind in HOST_NETWORK_KINDS and (is_netfilter(level, name) or (level, name) in _BINDING):
+        raise Failure(errno.EPERM)
+
+
+def _is_hidden(end: End, level: int, name: int) -> bool:
+    """Return whether the option would show a socket's real peer, or the real family of a socket of the host."""
+    return (level, name) == _PEERNAME or (end.kind in (REMOTE, INGRESS) and (level, name) == _DOMAIN)
+
+
+def _is_ip_stream(sock: Borrowed) -> bool:
+    is_ip = sock.getsockopt(SOL_SOCKET, SO_DOMAIN) in (AF_INET, AF_INET6)
+    return is_ip and sock.getsockopt(SOL_SOCKET, SO_TYPE) == SOCK_STREAM
+
+
+def _note_for_connect(program: TrappedProgram, cookie: int, level: int, name: int) -> None:
+    """Note an option of an unconnected socket, so that connect() copies it. Raises Failure if it is not supported."""
+    if (level, name) in REUSEPORT:
+        raise Failure(errno.ENOPROTOOPT)  # the switch does the balancing, and runs no program's BPF
+    if (level, name) != _INFO:
+        program.touch(cookie, level, name)
+    if (level, name) == _TOS:
+        program.touch(cookie, SOL_SOCKET, SO_PRIORITY)
