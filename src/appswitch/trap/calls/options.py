@@ -17,7 +17,7 @@ from typing import NamedTuple
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.sockets import sockopt
 from appswitch.linux.sockets.sockopt import SO_PRIORITY, SO_RCVTIMEO
-from appswitch.linux.sockets.view import Borrowed, release
+from appswitch.linux.sockets.view import release
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff
 from appswitch.peer.tcp import state_of
@@ -30,7 +30,7 @@ from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.names import end_or_blank
 from appswitch.trap.listeners import listener_options
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE
-from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.signals.interruptions import TakenError
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX
 from appswitch.trap.transports import remote
