@@ -5,6 +5,8 @@ of one run of a relay, and `row.real` its address. A client's first datagram cho
 `saved_clients.py` keeps that choice for the next gateway process.
 
 If an outside client sends from port 53, the server sees another source port.
+
+At a published port, a gateway drops datagrams that have a program's address as their source.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Decides why a test's connection has found no server, from the rows of `services` and `ps`. It does no I/O."""
+"""Decides why a test's connection has found no server, from the rows of `services` and `ps`. It does no I/O.
+
+The report says if a server listens only on its own loopback or on another port, has ended, or runs in another xdist
+worker.
+"""
 
 from __future__ import annotations
 

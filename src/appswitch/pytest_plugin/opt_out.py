@@ -1,4 +1,8 @@
-"""The option and the variable that turn the plugin off. This module must load on every operating system."""
+"""The option and the variable that turn the plugin off. This module must load on every operating system.
+
+The plugin never turns itself off. On other systems than Linux, `appswitch.testing` can be imported, but `Network()`
+raises `SwitchError`.
+"""
 
 import os
 

@@ -1,4 +1,7 @@
-"""Compares claims with the host's current routes and resolvers. model/outside_claims.py makes the decision."""
+"""Compares claims with the host's current routes and resolvers. model/outside_claims.py makes the decision.
+
+A warning changes no command's exit code. `status` and `doctor` also cover other hosts' programs.
+"""
 
 from __future__ import annotations
 

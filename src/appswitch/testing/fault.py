@@ -1,4 +1,8 @@
-"""The handle of an injected fault."""
+"""The handle of an injected fault.
+
+Where `appswitch fault add` would print a warning, for example about a name that no program has yet, `Network.fault`
+issues a `RuntimeWarning`.
+"""
 
 from __future__ import annotations
 

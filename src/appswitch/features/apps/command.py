@@ -1,4 +1,7 @@
-"""Builds and executes the `appswitch run` command line that starts a part (one entry of app.toml)."""
+"""Builds and executes the `appswitch run` command line that starts a part (one entry of app.toml).
+
+`APPSWITCH_NEEDS` names the parts that a part needs. The switch gives it another worker than theirs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Stores the set of an application's parts that belong on this host, as `app up --only` has named them."""
+"""Stores the set of an application's parts that belong on this host, as `app up --only` has named them.
+
+A host that has never used `--only` begins with the parts that it runs.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 A *copy* is one running application. The command ends with exactly one copy of its file and name: it keeps a copy that
 fits, and replaces those that stand for the same application but no longer fit. All others are left alone.
+
+`up` first checks the file and the names, then stops whatever no longer fits, and only then starts anything.
+`app restart` and `app run` replace a copy too, except after a change of `name`. A copy that was named with `--as` is
+replaced only by a command that gives the same name.
 """
 
 from __future__ import annotations

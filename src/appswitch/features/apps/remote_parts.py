@@ -2,6 +2,8 @@
 
 The service table has their listeners and the labels of the running parts. Only their own hosts know the rest, such as
 the health of a part that does not listen. Hosts up to 0.5.0 publish only listeners, and can only list their programs.
+
+For a part that runs elsewhere, `app logs` and `app down` name its host on standard error.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Keeps the node's switch up, from the DaemonSet's privileged container, and reports its state to the probes."""
+"""Keeps the node's switch up, from the DaemonSet's privileged container, and reports its state to the probes.
+
+An agent that hangs is restarted. A process of the switch is restarted if it hangs, or if it has run out of file
+descriptors.
+"""
 
 from __future__ import annotations
 

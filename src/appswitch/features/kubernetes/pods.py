@@ -2,6 +2,9 @@
 
 A long key is cut and ends with a digest, and an empty value becomes "-". If the tags do not fit, generated labels such
 as pod-template-hash are left out first.
+
+A key is cut if it has more than 53 characters. All tags of a pod together can have at most 1,024 bytes, and the agent
+warns about labels that do not fit.
 """
 
 from __future__ import annotations

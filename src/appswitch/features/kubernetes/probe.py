@@ -3,6 +3,9 @@
 A container's process rewrites its status file every second or so, with the time and its current problem, if any.
 A problem fails `ready`. It also fails `alive` if it is marked as one that a restart cures.
 The kubelet starts this module often, so it imports almost nothing.
+
+`ready` fails only for faults of the node itself, such as a router process that cannot start. Neither probe fails
+because another node has failed. Once the agent has synced, neither fails during an outage of the API server.
 """
 
 from __future__ import annotations

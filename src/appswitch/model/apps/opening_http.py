@@ -2,6 +2,9 @@
 
 The status is 400 or 431 for a request that is not HTTP/1 or has no Host in its first 32 KiB, unless the focus takes it.
 The 404 page lists the URLs only for `localhost`, names below it and loopback addresses.
+
+At an opened port, a request for any host name other than AppSwitch's own gets the answer 404. That keeps out a web site
+whose name resolves to loopback in order to attack local servers.
 """
 
 from __future__ import annotations

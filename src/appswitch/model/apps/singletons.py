@@ -5,6 +5,8 @@ and publishes all assignments, so that they outlast any one host. Of two assignm
 
 A singleton can run twice if a host runs 0.5.0 or older. Those versions reject a file with the key, and check nothing
 without it.
+
+Adding or removing the key `singleton` counts as a change of the part, so the next `app up` restarts it.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ A URL has one label without underscores before `.localhost`, because Rails, Next
 If two names give one label, the name that equals it has it, or else the earlier one. The name of a stopped program or
 copy is never taken for a subdomain, so `fix.shop.localhost` does not fall to `shop`. For that, the switch remembers
 1024 names of each user.
+
+The label is shortened to 63 characters. A program that has lost its label to another is reached by its full name, as in
+the URL that `appswitch services` shows.
 """
 
 from __future__ import annotations

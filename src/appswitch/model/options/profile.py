@@ -1,4 +1,8 @@
-"""Turns the document of a profile into options of `appswitch run`, and derives a project's name and home."""
+"""Turns the document of a profile into options of `appswitch run`, and derives a project's name and home.
+
+The name and the home depend only on the profile's name and the real path of the current folder, so a project's files
+cannot choose them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Decides which of a sandbox's discarded files are worth a report, and words the reports at its exit."""
+"""Decides which of a sandbox's discarded files are worth a report, and words the reports at its exit.
+
+The report leaves out the temporary folders, caches such as `~/.cache` and `~/.npm`, lock files of tools, and shell
+histories.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Decides for which names the service table answers a container, although its engine's DNS server may know them."""
+"""Decides for which names the service table answers a container, although its engine's DNS server may know them.
+
+With `appswitch.wait-for=db`, a container's lookups of `db` lead to the awaited service, even if a network alias or a
+container under runc is also called `db`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
 """Checks accept() on a listener that another program has created and passed on.
 
 Only a program of the listener's identity may serve its clients (`model/serving/takeover.py`).
+
+If a program with another name, virtual IP or user receives the listener, its accept() fails, except under the kernel
+generator. Such a receiver cannot keep the listener alive either, because the switch shuts the listener down when the
+program that created it exits.
 """
 
 from __future__ import annotations

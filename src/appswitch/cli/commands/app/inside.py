@@ -1,6 +1,9 @@
 """`appswitch app ps`, `logs` and `restart` inside a sandbox, where they ask the runner of that application alone.
 
 They read none of the application's files, so `restart` applies no edit of those.
+
+`app attach` is refused inside, because a debugger can run any code with its part's identity and allow list. The user
+can attach to a confined copy from outside.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Reads an application's env files, and warns if their values hide those that its programs would read themselves."""
+"""Reads an application's env files, and warns if their values hide those that its programs would read themselves.
+
+In a new worktree, `up` warns if the env file is missing.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Parses a Procfile, with the conventions of foreman and Heroku. This module does no I/O."""
+"""Parses a Procfile, with the conventions of foreman and Heroku. This module does no I/O.
+
+Databases and message brokers start before the process `release`. `release` waits until they listen or stop using the
+processor, for at most 15 s. If a database exits with an error, perhaps because `release` has yet to create its files,
+`release` runs anyway, and the database is started again afterwards.
+"""
 
 from __future__ import annotations
 

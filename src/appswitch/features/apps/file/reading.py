@@ -1,4 +1,7 @@
-"""Reads the text of an application's files, however an editor has saved them, and that of a FIFO."""
+"""Reads the text of an application's files, however an editor has saved them, and that of a FIFO.
+
+The writer of a FIFO has 30 s to deliver the text.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Finds the processes that a part leaves behind when its command ends, as `redis-server --daemonize yes` does."""
+"""Finds the processes that a part leaves behind when its command ends, as `redis-server --daemonize yes` does.
+
+If those were listening on a port, the part counts as failed, unless it is a `once` step.
+"""
 
 from __future__ import annotations
 

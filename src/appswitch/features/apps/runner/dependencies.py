@@ -1,4 +1,7 @@
-"""Decides when a part of an application may start, given the states of the parts that it needs."""
+"""Decides when a part of an application may start, given the states of the parts that it needs.
+
+If a part has waited five minutes for one that it needs, `up -d` exits with an error, but the part keeps waiting.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 The `once` steps come first, with the parts that they need, so that a failed step has touched nothing else. Each other
 part follows the parts that it needs. Its instances are replaced one at a time, unless that would keep nothing serving.
+
+If `instances` was lowered, the surplus instances stop last.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Decides what the exit of a part means, and when the part restarts."""
+"""Decides what the exit of a part means, and when the part restarts.
+
+The runner never starts a switch. If a part with a `restart` key exits after `appswitch down --force`, it stays down
+until `appswitch up`.
+"""
 
 from __future__ import annotations
 

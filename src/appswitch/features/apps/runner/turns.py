@@ -1,4 +1,7 @@
-"""Lets one command at a time deploy an application."""
+"""Lets one command at a time deploy an application.
+
+The replacement of a copy as a whole, as after a change of its sandbox, is refused while a step runs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""Decides what a request of `app up` or `app restart` means for each instance. This module does no I/O."""
+"""Decides what a request of `app up` or `app restart` means for each instance. This module does no I/O.
+
+If `app restart` names parts, the others keep running, even if their entry, their variables or their release has
+changed. Only a changed step that is needed runs too.
+
+After a halted deploy, `app up` replaces only the failed and the outdated instances. `app restart` begins with those and
+then replaces the others too, because it cannot know whether a fix has changed their code.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Changes the allow lists in the plan of a copy that runs in a sandbox. This module does no I/O."""
+"""Changes the allow lists in the plan of a copy that runs in a sandbox. This module does no I/O.
+
+To let a copy reach another application, the user puts that application's name into `--egress-allow`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,12 @@
 """Lists what an application's files ask for, and finds what the user has not accepted. This module does no I/O.
 
 The parts of a copy share their files, so each could act through any other. Permissions therefore belong to the copy.
+
+Changed commands, variables and health checks need no acceptance, and neither do further parts, because all of these
+take effect only inside the sandbox.
+
+The settings `egress-audit` and `egress` can lift the whole allow list, so even the first `up --sandbox` needs
+`--accept-changes` for them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The sandbox of an application's folder, and how `appswitch run` starts a program in it. This module does no I/O."""
+"""The sandbox of an application's folder, and how `appswitch run` starts a program in it. This module does no I/O.
+
+A confined folder has its own host ports, and does not get those that the repository's other worktrees remember.
+"""
 
 from __future__ import annotations
 

@@ -19,6 +19,8 @@ program has opened:
   accept the connection if it may be meant for a URL, and resets it if it turns out to be for plain `localhost`. This
   affects a program that has looked up such a URL's name, has the URL in its command line, or resolves `.localhost`
   names by itself, as curl and browsers do.
+
+If the program's own server at such a port speaks first, it also gets the connections that are meant for a URL.
 """
 
 from __future__ import annotations

@@ -2,6 +2,14 @@
 
 An allow list believes only these resolvers and hosts entries (`model/containers/engine_dns.py`). The container's own
 names are recorded too, so that a neighbour with a list can resolve them without a query that might leave the host.
+
+For example, if `api.example.com` is on the list, `--add-host api.example.com:192.0.2.7` allows that address, but the
+same line in the container's own /etc/hosts does not.
+
+A listed name is resolved by a server that the engine has given to the container: Docker's or Podman's own, those of
+`--dns`, or those of the pod, such as a node-local cache. If the container sends its query to any other server, as with
+`dig @192.0.2.53`, the switch asks the host's resolvers instead. The switch does the same if the engine's choice is a
+server that itself runs in a container under AppSwitch.
 """
 
 from __future__ import annotations

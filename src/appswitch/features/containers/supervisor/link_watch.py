@@ -2,6 +2,8 @@
 
 An engine namespace is the one that an engine made for a container or pod. Its device is usually one end of a veth pair,
 whose other end is a port of a bridge in the host's namespace, which is the switch's.
+
+A container whose bridge port is isolated, as by `bridge link set dev VETH isolated on`, uses the engine's network.
 """
 
 from __future__ import annotations

@@ -2,6 +2,14 @@
 
 The folder above a `bin` has the tool's libraries, but often also its settings, tokens and caches. So only the entries
 named here are added. All are patterns of `paths.matching`, relative to that folder, which is called the prefix.
+
+These are left out wherever they lie:
+
+- `~/.local/share` and `$XDG_DATA_HOME`, which hold the keyring and the data of all the user's programs;
+- the `lib`, `include` and `share` of a git checkout whose `bin` is on `PATH`, because they are another project's
+  source;
+- `.env`, `.env.*`, `.envrc`, `.netrc`, `.npmrc` and `.git/config` in a folder on `PATH`;
+- the build caches in another project's `node_modules`.
 """
 
 from __future__ import annotations

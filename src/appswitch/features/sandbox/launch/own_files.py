@@ -1,4 +1,7 @@
-"""Keeps AppSwitch's own files from a sandbox: those of any switch, the profiles, and other sandboxes' homes."""
+"""Keeps AppSwitch's own files from a sandbox: those of any switch, the profiles, and other sandboxes' homes.
+
+A sandbox could also write its profile if it starts in a repository of dotfiles to which the profile is linked.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 A program can leave symbolic links in the folders that it may write to. Such a link must not widen the next sandbox that
 starts there, so it is followed only as far as it stays within them.
+
+For example, `run` refuses `--write cache` where `cache` points to `~/.ssh`. A user who does mean the link's target must
+name the target itself.
 """
 
 from __future__ import annotations

@@ -21,6 +21,16 @@ These installations need more than their programs. All but Playwright and pre-co
 - For Playwright, a sandbox gets installed browsers. It does not get browser profiles.
 - For pre-commit, if it has installed a git hook, a sandbox gets a private cache, with the hooks that the project's
   configuration names. It does not get other projects' hooks and unstaged changes.
+
+Every sandbox gets the following:
+
+- The folders on `PATH`, and the `lib`, `lib64`, `libexec`, `include` and `share` folders beside each `bin`.
+- The command, and the programs to which links on `PATH` lead. The folder around such a program is added only if it has
+  the layout of an installation.
+- rustup's toolchains, uv's Python versions, and the whole folder of Go or a JDK.
+- The terminal's description, from `~/.terminfo`, `$TERMINFO` or `$TERMINFO_DIRS`.
+
+Homebrew, Volta, SDKMAN and Cursor's agent were tested only with imitations of their folders.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 Rules of nftables and iptables-nft are noticed at once, and those of iptables-legacy at each `poll`. The switch's own
 network namespace is the host's.
+
+New connections thus follow a rule of iptables-legacy up to half a second late. Open direct connections are not reset if
+the rules begin by accepting established connections, as those of ufw and firewalld do, because the new rule would not
+have stopped them anyway.
 """
 
 from __future__ import annotations
