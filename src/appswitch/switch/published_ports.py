@@ -17,6 +17,8 @@ connection there.
 
 Each published port counts as up to two of the descriptors that the switch's user has in flight (unix(7)). With about
 500 ports, that user's processes need a `ulimit -n` above 1024 to pass descriptors to each other.
+
+If a user kills a worker to free its port, `appswitch status` says for 10 minutes how to free that port.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 It gives each part (an entry of a file) a virtual host (a name with its own IP), links (aliases for the other parts'
 hosts), a position in the start order and, under `strict`, the tags that limit what it may connect to. It checks each
 part's options as the switch will, so that a mistake is reported with its line before anything starts.
+
+A name can have 128 characters. A part can have 256 host ports and 64 tags. With `strict`, each of its `needs` counts as
+a tag.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Only the user who runs the container may set them. Values that come from the ima
 
 A container with `--network none` has no address on an engine's network, so the switch itself publishes the TCP ports of
 Docker's `-p` for it.
+
+`appswitch.wait-for=db` waits for the container's own Compose service `db`, or for a program of that name under
+AppSwitch.
 """
 
 from __future__ import annotations

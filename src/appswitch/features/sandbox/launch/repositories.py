@@ -8,6 +8,9 @@ task, because it can break when `git gc` removes objects from the original.
 
 In a linked worktree or a submodule, the main checkout appears as a read-only folder that holds `.git`, but none of the
 checkout's files.
+
+`run` warns that the program can destroy the history that all worktrees share, unless the user has named the repository,
+as in `--write ../shop/.git`. The guards stay in place either way.
 """
 
 from __future__ import annotations
