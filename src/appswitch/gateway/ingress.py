@@ -9,6 +9,9 @@ queue looks like a timeout. While many clients of a port wait, further ones stay
 An outside client has no name and no tags, even if its address equals a virtual IP. A load balancer's PROXY header that
 names no TCP client (LOCAL, UNSPEC, UDP or a Unix socket) is skipped, and the balancer counts as the client. A header
 may name a client of either family, so an instance of either keeps the balancer's port open.
+
+If the policy denies a client, or all instances fail, its connection is accepted and then reset. A PROXY header from an
+address outside `--proxy-protocol` is ordinary data.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ datagram, lookup or open connection that it has affected. Times are by the monot
 
 If several faults match an attempt, only the oldest applies. If its `--first` or `--rate` spares the attempt, the next
 oldest is tried. `fault add` warns if an older fault with the same destination spares nothing.
+
+`--first` counts the attempts of all clients together, and `--rate` takes each attempt with that probability. An attempt
+over an address family on which the server does not listen is refused as usual, and is no hit. So `--first 1` fails one
+connection to an IPv4 server at `localhost`, although the client tries both ::1 and 127.0.0.1.
 """
 
 from __future__ import annotations

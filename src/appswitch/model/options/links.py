@@ -1,4 +1,7 @@
-"""Parses `--link ALIAS=NAME`, which makes ALIAS resolve like NAME for one program."""
+"""Parses `--link ALIAS=NAME`, which makes ALIAS resolve like NAME for one program.
+
+An alias takes precedence over a program of the same name.
+"""
 
 from __future__ import annotations
 

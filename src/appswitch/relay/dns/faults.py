@@ -4,6 +4,8 @@ A hit is a *lookup*, which consists of several queries: one for each address fam
 retries. All of them get the verdict of the first.
 
 Other effects, such as `--refuse`, never affect the queries that the switch answers.
+
+The fault applies whichever ports `--to` names. A retry with a new query ID, as Go's resolver sends, is a new attempt.
 """
 
 from __future__ import annotations

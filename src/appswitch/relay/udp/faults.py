@@ -4,6 +4,8 @@ A datagram that a fault takes begins no conversation, so the next one is judged 
 
 `--rate` selects conversations and not single datagrams: once one datagram has passed, the rest of its conversation
 passes too. Datagrams that a program sends to its own ports are never affected.
+
+`--cut` ends the open conversations, and the client's next datagram begins a new one.
 """
 
 from __future__ import annotations

@@ -15,6 +15,9 @@ that has had a hit, or is reset if its program uses the kernel generator.
 If a fault holds back a connection of a container that has firewall rules, and that connection must cross the engine's
 network, it is refused if the switch is upgraded or its worker restarts meanwhile. The rules may match the user who
 connected, whom a new worker does not know.
+
+Under `--hang`, a non-blocking connect() returns at once and stays in progress, so the client's own timeout applies. If
+it has none, the kernel gives up after about two minutes.
 """
 
 from __future__ import annotations

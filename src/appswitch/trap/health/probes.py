@@ -5,6 +5,9 @@ with the reason for a failure, or with "" on success.
 
 An `http` check sends the program's name as the `Host` header. If the server refuses that name, the check uses
 `localhost` instead.
+
+The policy does not apply to `tcp` and `http` checks. A check's result applies to all ports of its program, and the
+output of a `cmd` check is discarded.
 """
 
 from __future__ import annotations

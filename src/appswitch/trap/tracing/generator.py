@@ -1,4 +1,8 @@
-"""Implements `run --trace`: wraps a program's `Generator` (its source of trapped calls), and logs every answer."""
+"""Implements `run --trace`: wraps a program's `Generator` (its source of trapped calls), and logs every answer.
+
+A result of `?` means that the switch does not know the result, either because it let the kernel carry out the call
+(`native`), or because a signal ended the call (`interrupted`).
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@
    away, lets the others accept TLS certificates of the next authority, and makes other admins stop deciding.
 2. It saves the next ledger (features/secure/trust/succession.py) and the new key in one write. Until then, nothing has
 changed. 3. It synchronizes again, so each host follows. One that misses this follows when it reaches any member.
+
+A few hosts that are down are removed. Without `--force`, the rotation refuses to start in two cases that look like a
+network problem: more than half of the hosts are unreachable, or a host is alive but does not answer at its TLS port.
 """
 
 from __future__ import annotations
