@@ -16,7 +16,7 @@ from typing import Any
 from appswitch.cluster.keys import SIZES, derive
 
 #: The maximum number of installed keys, and of tombstones. The oldest tombstone is forgotten, and its key stays
-#: removed.
+#: removed. A further key is refused.
 MAX_KEYS, MAX_REMOVED = 8, 32
 _NAME_PURPOSE = b"appswitch key name 1"
 _NAME_SIZE = 6

@@ -6,7 +6,8 @@ each, the IP version (4 or 6), the address and its big-endian port; and the firs
 This checksum distinguishes a typing error from a wrong key.
 
 A secure cluster's token starts with `as2-`. Its secret is valid only for joining at the one admin host whose address it
-has. The SHA-256 of the authority's certificate follows the addresses.
+has. The SHA-256 of the authority's certificate follows the addresses, so that a joining host cannot be lured into
+another cluster.
 """
 
 from __future__ import annotations

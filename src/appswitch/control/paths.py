@@ -9,6 +9,9 @@ shared/        marks the virtual IPs that several programs share, whose UDP bind
 router.sock    writers of the table notify the router (the process that talks to other hosts) of their changes here
 udp.sock       workers (which answer programs' socket calls) notify the relay (which forwards UDP) of bound sockets here
 dns.sock resolv.conf      the resolver's socket, and the file that programs see as /etc/resolv.conf
+
+In a shell without XDG_RUNTIME_DIR, commands also look in /run/user/UID/appswitch if there is no switch in /tmp, so that
+they find the switch of a login session.
 """
 
 from __future__ import annotations

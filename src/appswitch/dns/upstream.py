@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from appswitch.dns import message as dns
 from appswitch.dns import round_robin
 
+#: At either limit, the least recently used answer is dropped.
 MAX_ENTRIES, MAX_SIZE = 2048, 4 << 20  # of the cache: answers, and their total bytes
 MAX_LIFETIME = 60  # seconds to cache an answer at most; the host's own resolver caches it for its full TTL
 #: Seconds to cache the answer that a name has no IPv6 address, if no SOA gives a TTL. The resolvers of many home

@@ -2,6 +2,9 @@
 
 The worker and the relay send it a line for each denial before they answer the program. So the switch never writes to
 the program's terminal or holds its pipe, and nothing is lost when the program exits at once.
+
+The report ends after 100 destinations, or when the program's first process exits. While a program has the terminal in
+raw mode, as full-screen programs and line editors do, the lines wait, so that they do not overwrite its display.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Finds a program and executes it in this process, as execvp(3) does. It imports almost nothing, for a fast start."""
+"""Finds a program and executes it in this process, as execvp(3) does. It imports almost nothing, for a fast start.
+
+The program gets the default actions for SIGPIPE and SIGXFSZ, even if the process that started it ignored them.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 The relay chooses the lines, and repeats them while they hold (`relay/dns/hosts_cache.py`). A file cannot expire, so
 this process removes them when the relay falls silent. The switch never writes the file, whose owner could block it.
+
+If the switch is down or hangs, the names are removed after 2 seconds. If this process, `appswitch-hosts`, is killed
+with SIGKILL, they stay.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Derives a program's MAC address, from which libraries compute node numbers and unique IDs."""
+"""Derives a program's MAC address, from which libraries compute node numbers and unique IDs.
+
+It follows from the machine, its hostname, the switch's run directory, and the program's name and `--hostname`.
+"""
 
 from __future__ import annotations
 

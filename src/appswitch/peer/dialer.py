@@ -6,6 +6,8 @@
       a candidate is left  └──none is left──> FAILED
 
 No sockets and no timers here. A subclass supplies the I/O, and calls `poll` on each event and at `deadline`.
+
+The last candidate gets TCP's usual timeout, and a client's SO_SNDTIMEO covers all attempts together.
 """
 
 from __future__ import annotations

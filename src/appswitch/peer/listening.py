@@ -19,7 +19,8 @@ from appswitch.model.secure import tunnel
 
 log = logging.getLogger("appswitch.worker")
 
-#: The backlog of the ports at which programs' clients wait. The kernel lowers it to net.core.somaxconn.
+#: The backlog of the ports at which programs' clients wait. The kernel lowers it to net.core.somaxconn. Further clients
+#: repeat their handshakes, as without AppSwitch.
 BACKLOG = 65_535
 #: Seconds for which the kernel keeps a connection that has sent nothing. Otherwise a burst of clients whose headers
 #: follow their handshakes would exceed the limits of `header_reader`.

@@ -1,4 +1,9 @@
-"""Remembers which UDP sockets of a program forbid fragments. Workers report the options, but nobody reports a close."""
+"""Remembers which UDP sockets of a program forbid fragments. Workers report the options, but nobody reports a close.
+
+Datagrams leave in fragments despite the option under the kernel generator, through a gateway, from a port that a
+container has bound, and after the relay has restarted. They also do so if the socket has SO_REUSEADDR or SO_REUSEPORT,
+or if it forbids fragments only after its first datagram or by a control message.
+"""
 
 from __future__ import annotations
 

@@ -33,6 +33,7 @@ DEFAULT_TIMINGS = "lan"
 _SECURE_SEEDS = "secure_seeds"
 _MACHINE_IDS = ("/etc/machine-id", "/sys/class/dmi/id/product_uuid")
 MAX_SEEDS = 16
+#: The limits on the saved members and seeds, from which a restarted host learns of the others.
 MAX_PEERS = 256
 #: Values of `SavedOption.origin`.
 FLAG = "flag"

@@ -1,6 +1,9 @@
 """Publishes this host's real addresses, and the ports that native servers hold there (`model.cluster.host_addresses`).
 
 With them, other hosts tell whether a connection to this host is meant for a program that has announced its name.
+
+A native server takes precedence: it gets the connections to its port, beginning within about a second of its start. Nor
+is a connection redirected if the policy reserves this host's real address for another owner.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ to contact ("seeds"). The policy's `[[owner]]` entries reserve names and address
 they change, other hosts' rows are checked again, and the mirror omits those that violate them.
 
 On a restart, `up` waits 2 s for a member to answer, and then up to 16 s for the policy.
+
+A first join fails if the policy takes longer. A restarted host that reaches no member uses its stored policy for its
+local and outside connections. `policy apply` there exits with 3, because the other hosts have not got the new policy.
 """
 
 from __future__ import annotations

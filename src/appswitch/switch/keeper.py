@@ -3,6 +3,8 @@
 It forks each supervisor, which thus inherits the state. If the keeper dies, the supervisor executes a new one
 (`supervisor.keeper_link`). An upgrade executes the new version's keeper in the same way, in the old keeper's process.
 If the supervisor is in a crash loop, the keeper stops the switch.
+
+While the keeper is dead, a program that binds a port which was just closed waits until it is back.
 """
 
 from __future__ import annotations

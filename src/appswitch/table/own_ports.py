@@ -3,6 +3,9 @@
 A port that was reached on the machine's localhost (`--host-port`) is remembered too, until it is bound. Entries go with
 the virtual IP's last program, except the bound ports of a *copy*, an application that `appswitch app` runs and that
 the digest in the tag `app.file` identifies. Those stay until `forget`, because all its parts may restart at once.
+
+After `app down`, a copy gives up a bound port that `--host-ports` names by its number. With `--host-ports all`, it does
+so only if the part that bound the port has been removed from the file.
 """
 
 from __future__ import annotations

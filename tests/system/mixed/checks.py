@@ -127,7 +127,7 @@ def _judge_lookup(model: Model, probe: Probe, outcome: Outcome) -> str:
     count = expectations.instance_count(model, probe)
     addresses = outcome.get("addresses", [])
     if model.is_secure and not count and addresses == outcome.get("of_service"):
-        return ""  # see "Search domains" in docs/reference/clusters.md
+        return ""  # see table/cluster/reserved_names.py
     return "" if len(addresses) == count else f"{probe}: expected {count} instances, but got {outcome}"
 
 

@@ -1,4 +1,7 @@
-"""The near end of `forward --via`: logs in, sends clients through the tunnel, and reconnects when it is lost."""
+"""The near end of `forward --via`: logs in, sends clients through the tunnel, and reconnects when it is lost.
+
+The program on the other host ends with its link.
+"""
 
 from __future__ import annotations
 

@@ -35,4 +35,10 @@ A program can notice these differences, besides those in the manual:
   tables there lack timers and `TIME_WAIT` sockets, and they are empty if the kernel lacks fanotify's permission events.
 - `ss` shows the program's TCP connections, because `run` sets the variable `PROC_NET_TCP` for it. Other tools that use
   sock_diag find none.
+- A connect to a failed instance on another host fails within 2.5 seconds if the service has other instances. Clients
+  then skip the failed instance for 10 seconds.
+- A client need not wait for gossip to announce a new port below 32768 if the server has its name and generator.
+- The program shares the host's network sysctls and ephemeral ports. `/proc/self/net` is the host's too, except in the
+  program's first process.
+- `appswitch flows` shows no set-up times.
 """

@@ -18,7 +18,8 @@ from appswitch.linux.bpf.maps import NO_PREALLOC, MapSpec
 from appswitch.model.address import ANY
 
 #: The limits on a service's instances for one client, on outside address ranges, and on the cluster's keys. A worker
-#: makes the connections to further ranges, and further keys do not authenticate direct connections.
+#: makes the connections to further ranges, and further keys do not authenticate direct connections. Each client uses
+#: its own selection of a larger service's instances.
 MAX_BACKENDS, MAX_RANGES, MAX_KEYS = 32, 256, 4
 #: The size of one program's route map.
 MAX_ROUTES = 1 << 17

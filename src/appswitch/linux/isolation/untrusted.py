@@ -23,7 +23,8 @@ from appswitch.linux.process.credentials import Credentials
 
 _T = TypeVar("_T")
 
-#: The limit for files such as /etc/hosts. It is large, because that file may hold a block list.
+#: The limit for files such as /etc/hosts. It is large, because that file may hold a block list. With a larger file, a
+#: running program loses its entries, and a container does not start.
 MAX_FILE_SIZE = 128 << 20
 _NO_GROUP = 65534
 _MAX_LINKS = 40  # as in path_resolution(7)

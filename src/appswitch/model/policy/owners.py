@@ -2,6 +2,9 @@
 
 Anything that no [[owner]] entry covers is free. If several entries cover a claim, any of them may grant it. A user or
 host that is unknown is never granted anything.
+
+Any address in the range of the names might be that of a future name that matches a pattern such as `db*`. An unused
+`--ip` in that range is therefore refused, unless the user owns all the policy's name patterns.
 """
 
 from __future__ import annotations

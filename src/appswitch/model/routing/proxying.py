@@ -1,6 +1,8 @@
 """Decides how a program with `--egress-proxy` reaches a destination that its allow list and the policy have allowed.
 
 Nothing here can allow a destination. It chooses between the proxy and the direct way, or denies.
+
+If several names on the list have the same real address, the proxy is asked for the one that the program has used last.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Decides whether the tunnel to another host is up, which failure keeps it down, and which tunnels to probe next."""
+"""Decides whether the tunnel to another host is up, which failure keeps it down, and which tunnels to probe next.
+
+`_EXPLANATIONS` has the meaning of each value that `members -o json` reports as `fault`.
+"""
 
 from __future__ import annotations
 

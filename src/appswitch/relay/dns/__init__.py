@@ -24,4 +24,7 @@ engine may be asked first. `recording.py` records failed lookups, and the names 
 
 `streams.py` serves DNS over TCP, and `resolver_file.py` writes the resolv.conf that programs see. `hosts_cache.py`
 chooses the names for a program's /etc/hosts, if it has asked for that.
+
+Even with `--direct-dns`, the switch answers at the resolvers of the program's /etc/resolv.conf, and at the addresses of
+programs and containers.
 """

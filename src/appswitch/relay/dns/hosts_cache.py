@@ -5,6 +5,9 @@ so it starts counting anew after a while.
 
 Aliases, names that share an address, and names with a dot that are asked for without `.appswitch` stay in DNS, because
 the file would change their canonical or reverse names.
+
+A reverse lookup of a name in the file also lists the short name `db` as an alias of `db.appswitch`. Node's
+`dns.reverse()` returns only that alias, and Go 1.19 finds no canonical name for a name in the file.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ from appswitch.table.store import Table
 #: A name is frequent after this many queries within one period, which is in seconds.
 FREQUENT_AFTER = 32
 PERIOD = 60.0
+#: The limits on the names in the file, and on those that are counted. Further ones are looked up in DNS.
 MAX_FREQUENT = 8
 MAX_COUNTED = 256
 #: Seconds between two messages to the writer.

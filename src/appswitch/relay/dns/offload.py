@@ -14,6 +14,8 @@ The relay still answers these queries itself:
 - those for names of more than about 100 characters, or with an answer of more than 292 bytes.
 
 Any change of a name, a fault, the policy or an allow list discards the replies at once.
+
+The kernel takes over once a program has repeated 64 queries.
 """
 
 from __future__ import annotations

@@ -26,7 +26,8 @@ from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
 from appswitch.model.address import pack
 
 SOCKET_NAME = "dns.sock"
-#: The limits on connections that are served, and on those that wait for that. A low limit of open files lowers them.
+#: The limits on connections that are served, and on those that wait for that. A low limit of open files lowers them. At
+#: the limit, the connections of the flooding program are closed.
 MAX_CONNECTIONS = 1024
 MAX_WAITING = 4096
 IDLE_TIMEOUT = 30.0  # seconds without progress after which a connection is closed

@@ -51,7 +51,8 @@ from appswitch.table.telemetry.outcomes import Outcomes
 
 #: The owner of the hops for datagrams from other hosts. Their keys begin with the sending relay's epoch.
 REMOTE_OWNER = "@"
-#: The limit on conversations started by one other host, and the seconds for which a denial is cached.
+#: The limit on conversations started by one other host, and the seconds for which a denial is cached. At the limit, the
+#: least recently used conversation is dropped (`udp_evicted`).
 _MAX_FLOWS_PER_HOST, DENIAL_TTL = 16384, 1.0
 #: How many programs of one virtual IP are checked for a socket that receives a datagram.
 MAX_CANDIDATES = 256

@@ -41,7 +41,7 @@ from appswitch.relay.udp.conntrack import FlowTable
 from appswitch.relay.udp.source_ports import EPHEMERAL_PORTS
 from appswitch.table.store import Table
 
-#: The maximum number of rows for one program.
+#: The maximum number of rows for one program. Further ports are not listed, and the log says so.
 MAX_ROWS = 256
 #: The fraction of the time that may be spent scanning one program's sockets.
 _SCAN_TIME_SHARE = 0.05

@@ -2,6 +2,8 @@
 
 The supervisor pings each process that should run, and waits until all have answered or their time is up. Nothing is
 measured between requests, so an idle switch does not wake up.
+
+A `crashing` problem ends once the process has run for 10 s.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 A `Membership` has the cluster's keys (`ring`), the addresses of other members (`seeds`), each key's usage count
 (`wear`), and the options of `appswitch up`, each with its `origin`: a settings file's path, or another source.
+
+A member keeps serving while its disk is not writable, but a command that must write fails and names the disk, even on
+another host. Such a host cannot join, and as an admin it cannot create tokens or admit hosts. `trust rotate` and
+`key use` are refused until every live member can save its state.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Resolves the names that stay reserved for a host of a secure cluster while it is away."""
+"""Resolves the names that stay reserved for a host of a secure cluster while it is away.
+
+A client that got an empty answer would search on, and might reach an outside server. So `instances.db` is never empty
+while another host of a secure cluster has or reserves `db`. If there is no instance to list, as when all are drained,
+it gives the virtual IP of `db`.
+"""
 
 from __future__ import annotations
 

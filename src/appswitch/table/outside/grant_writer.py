@@ -24,7 +24,8 @@ from appswitch.table.outside.grants import (
 )
 from appswitch.table.storage import translate_error
 
-#: The maximum number of grants of one program, and of one address of a program.
+#: The maximum number of grants of one program, and of one address of a program. Beyond either, the least recently used
+#: are forgotten (`grants_evicted`).
 MAX_PER_PROGRAM, MAX_PER_ADDRESS = 8192, 1024
 #: An eviction removes one in this many grants, so that their sorting is rare.
 _EVICTED_SHARE = 32

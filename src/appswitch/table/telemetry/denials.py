@@ -11,6 +11,7 @@ from appswitch.model.identity import Tags
 from appswitch.table.codec import pack, unpack
 from appswitch.table.storage import TableStorage
 
+#: Beyond this number, the oldest denial is dropped.
 MAX_DENIALS = 1000
 _IDENTIFYING_FIELDS = "client", "program", "tags", "service", "destination", "port", "rule"
 

@@ -30,6 +30,7 @@ log = logging.getLogger("appswitch.flows")
 
 ALLOWED_RING = Layout(0, 16384, 384 << 10)
 OTHERS_RING = Layout(ALLOWED_RING.end, 2048, 128 << 10)
+#: The size of a name, and the limit on a worker's totals. Further ones are counted together as `(other)`.
 _NAME_SIZE, _MAX_TOTALS = 80, 512
 _TOTAL = struct.Struct(f"={_NAME_SIZE}s{VALUE_BITS + 2}Q")
 SIZE = OTHERS_RING.end + _MAX_TOTALS * _TOTAL.size

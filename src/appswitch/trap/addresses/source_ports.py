@@ -14,6 +14,8 @@ from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT, LAST_EPHEMERAL_PORT
 from appswitch.table.connections.ends import Ends
 
+#: The source ports of one address, which are divided among the workers. If seven eighths of a worker's ports are taken,
+#: clients share ports, and servers see substitutes (`peer_ports`).
 PORTS = range(FIRST_EPHEMERAL_PORT, LAST_EPHEMERAL_PORT + 1)
 #: The source addresses whose position is remembered. Beyond this, each address continues at a random port.
 _MAX_ADDRESSES = 65_536

@@ -3,9 +3,10 @@
 listen() replaces the program's TCP socket (the *native* one) by a Unix listener, adds a row to the service table, and
 may open a *real port*: a TCP port of the host for clients on other hosts. Sockets are identified by SO_COOKIE.
 
-close() is never trapped, so a periodic sweep asks the kernel which listeners still exist. The
-worker keeps no copy of a listener, because that would keep it open. Only a blocked accept() does, as without AppSwitch,
-and another process that has the native socket (`shared_listeners`).
+close() is never trapped. inotify reports it where a delay would matter, as in a cluster (`watch_for_close`), and a
+sweep after trapped calls asks the kernel which listeners still exist. The worker keeps no copy of a listener, because
+that would keep it open. Only a blocked accept() does, as without AppSwitch, and another process that has the native
+socket (`shared_listeners`).
 """
 
 from __future__ import annotations

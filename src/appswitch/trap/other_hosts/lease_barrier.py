@@ -2,6 +2,9 @@
 
 They do so while they hold a refusal lease (`model.cluster.refusal_lease`). The relay withdraws those. If it does not
 answer, the call returns when they have expired.
+
+The port therefore works at a client's first attempt. The delay is one round trip, or up to 2 seconds if a client's host
+has just become unreachable.
 """
 
 from __future__ import annotations

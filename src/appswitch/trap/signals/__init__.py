@@ -19,4 +19,5 @@ A program can still notice these differences:
   timeout. Natively it gives `EINTR`.
 - If a signal ends a `connect()` that `--wait-for` is holding, poll reports immediately that the socket is ready.
   Calling `connect()` again, or reading `SO_ERROR`, waits for the real outcome.
+- Unless calls are restarted, the first `send()` after an interrupted `connect()` can give `EPIPE`.
 """

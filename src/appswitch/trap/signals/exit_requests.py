@@ -9,6 +9,8 @@ applies to any signal of a process that handles SIGTERM, SIGINT, SIGHUP or SIGQU
 as Python does, may be told of success early, and its data then waits. The exception is a signal that comes just as a
 child exits, which counts as SIGCHLD unless one of those four has killed the child. A signal that another thread handles
 does not release the held thread.
+
+The thread's connects then wait as with `--wait-in-background`, for the length of `--wait-timeout`.
 """
 
 from __future__ import annotations

@@ -25,4 +25,8 @@ Beyond what docs/reference/generators.md lists, a traced program can notice thes
 - /proc shows a thread in a trapped call as waiting in ppoll(), and a stopped process in the state `t`.
 - Its pidfd becomes readable a moment before waitpid() reports its end.
 - A call that an outer listener takes unblocks SIGSYS, and resets its handler if it was blocked or ignored.
+- An ignored signal can make sendmmsg(), recvmmsg(), splice() and similar calls transfer less than they were asked to.
+- clone3() fails with ENOSYS, so C libraries use clone() instead.
+- An ignored signal, such as SIGCHLD, restarts the timeout of a call such as epoll_wait() once, so the call can take
+  twice as long.
 """

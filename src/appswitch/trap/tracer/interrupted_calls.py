@@ -2,6 +2,8 @@
 
 A thread that a signal has taken out of such a call is stopped once more, just before its handler. A call that never
 waits natively is then restarted. For a blocking connect() or accept(), the worker says whether it had begun to wait.
+
+Calls that also wait without AppSwitch, such as a blocking accept(), can still be interrupted, as the program expects.
 """
 
 from __future__ import annotations

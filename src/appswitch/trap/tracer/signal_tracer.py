@@ -6,6 +6,8 @@ when the switch closes the link.
 
 If the tracer dies, the program continues and gets a new one, but a blocking read or write that an ignored signal had
 interrupted reports too few bytes.
+
+It adds no time to a TCP connection, but each signal, new thread and new process waits briefly for it.
 """
 
 from __future__ import annotations

@@ -49,7 +49,8 @@ from appswitch.table.telemetry.outcomes import Outcomes
 
 log = logging.getLogger("appswitch.relay")
 
-#: The limit on one program's sockets. They may also take no more than a quarter of the relay's descriptors.
+#: The limit on one program's sockets. They may also take no more than a quarter of the relay's descriptors. Further
+#: ports receive nothing from the engine's network.
 _MAX_SOCKETS = 32768
 #: How many datagrams of one port are read before others are served.
 _READS_PER_EVENT = 64

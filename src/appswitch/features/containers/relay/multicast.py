@@ -26,7 +26,7 @@ from appswitch.table.routes import Routes
 
 log = logging.getLogger("appswitch.relay")
 
-#: The limit on one container's memberships.
+#: The limit on one container's memberships. Further groups receive nothing, and the log says so.
 MAX_GROUPS = 256
 #: struct ip_mreqn and struct in_pktinfo.
 _MREQN = struct.Struct("=4s4xI")

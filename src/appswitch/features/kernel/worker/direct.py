@@ -3,6 +3,12 @@
 The client's worker announces a socket of the host to the listener's *gate* (a BPF filter), connects it over loopback,
 and puts it in the place of the client's socket. If that handshake does not complete at once, the client takes the
 fallback (`inbound.py`), which handles full queues and closed listeners. A `Note` has the virtual addresses.
+
+A client takes the fallback from the start in these cases:
+
+- It has `--sandbox`, an allow list, `--egress deny` or `--transport tcp`, or the kernel lacks Landlock.
+- It has bound its socket, shares it with another process, or has set a rare option such as SO_ZEROCOPY.
+- It connects to an address from `instances.NAME` whose instance has no hostname. This holds under every generator.
 """
 
 from __future__ import annotations

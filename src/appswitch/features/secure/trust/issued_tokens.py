@@ -12,6 +12,7 @@ from typing import NamedTuple
 from appswitch.features.secure.trust.ledger import Ledger
 from appswitch.features.secure.trust.signing import Untrusted
 
+#: At this limit, a token that is no longer valid is forgotten. If all are valid, a further one is refused.
 MAX_TOKENS = 256
 _ID_LENGTH = 12
 _NEW_TOKEN_HINT = "create another with `appswitch token` on an admin host"

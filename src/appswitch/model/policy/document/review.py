@@ -1,4 +1,8 @@
-"""Reviews a parsed policy: runs its tests, finds rules that match nothing, and compares it with an older one."""
+"""Reviews a parsed policy: runs its tests, finds rules that match nothing, and compares it with an older one.
+
+`policy check` and `policy apply` warn of a rule that can never decide because earlier rules hide it, and of a selector
+that matches no running program.
+"""
 
 from __future__ import annotations
 

@@ -14,7 +14,8 @@ from appswitch.switch.fd_store import StoredItem, with_prefix
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.trap.listeners import orphans
 
-#: The maximum number of orphans of one user. Each keeps a network namespace alive.
+#: The maximum number of orphans of one user. Each keeps a network namespace alive. Further listeners cannot pass to a
+#: later program.
 MAX_PER_USER = 256
 _PREFIX = "orphan/"
 

@@ -1,6 +1,8 @@
 """Decides which workers (processes that answer trapped calls) run, and which one serves a new program.
 
 Each worker takes some memory, so a worker that was started on demand exits after 10 s without a program.
+
+There is at most one for each usable processor, which the CPU affinity and quota of `appswitch up` decide.
 """
 
 from __future__ import annotations
