@@ -60,7 +60,7 @@ bench-secure: core
 
 # Measure UDP beside native loopback and a bridge; writes a section of docs/results/benchmarks.md.
 bench-udp: dev
-	@tools/debian-packages.sh sockperf iperf iproute2 gcc libc6-dev >/dev/null
+	@tools/debian-packages.sh iproute2 gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) -m bench.features.udp $(BENCH_ARGS)
 
 # Measure Docker's bridge beside AppSwitch (as root); writes a section of docs/results/container-benchmarks.md.
@@ -97,7 +97,7 @@ bench-detection: core
 	@tools/debian-packages.sh iproute2 iptables nftables >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.detection $(BENCH_ARGS)
 
-# Measure what ordinary events cost 40 hosts, beside release 0.5.0 (as root); writes a section of docs/results/cluster-benchmarks.md.
+# Measure what ordinary events cost 40 hosts (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-fleet: core
 	@tools/debian-packages.sh iproute2 nftables wireguard-go >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.fleet $(BENCH_ARGS)
@@ -118,9 +118,9 @@ bench-forward: core
 	@tools/debian-packages.sh curl iperf3 iproute2 nginx-light openssh-client openssh-server socat wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.forward $(BENCH_ARGS)
 
-# Measure how long commands take, beside releases 0.4.0 and 0.5.0 (as root); writes a section of docs/results/benchmarks.md.
+# Measure how long commands take (as root); writes a section of docs/results/benchmarks.md.
 bench-commands: core
-	@tools/debian-packages.sh git nginx-light wrk >/dev/null
+	@tools/debian-packages.sh git >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.commands $(BENCH_ARGS)
 
 # Measure how long `app up` takes for ten parts, beside a native start.

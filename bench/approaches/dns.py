@@ -1,6 +1,8 @@
 """The dynamic DNS approach: plain processes, and a name that resolves to the service's host.
 
 One dnsmasq on the first server holds the records; another caches them on the clients' host.
+
+Without that cache, a move's outage would be shorter, and every lookup would cross the network.
 """
 
 from __future__ import annotations

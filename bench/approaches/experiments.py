@@ -1,4 +1,11 @@
-"""The experiments that compare the networking approaches. The same code runs for every approach."""
+"""The experiments that compare the networking approaches. The same code runs for every approach.
+
+Before a move, the new namespace is prepared. Creating and deleting a namespace count as one command each. Routes, NAT
+and HAProxy would need more commands for each further host with clients. wrk resolves a name only once.
+
+Real systems also combine approaches: Kubernetes puts NAT on top of routed addresses or an overlay, which preserves the
+caller's address.
+"""
 
 from __future__ import annotations
 

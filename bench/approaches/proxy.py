@@ -1,4 +1,8 @@
-"""The proxy approach: plain processes, and HAProxy on the clients' host with a loopback address for each service."""
+"""The proxy approach: plain processes, and HAProxy on the clients' host with a loopback address for each service.
+
+Clients can use one port for two services, but two servers of one host cannot share theirs. The PROXY protocol would not
+let a server tell two clients of one host apart, because it passes on an address that both share.
+"""
 
 from __future__ import annotations
 

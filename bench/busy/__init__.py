@@ -2,7 +2,6 @@
 
 __main__    the command line of `make bench WHAT=busy`
 cases       its servers and clients
-listing     the kernel's time to list an epoll, which bounds a busy proxy without root
 datagrams   the command line, servers and clients of `make bench WHAT=datagrams`
 runner      runs a case on the networks in turn
 networks    a bridge, root's switch, an ordinary user's switch and pasta, on one host or two

@@ -1,4 +1,12 @@
-"""Measures UDP and DNS that leave the host, as root: `python -m bench.busy.datagrams`. See harness/page.py."""
+"""Measures UDP and DNS that leave the host, as root: `python -m bench.busy.datagrams`. See harness/page.py.
+
+The download and the upload have their server in the outside, and programs/stream.c describes their traffic. The time of
+HTTP/3 includes the client's start and the handshake, and its file must arrive intact. The lookups call getaddrinfo(),
+one at a time, for a name of dnsmasq. Only the switch applies the allow list.
+
+Between hosts, a stream is limited by the kernel and by authenticating each packet, and a round trip by waking a relay
+four times.
+"""
 
 from __future__ import annotations
 

@@ -2,11 +2,12 @@
 
 These write a page in docs/:
 
-    udp         datagrams, with its own programs and with the standard tools in sockperf
+    udp         the round trips and the rate of datagrams
     containers  containers under AppSwitch and on Docker's bridge
     kubernetes  a Service through AppSwitch and through kube-proxy
     sandbox     the start and the downloads of a sandbox, beside sandbox-runtime
     forward     `appswitch forward`, beside socat and `ssh -L`
+    commands    how long commands take
 
 These print a table:
 

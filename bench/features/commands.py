@@ -1,60 +1,39 @@
-"""Measures how long commands take, beside earlier releases: `make bench WHAT=commands`, as root.
+"""Measures how long commands take: `make bench WHAT=commands`, as root.
 
-Each version has its compiled core, its launcher and its bytecode. The variants of a row take turns.
+AppSwitch has its compiled core, its launcher and its bytecode. Most of each time is that of Python's imports. A Tab
+that completes a program's name also asks the switch, as `ps` does.
+
+The first `run` waits until the switch has imported the code of all its processes, which they then share in memory. The
+switch also copies the files that it may load later, so that it survives their replacement, and tests the epoll reader.
+A sandbox starts a monitor. With a profile, it also parses TOML and prepares a lasting home.
 """
 
 from __future__ import annotations
 
 import compileall
 import os
-import re
 import subprocess
 import sys
 import time
-from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 
 from appswitch.cli.main import COMMANDS
 from support.command import command_for
-from support.modes import MYSELF, ORDINARY
-from support.released import Versions
+from support.modes import ORDINARY
 
 from ..harness import page
 from ..harness.lab import Lab, need
 from ..harness.paths import ROOT
-from ..harness.procs import Unavailable, until
+from ..harness.procs import Unavailable
 from ..harness.record import Run
-from ..harness.switch import Switch, pss_kib
-from ..host.footprint import SETTLE_S
+from ..harness.switch import Switch
 from ..report import commands as report
-from ..report.commands import LAST, OLDER, TODAY
 from .sandbox import let_users_open_tun
 
 #: A start is short and varies widely, so it is repeated this often in each round.
 STARTS_PER_ROUND = 3
-_NGINX = """
-daemon off; pid {pid}; error_log stderr; events {{}}
-http {{ access_log off; server {{ listen 80; return 200 hello; }} }}
-"""
-
-#: A switch that is not started yet, for each version.
-Switches = Mapping[str, Switch]
-#: The function that takes one sample, for each cell and version.
-Samplers = dict[tuple[str, str], Callable[[], float]]
-
-
-def install(lab: Lab, version: str, today: Path) -> str:
-    """Build a released version for the interpreter of today's command, and return its command."""
-    versions = Versions(lambda _: today, lab.folder, version)
-    versions.build_native()
-    script = versions.released(MYSELF)
-    script.write_text(script.read_text().replace("appswitch.cli.main", "appswitch.__main__"))  # as installers have it
-    compileall.compile_dir(script.parents[1] / "src", quiet=1)
-    return str(script)
 
 
 def time_command(lab: Lab, switch: Switch, words: str, pause: float = 0.0) -> float:
@@ -71,111 +50,54 @@ def time_command(lab: Lab, switch: Switch, words: str, pause: float = 0.0) -> fl
     return 1000 * (time.perf_counter() - started_at)
 
 
-def alternate(lab: Lab, case: str, samplers: Samplers, per_round: int = STARTS_PER_ROUND) -> None:
-    samples = defaultdict(list)
+def alternate(
+    lab: Lab, case: str, samplers: Mapping[str, Callable[[], float]], per_round: int = STARTS_PER_ROUND
+) -> None:
+    """Sample the cells in turn."""
     for _ in range(lab.settings.rounds * per_round):
-        for key, sample in samplers.items():
-            samples[key].append(sample())
-    for (cell, version), values in samples.items():
-        lab.results.put(case, cell, version, values)
+        for cell, sample in samplers.items():
+            lab.results.add(case, cell, report.OWN, sample())
 
 
-def measure_commands(lab: Lab, switches: Switches) -> None:
-    def slowest(switch: Switch, form: str) -> str:
-        return max(map(form.format, COMMANDS.keys() - {"profile"}), key=partial(time_command, lab, switch))
+def measure_commands(lab: Lab, switch: Switch) -> None:
+    timed = partial(time_command, lab, switch)
 
-    samplers: Samplers = {}
-    with switches[TODAY], switches[LAST]:
-        for version in (TODAY, LAST):
-            switch = switches[version]
-            lines = {
-                report.PS: "ps",
-                report.TAB: slowest(switch, "completion --words -- {} "),
-                report.HELP: slowest(switch, "{} --help"),
-                report.VERSION: "--version",
-                report.UP: "up",
-            }
-            samplers |= {(cell, version): partial(time_command, lab, switch, words) for cell, words in lines.items()}
-        alternate(lab, report.COMMANDS, samplers)
+    def slowest(form: str) -> str:
+        return max(map(form.format, COMMANDS), key=timed)
+
+    with switch:
+        lines = {
+            report.PS: "ps",
+            report.TAB: slowest("completion --words -- {} "),
+            report.HELP: slowest("{} --help"),
+            report.VERSION: "--version",
+            report.UP: "up",
+        }
+        alternate(lab, report.COMMANDS, {cell: partial(timed, words) for cell, words in lines.items()})
 
 
-def measure_first_run(lab: Lab, switches: Switches) -> None:
-    def first_run(switch: Switch) -> float:
+def measure_first_run(lab: Lab, switch: Switch) -> None:
+    def first_run() -> float:
         try:
             return time_command(lab, switch, "run --name web -- true", pause=0.1)
         finally:
             time_command(lab, switch, "down --force")
 
-    samplers: Samplers = {(report.RUN, version): partial(first_run, switch) for version, switch in switches.items()}
-    alternate(lab, report.FIRST_RUN, samplers, per_round=2)
+    alternate(lab, report.FIRST_RUN, {report.RUN: first_run}, per_round=2)
 
 
-def measure_sandboxes(lab: Lab, switches: Switches) -> None:
-    """Measure an ordinary user's sandboxes, under that user's switch."""
+def measure_sandbox(lab: Lab, switch: Switch) -> None:
+    """Measure an ordinary user's sandbox with a profile, under that user's switch. sandbox.py has other sandboxes."""
     let_users_open_tun()
-    switches = {
-        key: replace(lab.switch(user=ORDINARY.uid), executable=each.executable) for key, each in switches.items()
-    }
-    (sites := lab.folder / "home/sites.txt").write_text("files.example:443\n")
     (profiles := lab.folder / "home/.config/appswitch/profiles").mkdir(parents=True)
     (profiles / "agent.toml").write_text('sandbox = true\negress-allow = ["files.example:443"]\n')
     lab.procs.run(["chown", "-R", f"{ORDINARY.uid}:{ORDINARY.gid}", str(lab.folder / "home")])
-    options = {(report.PROFILE, TODAY): "--profile agent"}
-    for version in (TODAY, LAST):
-        options[report.LIST_FILE, version] = f"--sandbox --egress-allow @{sites}"
-        options[report.LAUNCHER, version] = "--sandbox --egress-allow files.example:443"
-    samplers: Samplers = {
-        (cell, version): partial(time_command, lab, switches[version], f"run {words} -- true", pause=0.1)
-        for (cell, version), words in options.items()
-    }
-    with switches[TODAY], switches[LAST]:
-        alternate(lab, report.SANDBOX, samplers)
+    with replace(lab.switch(user=ORDINARY.uid), executable=switch.executable) as own:
+        start = partial(time_command, lab, own, "run --profile agent -- true", pause=0.1)
+        alternate(lab, report.SANDBOX, {report.PROFILE: start})
 
 
-def measure_placement(lab: Lab, switches: Switches) -> None:
-    """Measure a client of the older of two servers. Without a hint, the switch would keep it from the newer one."""
-    need("nginx", "wrk")
-
-    def rate(switch: Switch, argument: str, variables: Mapping[str, str]) -> float:
-        time.sleep(SETTLE_S)  # a worker that is still busy would be avoided anyway
-        load = switch.run("sh", "-c", f"wrk -t1 -c16 -d1 -H 'Connection: close' {argument}")
-        return float(re.findall(r"Requests/sec:\s*(\S+)", lab.procs.run(load, env={**switch.env, **variables}))[0])
-
-    with replace(switches[TODAY], options=["--workers=2"]) as switch, ExitStack() as servers:
-        for name in ("web", "other"):
-            (config := lab.folder / f"{name}.conf").write_text(_NGINX.format(pid=lab.folder / f"{name}.pid"))
-            nginx = switch.run("nginx", "-e", "stderr", "-c", str(config), name=name)
-            servers.callback(lab.procs.stop, lab.procs.spawn(nginx, env=switch.env))
-            time_command(lab, switch, f"wait {name}:80")
-        samplers: Samplers = {
-            (report.IN_VARIABLE, TODAY): partial(rate, switch, "$URL", {"URL": "http://web/"}),
-            (report.IN_ARGUMENT, TODAY): partial(rate, switch, "http://web/", {}),
-        }
-        alternate(lab, report.PLACEMENT, samplers, per_round=1)
-
-
-def measure_memory(lab: Lab, switches: Switches) -> None:
-    def idle_mib(switch: Switch) -> float:
-        with switch:
-            program = lab.procs.spawn(switch.run("sleep", "1000"), env=switch.env)
-            until(lambda: Path(f"/proc/{program.pid}/comm").read_text() == "sleep\n", "the start of an idle program")
-            pids = list(switch.pids())
-            time.sleep(SETTLE_S)
-            size = pss_kib(pids) / 1024
-            lab.procs.stop(program)
-        return size
-
-    for version in (TODAY, LAST):
-        lab.results.put(report.MEMORY, report.IDLE, version, [idle_mib(switches[version])])
-
-
-CASES = {
-    report.COMMANDS: measure_commands,
-    report.FIRST_RUN: measure_first_run,
-    report.SANDBOX: measure_sandboxes,
-    report.PLACEMENT: measure_placement,
-    report.MEMORY: measure_memory,
-}
+CASES = {report.COMMANDS: measure_commands, report.FIRST_RUN: measure_first_run, report.SANDBOX: measure_sandbox}
 
 
 def measure(lab: Lab, cases: Sequence[str]) -> None:
@@ -184,11 +106,10 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
     need("git")
     compileall.compile_dir(ROOT / "src", quiet=1)
     lab.procs.run(["git", "init", "-q", str(lab.folder / "home/project")])
-    today = command_for(ORDINARY, lab.folder)
-    executables = {TODAY: str(today), LAST: install(lab, LAST, today), OLDER: install(lab, OLDER, today)}
+    executable = str(command_for(ORDINARY, lab.folder))
     for case in cases:
         lab.say(case)
-        CASES[case](lab, {version: replace(lab.switch(), executable=path) for version, path in executables.items()})
+        CASES[case](lab, replace(lab.switch(), executable=executable))
 
 
 def write(run: Run) -> dict[str, str]:

@@ -156,7 +156,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         raise Unavailable(f"the engine failed: {error}") from None
 
 
-PAGE = page.Page(report.NAME, list(_CASES), measure, report.files)
+PAGE = page.Page(report.NAME, list(_CASES), measure, report.files, details=report.counts)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

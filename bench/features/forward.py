@@ -1,6 +1,12 @@
 """Measures `appswitch forward` beside socat and `ssh -L`: `make bench-forward`, as root.
 
 Each route leads one port to nginx, and the next port to iperf3.
+
+socat forks for each connection, and has a buffer of 256 KiB. `ssh -L` leads straight to a server without AppSwitch.
+
+New connections are bound by trapped calls: a forwarder makes more than a dozen for each, most of them to pass resets
+and half-closes on. With `--via`, the data passes through one more process at each end, and here those compete with
+ssh's encryption for the cores.
 """
 
 from __future__ import annotations

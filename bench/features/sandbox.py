@@ -2,6 +2,9 @@
 
 The programs are an ordinary user's, under that user's switch. nginx and squid run in another network namespace, behind
 a bridge. The rows alternate, so that a change in the machine's load affects all of them.
+
+Most of a sandbox's start is the start of the Python interpreter, which makes the mounts. The switch does not carry the
+data of a download, even behind a proxy, whereas sandbox-runtime forwards it through a proxy of its own.
 """
 
 from __future__ import annotations

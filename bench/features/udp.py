@@ -30,12 +30,10 @@ from ..report.udp import (
     PINNED,
     RELAY,
     RELAYED,
-    SENT,
     SIZES,
     UNPINNED,
     cell,
 )
-from . import sockperf
 
 ECHO, SINK = "7000", "7001"
 
@@ -54,10 +52,10 @@ class Ends:
         """Start the echo server and the sink."""
         for kind, port in (("echo", ECHO), ("sink", SINK)):
             out = self._log if kind == "sink" else None
-            self.serve(kind, [*self._lab.udp, kind, listen, port], port, out)
+            self._serve(kind, [*self._lab.udp, kind, listen, port], port, out)
         return self
 
-    def serve(self, kind: str, argv: list[str], port: str, out: Path | None = None) -> subprocess.Popen[bytes]:
+    def _serve(self, kind: str, argv: list[str], port: str, out: Path | None = None) -> subprocess.Popen[bytes]:
         """Start a server, and return when it has bound its port. It is stopped with the other servers."""
         env = None
         if self.switch is not None:
@@ -77,10 +75,6 @@ class Ends:
             args, env = self.switch.run(*argv), self.switch.env
         return self._lab.procs.run([*self._client, *args], env=env, cpu=self.cpu, seconds=60.0)
 
-    def address(self, kind: str) -> str:
-        """Return the IP address at which a client reaches this server."""
-        return self._host if self.switch is None else self.switch.address(f"bench-{kind}")
-
     def _run(self, *args: str) -> str:
         return self.call(*self._lab.udp, *args)
 
@@ -92,13 +86,13 @@ class Ends:
         count = self._lab.settings.transactions
         return _median(self._run("ask", self._server_host("echo"), ECHO, str(2 * count), str(count), str(size)))
 
-    def flood(self, size: int, seconds: float) -> tuple[float, float]:
-        """Return the datagrams per second that were received and that were sent."""
+    def flood(self, size: int, seconds: float) -> float:
+        """Return the datagrams per second that were received. Those that the sink cannot read in time are lost."""
         before = len(self._log.read_text().splitlines())
-        sent = int(self._run("flood", self._server_host("sink"), SINK, str(seconds), str(size)))
+        self._run("flood", self._server_host("sink"), SINK, str(seconds), str(size))
         lines = until(lambda: self._log.read_text().splitlines()[before:], "the sink's count")
         count, taken = map(int, lines[0].split())
-        return 1e9 * count / max(1, taken), sent / seconds
+        return 1e9 * count / max(1, taken)
 
 
 def _median(text: str) -> float:
@@ -150,32 +144,21 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
                     variants[name] = partial(make, lab, cpu)(stack)
                 except Unavailable as error:
                     lab.skip(EXCHANGE, [cell(size, placement) for size in SIZES], name, str(error))
-            _alternate(lab, EXCHANGE, placement, variants, lambda ends, size: (ends.ask(size),), (EXCHANGE,))
-            _alternate(lab, ONE_WAY, placement, variants, lambda ends, size: ends.flood(size, seconds), (ONE_WAY, SENT))
-            if placement == PINNED:
-                sockperf.measure(lab, placement, variants)
+            _alternate(lab, EXCHANGE, placement, variants, Ends.ask)
+            _alternate(lab, ONE_WAY, placement, variants, partial(Ends.flood, seconds=seconds))
             if RELAYED in variants:
                 times = [_relay_time(lab, variants[RELAYED]) for _ in range(3)]
                 lab.results.put(CPU_TIME, placement, RELAYED, times)
 
 
 def _alternate(
-    lab: Lab,
-    what: str,
-    placement: str,
-    variants: dict[str, Ends],
-    do: Callable[[Ends, int], tuple[float, ...]],
-    cases: tuple[str, ...],
+    lab: Lab, case: str, placement: str, variants: dict[str, Ends], do: Callable[[Ends, int], float]
 ) -> None:
-    taken: dict[tuple[str, int, str], list[float]] = {}
     for number in range(1, lab.settings.rounds + 1):
-        lab.say(f"{what}, {placement}: round {number} of {lab.settings.rounds}")
+        lab.say(f"{case}, {placement}: round {number} of {lab.settings.rounds}")
         for size in SIZES:
             for name, ends in variants.items():
-                for case, value in zip(cases, do(ends, size), strict=True):
-                    taken.setdefault((case, size, name), []).append(value)
-    for (case, size, name), samples in taken.items():
-        lab.results.put(case, cell(size, placement), name, samples)
+                lab.results.add(case, cell(size, placement), name, do(ends, size))
 
 
 def _relay_time(lab: Lab, ends: Ends) -> float:

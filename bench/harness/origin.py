@@ -8,6 +8,8 @@ from ..report import tables
 from . import machine
 
 
-def origin() -> str:
-    """Return a sentence with today's date, AppSwitch's version and commit, and the machine."""
-    return f"Run on {datetime.date.today().isoformat()}: {tables.machine(machine.identify())}."
+def origin(command: str) -> str:
+    """Return two paragraphs: the command with today's date, AppSwitch's version and commit, and the machine."""
+    about = machine.identify()
+    run = f"Run on {datetime.date.today().isoformat()} by `{command}`: {tables.version(about)}."
+    return tables.reflow(f"{run}\n\n{tables.machine(about)}")

@@ -49,6 +49,8 @@ class Page:
     """Whether `--hosts` sets the size of its cluster."""
     has_scale: bool = False
     """Whether `--scale` multiplies its loads."""
+    details: Callable[[Run], str] | None = None
+    """Renders figures for contributors, which are printed and belong to no page."""
 
     @property
     def file(self) -> str:
@@ -78,7 +80,10 @@ def main(page: Page, argv: Sequence[str] | None = None) -> int:
     run = Run.load(results_file.read_text())
     if compared := comparisons.markdown(run.results):
         print(compared, end="\n\n")
-    files = page.write(replace(run, results=variants.published(run.results)))
+    published = replace(run, results=variants.published(run.results))
+    if page.details and (details := page.details(published)):
+        print(details, end="\n\n")
+    files = page.write(published)
     target: Path | None = args.write or (PAGES_DIR if is_full_run and not args.no_write else None)
     steal = float(run.machine.get(machine.STEAL, 0))
     if target and not (args.write or args.again) and steal > machine.MAX_STEAL_PERCENT:

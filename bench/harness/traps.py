@@ -1,4 +1,8 @@
-"""Derives the trapped calls for each request, and how many entered Python, from a switch's counters. Pure."""
+"""Derives the trapped calls for each request, and how many entered Python, from a switch's counters. Pure.
+
+*Traps* are the system calls that the switch answered. Those *in Python* left the compiled core, as did the *other
+events*, such as a connect that failed. The relay's work on datagrams and forwarded lookups is in neither count.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Measures the request rates of nginx and Redis through AppSwitch and through its alternatives (forwarders.py)."""
+"""Measures the request rates of nginx and Redis through AppSwitch and through its alternatives (forwarders.py).
+
+All clients connect by address, so no lookup is measured.
+"""
 
 from __future__ import annotations
 

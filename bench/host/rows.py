@@ -1,22 +1,17 @@
-"""Helper commands that table.py runs against a switch's service table. Each prints its timings in nanoseconds.
+"""Helper commands that table.py runs against a switch's service table.
 
 fill TABLE HOST COUNT       write COUNT services and names of a host, as the router does
-look TABLE HOST COUNT N     look up N random services; each line has the time by address and the time by name
 stir TABLE SECONDS          change a row of another host ten times a second
-listen FILE                 under the switch: bind, listen and close until FILE exists; prints the time in listen()
 """
 
 from __future__ import annotations
 
 import os
-import random
-import socket
 import sys
 import time
-from collections.abc import Callable
 
 from appswitch.model.address import pack
-from appswitch.model.identity import Claim, Identity
+from appswitch.model.identity import Claim
 from appswitch.model.service import Service
 from appswitch.table.codec import service_key
 from appswitch.table.store import Table
@@ -59,7 +54,7 @@ def row(host: str, number: int, since: float = 1.0) -> Service:
 
 
 def fill(path: str, host: str, count: str) -> None:
-    """Write the services and then their names, and print the time of each write."""
+    """Write the services and then their names."""
     table = Table(path)
     rows = [row(host, number) for number in range(int(count))]
     changes = {service_key(service): service for service in rows}
@@ -67,21 +62,8 @@ def fill(path: str, host: str, count: str) -> None:
         service.vip: [Claim(service.name, service.vip, service.uid, True, False, number + 1, host)]
         for number, service in enumerate(rows)
     }
-    for write in (lambda: table.apply_host_changes(host, changes), lambda: table.apply_host_claims(host, claims)):
-        print(_time_ns(write))
-    table.close()
-
-
-def look(path: str, host: str, count: str, times: str) -> None:
-    """Time lookups by address, as connect() does them, and by name, as DNS does."""
-    table = Table(path, readonly=True)
-    client = Identity("bench", vip(1 << 23), TAGS, os.geteuid())
-    numbers = random.choices(range(int(count)), k=2 * int(times))
-    for done, wanted in enumerate([(vip(number), name(host, number)) for number in numbers]):
-        address = _time_ns(lambda w=wanted: table.lookup(w[0], PORT, client=client))  # type: ignore[misc]
-        alias = _time_ns(lambda w=wanted: table.vip_of(w[1]))  # type: ignore[misc]
-        if done >= int(times):  # the first half only warms the page cache
-            print(address, alias)
+    table.apply_host_changes(host, changes)
+    table.apply_host_claims(host, claims)
     table.close()
 
 
@@ -96,22 +78,5 @@ def stir(path: str, seconds: str) -> None:
     table.close()
 
 
-def listen(until: str) -> None:
-    """Time listen() on a new port each time, until the file `until` exists."""
-    port = 1024
-    while not os.path.exists(until):
-        with socket.socket() as sock:
-            sock.bind(("", port))
-            print(_time_ns(sock.listen), flush=True)
-        port = port + 1 if port < 60000 else 1024
-        time.sleep(0.002)
-
-
-def _time_ns(action: Callable[[], object]) -> int:
-    start = time.perf_counter_ns()
-    action()
-    return time.perf_counter_ns() - start
-
-
 if __name__ == "__main__":
-    {"fill": fill, "look": look, "stir": stir, "listen": listen}[sys.argv[1]](*sys.argv[2:])
+    {"fill": fill, "stir": stir}[sys.argv[1]](*sys.argv[2:])

@@ -14,7 +14,6 @@ from ..harness.stats import quantile
 from ..harness.switch import Switch
 
 CASE = "transactions"
-P90, CONNECT, EXCHANGE, CLOSE = "p90", "connect", "exchange", "close"
 PINNED, UNPINNED = "one core", "unpinned"
 SERVERS = ("blocking", "polling")
 NATIVE, APPSWITCH = "native loopback", Lab.APPSWITCH
@@ -27,13 +26,11 @@ UNPINNED_FACTOR = 3
 
 @dataclass(frozen=True)
 class Taken:
-    """One client run in µs: the median and 90th percentile of a transaction, and the medians of its phases."""
+    """One client run in µs: the medians of a transaction, and of its first two phases."""
 
     median: float
-    p90: float
     connect: float
     exchange: float
-    close: float
 
 
 def parse(text: str) -> Taken:
@@ -41,9 +38,8 @@ def parse(text: str) -> Taken:
     rows = [[int(word) / 1000 for word in line.split()] for line in text.splitlines()]
     if not rows or any(len(row) != 3 for row in rows):
         raise Unavailable("the transaction client printed something unexpected")
-    totals = [sum(row) for row in rows]
-    parts = [quantile(list(part), 0.5) for part in zip(*rows, strict=True)]
-    return Taken(quantile(totals, 0.5), quantile(totals, 0.9), *parts)
+    connect, exchange, _ = (quantile(phase, 0.5) for phase in zip(*rows, strict=True))
+    return Taken(quantile([sum(row) for row in rows], 0.5), connect, exchange)
 
 
 Measure = Callable[[str], Taken]
@@ -67,12 +63,7 @@ def run(lab: Lab) -> None:
 
 
 def _record(lab: Lab, cell: str, variant: str, taken: list[Taken]) -> None:
-    put = lab.results.put
-    put(CASE, cell, variant, [timing.median for timing in taken])
-    put(f"{CASE} {P90}", cell, variant, [timing.p90 for timing in taken])
-    put(f"{CASE} {CONNECT}", cell, variant, [timing.connect for timing in taken])
-    put(f"{CASE} {EXCHANGE}", cell, variant, [timing.exchange for timing in taken])
-    put(f"{CASE} {CLOSE}", cell, variant, [timing.close for timing in taken])
+    lab.results.put(CASE, cell, variant, [timing.median for timing in taken])
 
 
 def counts(lab: Lab, factor: int = 1) -> list[str]:

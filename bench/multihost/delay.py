@@ -1,6 +1,9 @@
 """Measures new connections between two hosts over a link with latency (link.c), under AppSwitch and natively.
 
 Over a plain veth pair the SYN-ACK arrives within the call that sends the SYN, so a switch never has to wait for it.
+
+The blocking client connects, exchanges a byte and closes, and its rate follows from its median time. The non-blocking
+one is wrk, with nginx. All instances are on the other host, and natively there is always one.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 It writes a section of docs/results/cluster-benchmarks.md.
 It uses the tests' hosts, which are network namespaces, so tests/ must be on PYTHONPATH.
+
+Each round of a case has a new cluster. The slow cases run several clusters at a time.
 """
 
 from __future__ import annotations

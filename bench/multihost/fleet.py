@@ -1,8 +1,19 @@
-"""`make bench-fleet`: measures what ordinary events cost a cluster of 40 switches, beside an earlier release.
+"""`make bench-fleet`: measures what ordinary events cost a cluster of 40 switches.
 
 It writes a section of docs/results/cluster-benchmarks.md.
 It uses the tests' hosts, which are network namespaces, so tests/ must be on PYTHONPATH.
 `synthetic.py` has the cases with more hosts than one machine can run.
+
+For a shorter run, add `BENCH_ARGS="--hosts 8"`.
+
+The bridge counts the packets of all hosts of an unencrypted cluster, until a few seconds after the last attempt. The
+attempts are spread evenly over some seconds, or take longer if the refusals are too slow for that.
+
+A long answer for `instances.NAME` does not fit into a datagram, so the client asks again over TCP. All answers come
+from the relay's cache, and most of the difference between few and many instances is the cost of that connection.
+
+About half of an idle secure member's bytes are the probe that it sends through one tunnel every second. The probe fills
+a packet of the smallest MTU that a tunnel must carry, so that it also notices a path that passes only tiny packets.
 """
 
 from __future__ import annotations
@@ -18,10 +29,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from support import needs
 from support.hosts import Host, Hosts
-from support.modes import MYSELF, Person
-from support.released import Command, Versions
+from support.modes import Person
 
 from ..approaches.testbed import as_unavailable
 from ..harness import cpu, page, switch
@@ -30,6 +39,7 @@ from ..harness.paths import PROGRAMS
 from ..harness.procs import Unavailable, until
 from ..report import fleet as report
 from . import synthetic
+from .synthetic import Command
 
 _NAME = "shop"
 _PROGRAM = sys.executable, "-IS", str(PROGRAMS / "fleet.py")
@@ -160,41 +170,24 @@ def idle_router(lab: Lab, command: Command) -> Samples:
 CASES = {case.__name__.replace("_", "-"): case for case in (application, secure, one_name, idle_router)}
 
 
-def _current(_person: Person) -> Path:
+def _command(_person: Person) -> Path:
     return Path(switch.command())
 
 
-def _commands(lab: Lab) -> dict[str, Command]:
-    """Return the command of each chosen version. The release is built from the repository's history."""
-    chosen = lab.networks or report.VERSIONS
-    commands: dict[str, Command] = {report.CURRENT: _current} if report.CURRENT in chosen else {}
-    if report.RELEASE in chosen and needs.NO_RELEASED in needs.left_out():
-        lab.skip(report.NAME, ["all"], report.RELEASE, "this clone lacks its commit: run `git fetch --unshallow`")
-    elif report.RELEASE in chosen:
-        need("gcc")
-        versions = Versions(_current, lab.folder, report.RELEASE)
-        versions.build_native()
-        versions.released(MYSELF)  # this writes the command, before several threads use it
-        commands[report.RELEASE] = versions.released
-    return commands
-
-
 def measure(lab: Lab, cases: Sequence[str]) -> None:
-    """Run each case with each version, on a new cluster. A case that fails keeps the rows that it has measured."""
+    """Run each case on a new cluster. A case that fails keeps the rows that it has measured."""
     if os.geteuid() != 0:
         raise Unavailable("network namespaces need root: run this with sudo")
     need("ip")
     _check_neighbour_limit(lab.settings.hosts)
-    commands = _commands(lab)
     for case in cases:
-        for version, command in commands.items():
-            lab.say(f"{case}, {version}")
-            try:
-                with as_unavailable(), closing(CASES[case](lab, command)) as samples:
-                    for row, sample in samples:
-                        lab.results.add(report.NAME, row, version, sample)
-            except Unavailable as error:
-                lab.skip(report.NAME, [case], version, str(error))
+        lab.say(case)
+        try:
+            with as_unavailable(), closing(CASES[case](lab, _command)) as samples:
+                for row, sample in samples:
+                    lab.results.add(report.NAME, row, report.OWN, sample)
+        except Unavailable as error:
+            lab.skip(report.NAME, [case], report.OWN, str(error))
 
 
 def _check_neighbour_limit(hosts: int) -> None:
@@ -205,7 +198,7 @@ def _check_neighbour_limit(hosts: int) -> None:
         raise Unavailable(f"the ARP table is too small for {hosts} hosts: run `sysctl {setting}={2 * hosts**2}`")
 
 
-PAGE = page.Page(report.NAME, list(CASES), measure, report.files, report.FILE, networks=report.VERSIONS, has_hosts=True)
+PAGE = page.Page(report.NAME, list(CASES), measure, report.files, report.FILE, has_hosts=True)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

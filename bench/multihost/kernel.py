@@ -2,6 +2,8 @@
 
 It writes a section of docs/results/benchmarks.md.
 It uses the tests' hosts, so tests/ must be on PYTHONPATH.
+
+The hosts are network namespaces with TIME_WAIT turned off.
 """
 
 from __future__ import annotations

@@ -63,7 +63,9 @@ Here nginx runs under each of them, and every cell is the result of an experimen
 
 {table(["", SHARED, IDENTIFIED, OUTAGE, COMMANDS, THROUGHPUT, RATE], rows)}
 
-{made(run, "make bench-approaches", NAME)}
+Figures are medians, with the lowest and the highest sample in brackets.
+
+{made(run, "make bench-approaches")}
 
 ## Where AppSwitch loses
 With the default generator, every new connection passes through the switch on both hosts. Its connection rate is
@@ -84,27 +86,22 @@ bridge, and share the machine's processors. So the speeds show processor cost, n
 - **{NAT}**: masqueraded namespaces with published ports, and a service address that the clients' host translates.
   A move updates the maps and deletes the old conntrack entries.
 - **{DNS}**: plain processes, a record with a TTL of {TTL} s, and a cache on the clients' host. A move rewrites the
-  record. The outage follows from the TTL; without a cache it is shorter, and every lookup crosses the network.
+  record. The outage follows from the TTL.
 - **{PROXY}**: plain processes, and a TCP proxy with `splice-auto` on the clients' host. A move uses the runtime API.
 - **{APPSWITCH}**: `appswitch run --name` for clients and servers, under root's switch.
 
 The columns:
 
-- **{SHARED}**: a second nginx listens on the same port of the same host, and a client reaches each. Behind HAProxy,
-  clients can use one port for both, but the servers cannot.
-- **{IDENTIFIED}**: nginx sees two client applications of one host at two different, constant addresses. The PROXY
-  protocol would not help: it passes on an address that both clients share.
-- **outage**: the time from the old instance's last answer to the new one's first. Every move is stop-then-start, with
-  the new namespace prepared beforehand. The client is never reconfigured: every {POLL_MS} ms it resolves the same name
-  or address and opens a new connection. "Never recovers" means no answer within {RECOVERY_SECONDS} s.
-- **{COMMANDS}**: all that the benchmark executes, including the two that stop and start nginx. Creating
-  and deleting a namespace count as one each. Routes, NAT and HAProxy need more for each further host with clients.
+- **{SHARED}**: a second nginx listens on the same port of the same host, and a client reaches each.
+- **{IDENTIFIED}**: nginx sees two client applications of one host at two different, constant addresses.
+- **outage**: the time from the old instance's last answer to the new one's first. Every move is stop-then-start, and
+  the client is never reconfigured. "Never recovers" means no answer within {RECOVERY_SECONDS} s.
+- **{COMMANDS}**: all that the benchmark executes, including the two that stop and start nginx.
 - **{THROUGHPUT}**, **{RATE}**: wrk fetches a file of {LARGE_MIB} MiB over kept connections, or a small one over a
-  new connection each time. It resolves a name only once.
+  new connection each time.
 
 The benchmark itself reconfigures the other approaches, without delay. In production a container engine and a control
-plane would run those commands for you, and add their own delay. Real systems also combine approaches: Kubernetes puts
-NAT on top of routed addresses or an overlay, which preserves the caller's address.
+plane would run those commands for you, and add their own delay.
 
 {gaps(results)}
 """

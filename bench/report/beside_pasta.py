@@ -1,8 +1,8 @@
-"""Renders the tables that the sections on busy servers and on UDP and DNS share."""
+"""Renders the table and the note that the sections on busy servers and on UDP and DNS share."""
 
 from __future__ import annotations
 
-from ..harness.stats import MISSING, Figure, Results
+from ..harness.stats import MISSING, Results
 from .tables import spread, table
 
 FILE = "workload-benchmarks.md"
@@ -19,32 +19,18 @@ def networks_of(results: Results) -> list[str]:
     return [network for network in NETWORKS if network in results.variants(CASE)]
 
 
-def entry(results: Results, row: str, network: str, value: Figure, digits: int = 2) -> str:
-    """Format a value, or return "" if the network takes no part in this row."""
-    return "" if results.get(CASE, row, network) is MISSING else spread(value, digits)
-
-
 def rates(results: Results, unit: str) -> str:
-    """Return the table of all rates."""
+    """Return the bridge's rates and the other networks' ratios to them, or plain rates if the run has no bridge."""
     networks = networks_of(results)
-    rows = [
-        [row, *(entry(results, row, each, results.get(CASE, row, each), 0) for each in networks)]
-        for row in results.cells(CASE)
-    ]
-    return table([unit, *networks], rows)
+    divided = [network for network in networks if network != BRIDGE and BRIDGE in networks]
 
+    def entry(row: str, network: str) -> str:
+        if (rate := results.get(CASE, row, network)) is MISSING:
+            return ""
+        return spread(results.ratios(CASE, row, network, BRIDGE), 2) if network in divided else spread(rate, 0)
 
-def beside_bridge(results: Results) -> str:
-    """Return the table of ratios to the bridge, or "" if the run has none."""
-    networks = networks_of(results)
-    others = [network for network in networks if network != BRIDGE]
-    if BRIDGE not in networks or not others:
-        return ""
-    rows = [
-        [row, *(entry(results, row, each, results.ratios(CASE, row, each, BRIDGE)) for each in others)]
-        for row in results.cells(CASE)
-    ]
-    return table(["rate ÷ the bridge's", *others], rows)
+    titles = [f"{network} ÷ {BRIDGE}" if network in divided else network for network in networks]
+    return table([unit, *titles], [[row, *(entry(row, each) for each in networks)] for row in results.cells(CASE)])
 
 
 def failures(results: Results) -> str:

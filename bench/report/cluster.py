@@ -6,19 +6,16 @@ from ..harness.lab import Lab
 from ..harness.record import Run
 from ..harness.stats import Results, quantile, ratio
 from . import delay
-from .tables import LATE_CLOSE, beside, figure, gaps, made, reflow, spread, table
+from .tables import beside, figure, gaps, made, reflow, spread, table
 
 NATIVE, OWN = "native", Lab.APPSWITCH
 PLACEMENTS = ("one core", "unpinned")
 NEW, KEPT = "nginx, new connection for each", "nginx, keep-alive"
 _COMPARED = (NATIVE, OWN, "÷ native", Lab.NO_CORE)
 ROWS = {
-    ("connect", "blocking server"): "connect(), µs",
-    ("connect", "polling server"): "connect() to a polling server, µs",
     ("transaction", "blocking server"): "connect, 1 byte each way, close, µs",
     ("transaction", "polling server"): "the same with a polling server, µs",
     ("exchange", "1 byte each way"): "1 byte each way, once connected, µs",
-    ("throughput", "8 KiB"): "Gbit/s with writes of 8 KiB",
     ("throughput", "128 KiB"): "Gbit/s with writes of 128 KiB",
 }
 """The label of each table row, by case and cell."""
@@ -29,14 +26,10 @@ def markdown(run: Run) -> str:
     head = f"""
 ## Five hosts
 
-This section compares a connection between two hosts with native TCP. It also measures
-the time that changes take to reach all hosts.
-The five hosts are on one bridge, which adds no delay.
-
-{made(run, "make bench-cluster", "cluster-benchmarks")}
+{made(run, "make bench-cluster")}
 """
     sections = {
-        "connect": _connections,
+        "transaction": _connections,
         "busy": _busy,
         delay.CASE: delay.section,
         "propagation": _propagation,
@@ -59,8 +52,7 @@ def _busy(results: Results) -> str:
 
 {table(["requests/s, at the same time", *_COMPARED], rows)}
 
-Three clients load another host at the same time and keep all processors busy: wrk with 8 new connections at a time, wrk
-with 8 kept ones, and redis-benchmark with 4.
+Two wrk clients and redis-benchmark load another host at the same time, and keep all processors busy.
 """
 
 
@@ -74,10 +66,9 @@ def _connections(results: Results) -> str:
 
 {table(["", *_COMPARED], rows)}
 
-The switch adds no round trip to a connect. Afterwards the program has its own TCP socket, and AppSwitch is not in the
-data path. *One core*: all processes, including those of both switches, share one processor. *Unpinned*: the scheduler
-places them. *Without the core*: both switches run without the [compiled
-core](../guides/operating.md#check-the-compiled-core); the brackets show the ratio to native. {LATE_CLOSE}
+The switch adds no round trip to a connect, and is not in the data path afterwards. On *one core*, all processes share a
+processor. *Without the core*, the [compiled core](../guides/operating.md#check-the-compiled-core) is off, and the
+brackets show the ratio to native.
 """
 
 
@@ -85,14 +76,12 @@ def _propagation(results: Results) -> str:
     rows = []
     for cell in ("new listener", "closed listener", "killed program"):
         samples = results.get("propagation", cell, OWN).samples
-        shown = [figure(quantile(samples, share) if samples else None) for share in (0.5, 0.99, 1.0)]
+        shown = [figure(quantile(samples, share) if samples else None) for share in (0.5, 1.0)]
         rows.append([cell, *shown, str(len(samples))])
     return f"""
 ### Propagation of changes
 
-{table(["ms until all five hosts have it", "median", "99th percentile", "maximum", "samples"], rows)}
-
-The switch does not trap `close()`, so it finds a closed listener only at its next periodic check.
+{table(["ms until all five hosts have it", "median", "maximum", "samples"], rows)}
 """
 
 

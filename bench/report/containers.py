@@ -2,53 +2,56 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-
 from ..harness import traps
 from ..harness.record import Run
 from ..harness.stats import Results, ratio
 from . import charts
-from .tables import LATE_CLOSE, figure, gaps, made, reflow, span, spread, table, trap_counts
+from .tables import figure, gaps, made, reflow, span, spread, table, trap_table
 
 NAME = "container-benchmarks"
 BRIDGE, APPSWITCH = "bridge", "AppSwitch"
 THROUGHPUT, REQUESTS, NAMES, START, CPU = "throughput", "requests", "names", "start", ", processor"
 SIZES = {"1 KiB": 1 << 10, "8 KiB": 8 << 10, "64 KiB": 64 << 10, "128 KiB": 128 << 10, "1 MiB": 1 << 20}
-REDIS, NGINX_NEW = "redis-benchmark, GET", "nginx and wrk, a connection for each"
-SERVERS = (REDIS, "nginx and wrk, kept connections", NGINX_NEW)
+REDIS = "redis-benchmark, GET"
+NGINX_KEPT, NGINX_NEW = "nginx and wrk, kept connections", "nginx and wrk, a connection for each"
+SERVERS = (REDIS, NGINX_KEPT, NGINX_NEW)
 REDIS_BY_NAME, LOOKUP = BY_NAME = "redis-benchmark, a lookup and a connection for each", "`getaddrinfo()`"
 TRUE = "`docker run --rm IMAGE true`"
+_CELLS = {THROUGHPUT: tuple(SIZES), REQUESTS: SERVERS, NAMES: BY_NAME, START: (TRUE,)}
 _COLOURS = {BRIDGE: charts.GREY, APPSWITCH: charts.ORANGE}
 
 
 def files(run: Run) -> dict[str, str]:
     results = run.results
+    kept, new = (
+        figure(results.median(traps.traps_case(REQUESTS), cell, traps.TRAPS), 0) for cell in (NGINX_KEPT, NGINX_NEW)
+    )
     text = f"""
 ## Docker
 
 This section compares two containers on a Docker bridge network
 with two on the same network with `--runtime appswitch`. Each client calls
-its server by name, and TIME_WAIT is off. Processor time is that of the whole machine.
-{made(run, "make bench-containers", NAME)}
+its server by name, and TIME_WAIT is off. Processor time is that of the whole machine, for the same work.
+{made(run, "make bench-containers")}
 ### Throughput
 
 The plot shows the rate of iperf 2 for each size of its writes.
 It repeats Figure 3 of [the paper](../concepts.md#terms-of-the-paper), which finds
 "several times" the bridge's rate. Here it is {span(_ratio(results, THROUGHPUT, size) for size in SIZES)} times.
-{LATE_CLOSE}
 
 ![Rate and processor time by the size of a write]({NAME}.svg)
 
-{_tables(results, THROUGHPUT, SIZES, "Gbit/s", "processor, ns for a KiB", "write")}
+{_table(results, "Gbit/s", THROUGHPUT)}
 
-### Servers
-{_tables(results, REQUESTS, SERVERS, "1000 requests a second", "processor, µs for a request", "request")}
+### Requests
 
-### Lookups
-{_tables(results, NAMES, BY_NAME, "1000 requests a second", "processor, µs for a request", "request")}
+{_table(results, "1000 requests a second", REQUESTS, NAMES)}
+
+A request to nginx takes {kept} trapped calls on a kept connection, and {new} on a new one.
 
 ### Start
-{_tables(results, START, [TRUE], "ms", "processor, ms", "start")}
+
+{_table(results, "ms", START)}
 
 {gaps(results)}
 """
@@ -59,22 +62,22 @@ def _ratio(results: Results, case: str, cell: str) -> float | None:
     return ratio(results.median(case, cell, APPSWITCH), results.median(case, cell, BRIDGE))
 
 
-def _tables(results: Results, case: str, cells: Collection[str], unit: str, cpu_unit: str, each: str) -> str:
-    """Return the tables of a case: its figures, their processor time, and the traps for `each`."""
-
-    def row(of: str, cell: str) -> list[str]:
-        return [
+def _table(results: Results, unit: str, *cases: str) -> str:
+    rows = [
+        [
             cell,
-            *(spread(results.get(of, cell, name)) for name in _COLOURS),
-            figure(_ratio(results, of, cell), 2),
+            *(spread(results.get(case, cell, name)) for name in _COLOURS),
+            *(figure(_ratio(results, of, cell), 2) for of in (case, case + CPU)),
         ]
-
-    compared = [
-        table([head, *_COLOURS, "AppSwitch ÷ bridge"], [row(of, cell) for cell in cells])
-        for of, head in ((case, unit), (case + CPU, cpu_unit))
+        for case in cases
+        for cell in _CELLS[case]
     ]
-    counts = [[cell, *trap_counts(results, case, cell)] for cell in cells]
-    return "\n\n".join([*compared, table([f"AppSwitch, for each {each}", *traps.COLUMNS], counts)])
+    return table([unit, *_COLOURS, "AppSwitch ÷ bridge", "processor time ÷ bridge"], rows)
+
+
+def counts(run: Run) -> str:
+    """Return the tables of the traps for each write, request or start."""
+    return "\n\n".join(trap_table(run.results, case, cells) for case, cells in _CELLS.items() if run.results.has(case))
 
 
 def _plot(results: Results) -> str:

@@ -55,20 +55,13 @@ def files(run: Run) -> dict[str, str]:
         [label, *(spread(results.get(CASE, case, state), 0) for state in (SUSPECT, FAILED))]
         for case, label in ALARMS.items()
     ]
-    method = f"Each case runs on {runs(run.settings)} new clusters. The slow cases run {CLUSTERS} clusters at a time."
     text = f"""
 ## Failure detection
 
-This section measures how soon
-a cluster of five hosts notices a fault. The hosts use the default
-`--timings lan` unless the row says otherwise. [Clusters](../reference/clusters.md#failures) describes the effect
-on programs, and [Scale](scale.md) has larger clusters.
+The five hosts use the default `--timings lan`, and the time runs from the fault until all other hosts mark the host as
+failed, unless the row says otherwise. [Clusters](../reference/clusters.md#failures) describes the effect on programs.
 
-{made(run, "make bench-detection", NAME, method)}
-
-### Failures
-
-The time runs from the fault until all other hosts mark the host as failed, unless the row says otherwise.
+{made(run, "make bench-detection", runs(run.settings))}
 
 {table(["fault", "seconds"], times)}
 

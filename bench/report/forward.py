@@ -30,17 +30,12 @@ def markdown(run: Run) -> str:
     text = f"""
 ## Forwarders
 
-This section compares [`appswitch forward`](../reference/forwarders.md) with socat and `ssh -L`, all run by an ordinary
-user under root's switch. iperf3 sends one stream, and wrk opens 16 connections at a time to nginx, each for one
-request. socat forks for each connection, and has a buffer of 256 KiB. `ssh -L` leads straight to a server without
-AppSwitch. The two machines are network namespaces, so all processes share the same cores.
+An ordinary user runs [`appswitch forward`](../reference/forwarders.md), socat and `ssh -L` under root's switch. iperf3
+sends one stream, and wrk opens a connection for each request. The two machines are network namespaces, so all processes
+share the same cores.
 
-{made(run, "make bench-forward", NAME)}
+{made(run, "make bench-forward")}
 
 {tables}
-
-New connections are bound by trapped calls: a forwarder makes more than a dozen for each, most of them to pass resets
-and half-closes on. With `--via`, the data passes through one more process at each end, and here those compete with
-ssh's encryption for the cores.
 """
     return reflow(text) + "\n"

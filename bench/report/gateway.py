@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from ..harness.record import Run
-from ..harness.stats import ratio
-from .tables import LATE_CLOSE, figure, gaps, made, reflow, spread, table
+from .tables import figure, gaps, made, reflow, spread, table
 
 NAME = "gateway-benchmarks"
 FILE = "cluster-benchmarks.md"
@@ -24,14 +23,6 @@ COUNTS = (0, 5_000, 9_500, 10_000, 20_000)
 def files(run: Run) -> dict[str, str]:
     results = run.results
     speed = [[name, *(spread(results.get(SPEED, cell, name)) for cell in CELLS)] for name in VARIANTS]
-    times = [
-        [
-            f"{ours} ÷ {theirs}",
-            *(figure(ratio(*(results.median(SPEED, cell, name) for name in (ours, theirs))), 2) for cell in CELLS),
-        ]
-        for theirs in (HAPROXY, EXPOSED)
-        for ours in (GATEWAY, NO_CORE)
-    ]
     counts = [count for count in COUNTS if results.median(MEMORY, str(count), GATEWAY) is not None]
     memory = [[name, *(figure(results.median(MEMORY, str(n), name), 0) for n in counts)] for name in (HAPROXY, GATEWAY)]
     egress = [
@@ -41,29 +32,24 @@ def files(run: Run) -> dict[str, str]:
     text = f"""
 ## Gateways
 
-A client outside reaches iperf 2 and nginx on an inner host. The traffic passes through a gateway, or through HAProxy in
-TCP mode with one thread and `splice-auto`. HAProxy forwards to
-plain servers, or to servers under AppSwitch with `--expose`.
-*Without the core*: the server's host runs without the compiled
-core. The gateway itself never uses it. {LATE_CLOSE}
-{made(run, "make bench-gateway", NAME)}
-### Speed
+A client outside reaches iperf 2 and nginx on an inner host, through a gateway or through HAProxy in TCP mode with one
+thread. HAProxy forwards to plain servers, or to servers under AppSwitch with `--expose`. *Without the core* applies to
+the server's host, because a gateway never uses the compiled core.
+
+{made(run, "make bench-gateway")}
 
 {table(["", *CELLS], speed)}
-
-{table(["", *CELLS], times)}
 
 ### Egress over a slow link
 
 An asyncio program opens {CONNECTS} connections at once. The link between its host and the gateway has a round trip of
-{ROUND_TRIP * 1000:.0f} ms, and the destination is next to the gateway.
+{ROUND_TRIP * 1000:.0f} ms.
 
 {table(["", ALL_CONNECTED, STALL], egress)}
 
 ### Memory
 
-The resident memory of the process in MiB, by the number of idle connections. Kernel memory is not counted. A connection
-takes two descriptors, so the machine's hard limit on open files sets the last column.
+The table has the resident memory of the process in MiB, by the number of idle connections.
 
 {table(["", *(f"{count:,}" for count in counts)], memory)}
 

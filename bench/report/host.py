@@ -10,7 +10,7 @@ from ..harness.stats import Results, ratio
 from ..host import allow_list, footprint, peers, startup, stores, transactions, web
 from ..host import table as large
 from . import peers as alternatives
-from .tables import IDLE_CORES, beside, figure, gaps, idle_cores, made, reflow, spread, table
+from .tables import beside, figure, gaps, made, reflow, span, spread, table
 
 NATIVE, BRIDGE, OWN = "native loopback", "veth + bridge", "AppSwitch"
 NO_CORE = Lab.NO_CORE
@@ -31,15 +31,10 @@ def markdown(run: Run) -> str:
     head = f"""
 ## TCP and the switch
 
-This section compares the cost of AppSwitch on one host with native loopback and with network namespaces on a Linux
-bridge.
+{made(run, "make bench-host")}
 
-{made(run, "make bench-host", "benchmarks")}
-
-*One core*: all processes, including the switch's, share one processor. *Unpinned*: the scheduler places them.
-*Without the core*: the [compiled core](../guides/operating.md#check-the-compiled-core) is off, so Python answers all
+*Without the core*, the [compiled core](../guides/operating.md#check-the-compiled-core) is off, so Python answers all
 calls. That column has {min(run.settings.rounds, REFERENCE_ROUNDS)} rounds, and its brackets show the ratio to native.
-*Idle cores* are those during the measurement, as native / AppSwitch.
 """
     measured = {case for case in sections if run.results.has(case)}
     if run.results.has(stores.CASE):
@@ -59,21 +54,18 @@ def _without_core(results: Results, case: str, cell: str) -> str:
 def _connections(run: Run) -> str:
     results = run.results
     case = transactions.CASE
-    unpinned = transactions.cells_of(transactions.UNPINNED)
-    cells = transactions.cells_of(transactions.PINNED) + unpinned
+    cells = transactions.cells_of(transactions.PINNED) + transactions.cells_of(transactions.UNPINNED)
     rows = [
         [
             cell,
             spread(results.get(case, cell, NATIVE), 0),
             spread(results.get(case, cell, OWN), 0),
             figure(_share(results, case, cell)),
-            idle_cores(results, case, cell, (NATIVE, OWN)) if cell in unpinned else "",
-            figure(results.median(f"{case} {transactions.P90}", cell, OWN), 0),
             _without_core(results, case, cell),
         ]
         for cell in cells
     ]
-    head = ["µs: connect, 1 byte each way, close", NATIVE, OWN, "÷ native", IDLE_CORES, "90th percentile", NO_CORE]
+    head = ["µs: connect, 1 byte each way, close", NATIVE, OWN, "÷ native", NO_CORE]
     return f"""
 ### New connections
 
@@ -81,7 +73,7 @@ def _connections(run: Run) -> str:
 
 One client makes one connection at a time. A *blocking* server waits in `accept()` and `read()`, and a *polling* server
 in `epoll_wait()`. *Over TCP* uses `--transport tcp`, which is also what
-[some programs get by default](../reference/differences.md#when-a-connection-stays-tcp). The percentile is AppSwitch's.
+[some programs get by default](../reference/differences.md#when-a-connection-stays-tcp).
 """
 
 
@@ -91,8 +83,7 @@ def _requests(run: Run) -> str:
         [
             cell,
             *(spread(results.get(case, cell, variant), 0) for variant in VARIANTS),
-            *(figure(_share(results, case, cell, other), 2) for other in (NATIVE, BRIDGE)),
-            idle_cores(results, case, cell, (NATIVE, OWN)),
+            figure(_share(results, case, cell, BRIDGE), 2),
             _without_core(results, case, cell),
         ]
         for case, cells in ((web.CASE, web.CELLS), (stores.CASE, stores.CELLS))
@@ -101,11 +92,10 @@ def _requests(run: Run) -> str:
     return f"""
 ### Proxies and databases
 
-{table(["requests a second", *VARIANTS, "÷ native", "÷ bridge", IDLE_CORES, NO_CORE], rows)}
+{table(["requests a second", *VARIANTS, "÷ bridge", NO_CORE], rows)}
 
-The clients are wrk with {web.CONNECTIONS} connections and a file of {len(web.BODY)} bytes, redis-benchmark with
-{stores.CLIENTS} clients and `GET`, and `pgbench -S` with {stores.PG_CLIENTS} clients. All are unpinned, and none makes
-a lookup for each request. In both of its rows, the proxy opens a new connection to a second nginx for each request, as
+The clients are wrk with {web.CONNECTIONS} connections, redis-benchmark with {stores.CLIENTS} clients, and `pgbench -S`
+with {stores.PG_CLIENTS}. In both of its rows, the proxy opens a new connection to a second nginx for each request, as
 it does unless its `upstream` sets `keepalive`.
 """
 
@@ -148,15 +138,7 @@ def _large(run: Run) -> str:
     def row(cell: str, label: str) -> list[str]:
         return [label, *(spread(results.get(large.CASE, cell, variant)) for variant in large.COUNTS)]
 
-    def listen(cell: str, when: str) -> str:
-        taken = results.median(large.CASE, cell, when)
-        return figure(taken / 1000 if taken is not None else None, 1)
-
     rows = [
-        row(large.LOOK, "find a service by address, µs"),
-        row(large.LOOK_P99, "… 99th percentile"),
-        row(large.NAME, "find an address by name, µs"),
-        row(large.NAME_P99, "… 99th percentile"),
         row(large.CONNECT, "connect(), µs"),
         row(large.STIRRED, "… while services change"),
         row(large.SIZE, "service table, MiB"),
@@ -168,29 +150,22 @@ def _large(run: Run) -> str:
 
 {table(["", *large.COUNTS], rows)}
 
-The services belong to another host and are written directly into the table. Connects run on one core. While 100,000
-services are being written, `listen()` takes {listen(large.LISTEN, large.BULK)} ms instead of
-{listen(large.LISTEN, large.IDLE)} ms, and at most {listen(large.LISTEN_MOST, large.BULK)} ms.
+The services belong to another host and are written directly into the table.
 """
 
 
 def _allow_list(run: Run) -> str:
     results, case, size = run.results, allow_list.CASE, allow_list.size_for(run.settings)
-    rows = [
-        [
-            cell,
-            spread(results.ratios(case, cell, allow_list.LISTED, allow_list.PLAIN), 2),
-            *(figure(results.median(case, cell, role), 1) for role in allow_list.ROLES),
-        ]
-        for cell in map(allow_list.cell_name, size.stages)
-    ]
-    head = ["after", "time of `connect()` ÷ `--egress allow`", *(f"{role}, MiB" for role in allow_list.ROLES)]
+    cells = [allow_list.cell_name(stage) for stage in size.stages]
+    times = span((results.ratios(case, cell, allow_list.LISTED, allow_list.PLAIN).median for cell in cells), 2)
+    first, last = (
+        " and ".join(figure(results.median(case, cell, role), 1) for role in allow_list.ROLES)
+        for cell in (cells[0], cells[-1])
+    )
     return f"""
 ### A long allow list
 
-{table(head, rows)}
-
-A program with an [allow list](../guides/allow-lists.md) of {size.patterns:,} patterns looks up more and more different
-names. At each stage, it takes turns with a program under `--egress allow`, for {size.rounds} rounds of {size.connects}
-connects to an allowed server. The switch has one worker, and all processes share one core. Memory is the resident set.
+Under an [allow list](../guides/allow-lists.md) of {size.patterns:,} patterns, a connect takes {times} times as long as
+under `--egress allow`. While the program looks up {size.stages[-1]:,} different names, the resident memory of the
+{" and the ".join(allow_list.ROLES)} goes from {first} MiB to {last} MiB.
 """

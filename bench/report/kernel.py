@@ -29,18 +29,14 @@ def markdown(run: Run) -> str:
     text = f"""
 ## The kernel generator
 
-This section measures the cost of a new connection
-under the [kernel generator](../reference/generators.md#the-kernel-generator), which needs no
-trap. [Approaches](approaches.md) has nginx between two hosts.
-
-{made(run, "make bench-kernel", NAME)}
+{made(run, "make bench-kernel")}
 
 {table(["requests a second", KERNEL, *map(" ÷ ".join, _RATIOS)], rows)}
 
-wrk and redis-benchmark open a new connection for each request, unless the row says otherwise. The hosts are network
-namespaces with TIME_WAIT turned off. *{BRIDGE.capitalize()}* is a Linux bridge; between hosts it has NAT, as for
-Docker's published ports. *{DEFAULT.capitalize()}* and *{KERNEL}* use that generator on both sides, and *{FALLBACK}* is
-a default client whose data is copied to a kernel server. Rates are divided within each round.
+wrk and redis-benchmark open a new connection for each request, unless the row says otherwise.
+*{DEFAULT.capitalize()}* and *{KERNEL}* use that [generator](../reference/generators.md#the-kernel-generator) on both
+sides, and *{FALLBACK}* is a default client whose data is copied to a kernel server. Between hosts, the bridge has NAT,
+as for Docker's published ports.
 
 {gaps(run.results)}
 """

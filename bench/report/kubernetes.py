@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from ..harness import traps
 from ..harness.record import Run
 from ..harness.stats import ratio
-from .tables import figure, gaps, made, reflow, spread, table, trap_counts
+from .tables import figure, gaps, made, reflow, spread, table, trap_table
 
 NAME, REQUESTS = "kubernetes-benchmarks", "requests"
 FILE = "container-benchmarks.md"
@@ -27,20 +26,20 @@ def files(run: Run) -> dict[str, str]:
         [cell, *(spread(results.get(REQUESTS, cell, name)) for name in VARIANTS), figure(times[cell], 2)]
         for cell in CELLS
     ]
-    counts = [[cell, *trap_counts(results, REQUESTS, cell)] for cell in CELLS]
     text = f"""
 ## Kubernetes
 
 The load generator wrk keeps 16 requests in flight
 to nginx, through a ClusterIP Service. Pods under runc go through kube-proxy's iptables rules
 and a bridge. Pods with the RuntimeClass `appswitch` run in the same cluster. The nodes are namespaces of one machine.
-{made(run, "make bench-kubernetes", NAME)}
+{made(run, "make bench-kubernetes")}
 {table(["1000 requests a second", *VARIANTS, "AppSwitch ÷ kube-proxy"], rows)}
-
-{table(["AppSwitch, for each request", *traps.COLUMNS], counts)}
-
-The counts are the sums of all nodes.
 
 {gaps(results)}
 """
     return {FILE: reflow(text) + "\n"}
+
+
+def counts(run: Run) -> str:
+    """Return the table of the traps for each request, which are the sums of all nodes."""
+    return trap_table(run.results, REQUESTS, CELLS)

@@ -18,9 +18,7 @@ def section(run: Run) -> str:
 
 {table(["AppSwitch's request rate", *(f"÷ {peer}" for peer in PEERS)], rows)}
 
-Above 1, AppSwitch is faster. Rates are divided within each round. *Two HAProxy* is a sidecar in TCP mode for the client
-and another for the server, all on one loopback. With *pasta* and *slirp4netns*, the client and the server each have a
-namespace and a forwarder, as rootless containers do, and connect through a published port. pasta splices on both sides;
-slirp4netns uses an MTU of 65,520 and its own port forwarding. All clients connect by address.
+Above 1, AppSwitch is faster. *Two HAProxy* is a sidecar in TCP mode for the client and another for the server. With
+*pasta* and *slirp4netns*, both have a namespace and a forwarder, as rootless containers do.
 {f"Packages: {versions}." if versions else ""}
 """

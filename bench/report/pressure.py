@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from ..harness.record import Run
 from ..harness.stats import MISSING, Results
-from .tables import duration, figure, gaps, machine, other_load, reflow, table
+from .tables import figure, gaps, made, reflow, table
 
 NAME = "pressure"
 FILE = "cluster-benchmarks.md"
@@ -54,22 +54,16 @@ def files(run: Run) -> dict[str, str]:
     text = f"""
 ## Under pressure
 
-This section counts failures on a Linux bridge and under AppSwitch: on one host, on two, and on two hosts of a secure
-cluster. A number is bold if it exceeds the bridge's. Faults of the link between hosts do not apply to one host.
+This section counts failures on a Linux bridge and under AppSwitch. A number is bold if it exceeds the bridge's.
+
+{made(run, "make bench WHAT=pressure", 1)}
 
 {_failures(run, FAILURES)}
 
-Redis, nginx, Caddy and curl are Debian's, and the servers have their default backlogs. The other clients and the UDP
-servers are small Python programs. These clients never retry, and wait 90 s for a reply over TCP and 30 s for the echo
-of a datagram. On the bridge, curl knows the addresses of both instances, and Caddy checks their health itself. Under
-AppSwitch, both know one address, and Caddy's instances have `--health-cut`.
+The servers have their default backlogs. The benchmark's own clients never retry, and wait 90 s for a reply over TCP and
+30 s over UDP. Under AppSwitch, Caddy's instances have `--health-cut`.
 
 {_overload(run) if run.settings.scale > 1 else ""}
-
-`make bench WHAT=pressure` writes these figures{duration(run.seconds)}. With `BENCH_ARGS="--scale 10"`, it applies ten
-times each load, and also prints the switch's memory, the failures of a bystander, and whether everything recovers.
-
-Measured once on {run.date}, as root: {machine(run.machine)}. {other_load(run.machine)}
 
 {gaps(run.results)}
 """

@@ -26,23 +26,17 @@ def _row(results: Results, case: str, cell: str) -> list[str]:
 def markdown(run: Run) -> str:
     """Return the section."""
     rows = [_row(run.results, case, cell) for case in CASES if run.results.has(case) for cell in _CELLS[case]]
-    method = f"The variants take turns for {run.settings.rounds * ROUNDS_FACTOR} rounds."
     text = f"""
 ## Sandboxes
 
-This section compares an ordinary user's program when it runs natively, in a [sandbox](../guides/sandbox.md) under that
-user's switch, and under sandbox-runtime {run.machine[PEER]}. The web server and the proxy run in another network
-namespace.
+An ordinary user's program runs natively, in a [sandbox](../guides/sandbox.md), and under sandbox-runtime
+{run.machine[PEER]}.
 
-{made(run, "make bench-sandbox", NAME, method)}
+{made(run, "make bench-sandbox", run.settings.rounds * ROUNDS_FACTOR)}
 
 {table(["milliseconds", *VARIANTS], rows)}
 
-Most of a sandbox's start is the start of the Python interpreter, which makes the mounts. With `@FILE`,
-`--egress-report` and a few other options, `run` cannot use the
+With `@FILE`, `--egress-report` and a few other options, `run` cannot use the
 [compiled launcher](../guides/operating.md#check-the-compiled-core), and takes the time of the second row.
-
-The switch does not carry the data of a download, even behind a proxy. sandbox-runtime forwards it through a proxy of
-its own.
 """
     return reflow(text) + "\n"

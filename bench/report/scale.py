@@ -10,7 +10,7 @@ from typing import Any
 from appswitch.cluster.replica import MAX_ROWS
 from appswitch.gossip.settings import GossipLimits
 
-from .tables import duration, figure, machine, reflow, table
+from .tables import duration, figure, machine, reflow, table, version
 
 Figures = dict[str, Any]
 SHARES = (0.5, 0.9, 0.99, 1.0)
@@ -19,9 +19,6 @@ SERF_SHARE = 0.9999
 """Serf's formula never reaches all hosts, and its simulator stops at this fraction."""
 MISSED_FOR = 2.0
 """The seconds for which a host that is made to miss a change loses all broadcasts. By then, nobody repeats it."""
-MEMORY_CAP = 3 << 30
-"""The bytes of data that the process of one scenario may use."""
-_BEYOND = 50_000
 #: The rows of a real host without programs and its bytes in the state for a join, and what a named server adds to them.
 _HOST_ROWS, _HOST_BYTES, _SERVER_ROWS, _SERVER_BYTES = 4, 610, 3, 210
 _ROUND, _FANOUT = 0.2, 3
@@ -96,7 +93,6 @@ def markdown(run: Run) -> str:
     ) -> list[list[str]]:
         return [
             row(f"{prefix}median", scene, lambda f: percentile(samples(f), 0.5), digits, **of),
-            row(f"{prefix}99th percentile", scene, lambda f: percentile(samples(f), 0.99), digits, **of),
             row(f"{prefix}maximum", scene, lambda f: max(samples(f)), digits, **of),
         ]
 
@@ -110,14 +106,8 @@ def markdown(run: Run) -> str:
     for loss in losses:
         prefix = f"{percent(loss)} loss: "
         propagation += distribution(prefix, "rows", until_all, 2, loss=loss)
-        propagation.append([f"{prefix}Serf's formula", *(finite(serf(size, loss, SERF_SHARE), 2) for size in sizes)])
     propagation.append(row("number of changes at each loss", "rows", lambda f: len(f["times"]), 0, loss=losses[0]))
     repair = [*distribution("", "missed", took, 1), row("number of misses", "missed", lambda f: len(took(f)), 0)]
-    suspected = [
-        *distribution(f"{percent(losses[0])} loss: ", "detection", took, 1, loss=losses[0]),
-        *distribution(f"{percent(losses[-1])} loss: ", "detection", took, 1, loss=losses[-1]),
-        row("number of failures at each loss", "detection", lambda f: len(took(f)), 0, loss=losses[0]),
-    ]
     failed = [
         row("maximum, without loss", "everybody", lambda f: max(f["whole"]), 1),
         ["Serf's shortest timeout", *(finite(suspicion(size), 1) for size in sizes)],
@@ -125,59 +115,47 @@ def markdown(run: Run) -> str:
     ]
     costs = [
         row("idle: bytes sent per second", "idle", octets, 0, whole=False),
-        row("idle, with full exchanges: bytes per second", "idle", octets, 0, whole=True),
         row("busy: kB sent per second", "load", lambda f: octets(f) / 1000, 1),
         row("busy: % of a core for gossip", "load", lambda f: 100 * f["cpu"], 1),
         row("kB sent to a host that joins", "joining", lambda f: f["seed"] / 1000, 1),
     ]
     lossy = sum(figures["false"] for _, figures in run.all("lossy", loss=losses[-1]))
     slow = sum(figures["false"] for _, figures in run.all("slow"))
-    comparisons = sum(figures["comparisons"] for arguments, figures in run.all("load") if arguments["size"] >= 1000)
     return (
         reflow(f"""
 # Scale: up to {sizes[-1]:,} hosts, simulated
 
-This page shows how long a change takes to reach all hosts of a large cluster, and what the cluster costs each host. The
-simulation runs AppSwitch's own code for gossip and for replicating the service table. The network and the clock are
-simulated, and a datagram takes 0.2 to 2 ms. For comparison, some rows give the results of the published formulas of
-Serf, HashiCorp's tool for cluster membership.
+The simulation runs AppSwitch's own code for gossip and for replicating the service table. The network and the clock are
+simulated, and a datagram takes 0.2 to 2 ms. For comparison, the plot has the published formula of Serf, HashiCorp's
+tool for cluster membership, which gives the time until 99.99 % of the hosts have a change. It also shows what
+idle hosts would send if they exchanged their whole state, as Serf does, instead of comparing hashes of it.
 
-`make sim` writes this page{duration(run.seconds)}, and saves all results in `build/bench/scale.json`.
-All randomness is seeded, so another run gives the same figures, except for processor time and memory.
-Simulated on {run.date}: {machine(run.machine)}.
+Simulated on {run.date} by `make sim`{duration(run.seconds)}: {version(run.machine)}. All randomness is seeded, so
+another run gives the same figures, except for processor time.
+
+{machine(run.machine)}
 
 ![The time until all hosts have a change, and the bytes per host, by the number of hosts](scale.svg)
 
 ## Propagation of a new service
 
-A random host adds a service, and the simulation measures the time until the last host has it. *Loss* is the share of
-all datagrams that the network drops at random. The benchmark fails if a change does not reach every host.
+A random host adds a service. *Loss* is the share of all datagrams that the network drops at random. Large clusters are
+slow to simulate, so they have few samples.
 
 {table(["seconds until every host has it", *head], propagation)}
 
-Large clusters are slow to simulate, so they have few samples. With fewer than 100 samples, the 99th percentile is the
-same as the maximum. Serf's formula gives the time until 99.99 % of the hosts have a change.
-
 ## Repair of a missed change
 
-Each host passes a change on to a fixed number of random hosts, so now and then one host is left out. Hosts notice this
-because each answer to a probe (the ping by which hosts check each other every second) carries a checksum of the service
-table. The missed change is then sent again, or the two hosts compare their tables.
-
-Such misses are rare, so the simulation forces them. Some hosts lose all gossip about a change for its first
-{MISSED_FOR:.0f} seconds, in a network with {percent(losses[-1])} loss. The times count from the change itself.
+Gossip leaves a host out now and then. Hosts notice this by comparing checksums of their tables, and fetch what is
+missing. Here some hosts lose all gossip about a change for its first {MISSED_FOR:.0f} seconds, in a network with
+{percent(losses[-1])} loss. The times count from the change itself.
 
 {table(["seconds until such a host has it", *head], repair)}
 
 ## Failure detection
 
-When a host stops answering, the first host whose probe fails reports it as *suspected*.
-
-{table(["seconds until a host is suspected", *head], suspected)}
-
-A suspected host has some time to show that it is alive, and that timeout grows with the cluster. When it expires, all
-hosts mark the host as failed. Until then, a connection that gets no answer from the host fails over to the next
-instance of the service.
+A host that stops answering has some time to show that it is alive, and that timeout grows with the cluster.
+Meanwhile, a connection that gets no answer from the host fails over to the next instance of the service.
 
 {table(["seconds until all mark it as failed", *head], failed)}
 
@@ -187,18 +165,13 @@ The simulation also counts healthy hosts that are wrongly marked as failed. In a
 
 ## Cost to each host
 
-In the *idle* cluster, nothing changes. The second row shows what idle hosts would send if they periodically exchanged
-their full state, as Serf does, instead of comparing hashes of it. The *busy* cluster has 10 changes a second among
-10,000 services, or among one service per host if that is more. These figures count only gossip. A member of a secure
-cluster also probes its tunnels, and [sends about ten times as much](cluster-benchmarks.md#an-idle-secure-cluster)
-when it is idle.
+The *busy* cluster has 10 changes a second among 10,000 services, or among one service per host if that is more. These
+figures count only gossip. A member of a secure cluster also probes its tunnels, and
+[sends about ten times as much](cluster-benchmarks.md#a-large-cluster) when it is idle.
 
 {table(["cost to one host", *head], costs)}
 
-Changes that are still spreading make checksums differ for a moment, which should not make hosts compare their tables.
-In the busy clusters of 1,000 hosts and more, the checksums started {comparisons} comparisons.
-
-{limits(run)}
+{limits()}
 
 ## What is not simulated
 
@@ -212,12 +185,9 @@ In the busy clusters of 1,000 hosts and more, the checksums started {comparisons
     )
 
 
-def limits(run: Run) -> str:
-    """Return the section on what bounds the size of a cluster, in the simulator and in the product."""
-    largest = max(arguments["size"] for _, arguments, _ in run.cells)
-    cells = [figures for _, arguments, figures in run.cells if arguments["size"] == largest]
-    peak, minutes = max(f["memory"] for f in cells) / (1 << 30), sum(f["seconds"] for f in cells) / 60
-    growth, gossip = _BEYOND / largest, GossipLimits()
+def limits() -> str:
+    """Return the section on what bounds the size of a cluster."""
+    gossip = GossipLimits()
     servers = min(
         (MAX_ROWS / gossip.members - _HOST_ROWS) / _SERVER_ROWS,
         (gossip.stream / gossip.members - _HOST_BYTES) / _SERVER_BYTES,
@@ -225,26 +195,15 @@ def limits(run: Run) -> str:
     return f"""
 ## What limits the size of a cluster
 
-The simulator is limited by time and memory. Each scenario runs in one process, whose memory is capped at
-{MEMORY_CAP >> 30} GiB. With {largest:,} hosts, the largest process used {peak:.1f} GiB, and the scenarios took
-{minutes:.0f} minutes of processor time. Both grow at least in proportion to the hosts, so {_BEYOND:,} hosts would need
-{peak * growth:.1f} GiB and {minutes * growth:.0f} minutes or more.
-
-AppSwitch itself cannot form a cluster of {_BEYOND:,} hosts, because every host keeps a full copy of the member list and
-of the service table. The [largest real cluster](cluster-benchmarks.md#a-large-cluster) had 40 switches, all on one
-machine. These are the limits:
+Every host keeps a full copy of the member list and of the service table, which sets these limits:
 
 - **Members.** A host accepts at most {gossip.members:,} members, including those that failed in the last 24 hours.
 - **The state for a join.** A host that joins gets all members and rows in a single message, which may have at most
   {gossip.stream >> 20} MiB. A real host without programs takes about {_HOST_BYTES} bytes of it (a simulated one takes
-  fewer), so {_BEYOND:,} hosts would need {_BEYOND * _HOST_BYTES / (1 << 20):.0f} MiB.
+  fewer).
 - **Rows.** The service table holds at most {MAX_ROWS:,} rows. A host has about {_HOST_ROWS} rows of its own, and
   {_SERVER_ROWS} more for each named server. With {gossip.members:,} hosts, that leaves room for about {servers:.0f}
   servers on each host.
-- **Secure clusters.** A host that starts checks a certificate and a signature for every member, which takes time in
-  proportion to their number (see [Signatures](#signatures)). Each host also keeps a WireGuard peer for every other
-  host, and goes through the list of its tunnels every second.
-
-Addresses are not a limit. The default range of virtual IPs has 4 million addresses, and the range for the tunnels of a
-secure cluster has 16 million.
+- **Secure clusters.** A host that starts checks every member's [signature](#signatures). Each host also keeps a
+  WireGuard peer for every other host, and goes through the list of its tunnels every second.
 """

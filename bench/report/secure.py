@@ -5,8 +5,7 @@ from __future__ import annotations
 from ..harness.lab import Lab, Settings
 from ..harness.record import Run
 from ..harness.stats import Results
-from ..host.web import CONNECTIONS
-from .tables import IDLE_CORES, idle_cores, machine, other_load, reflow, spread, table
+from .tables import made, reflow, spread, table
 
 FILE = "cluster-benchmarks.md"
 CASE = "secure"
@@ -27,7 +26,6 @@ def _row(results: Results, variant: str) -> list[str]:
         row += [
             spread(results.get(CASE, cell, variant)),
             "" if variant == TUNNEL else spread(results.ratios(CASE, cell, variant, TUNNEL), 2),
-            idle_cores(results, CASE, cell, [variant]),
         ]
     return row
 
@@ -35,7 +33,7 @@ def _row(results: Results, variant: str) -> list[str]:
 def markdown(run: Run) -> str:
     """Return the section."""
     about = run.machine
-    head = ["", *(words for cell in CELLS for words in (cell, f"÷ {TUNNEL}", IDLE_CORES))]
+    head = ["", *(words for cell in CELLS for words in (cell, f"÷ {TUNNEL}"))]
     notes = [f"The tunnel was served by **{about[WIREGUARD]}**, with an MTU of {about[MTU]}."]
     if about[WIREGUARD] != KERNEL:
         notes.append("It copies each packet through a process, so these rates do not apply to the kernel's WireGuard.")
@@ -43,18 +41,14 @@ def markdown(run: Run) -> str:
     section = f"""
 ## Encryption
 
+{made(run, "make bench-secure")}
+
 {table(head, [_row(run.results, variant) for variant in VARIANTS])}
 
 {" ".join(notes)}
 
-All rows use the same two hosts of a cluster with `--secure`. *{TUNNEL}*: plain processes between the hosts' tunnel
-addresses. *{APPSWITCH}*: programs under the switches, over that tunnel. *{STUNNEL}*: plain processes through
-{about[STUNNEL]} on each host, outside the tunnel, with TLS 1.3 ({CIPHER}) and certificates on both sides. *{CLEAR}*:
-plain processes without encryption. Throughput is what an iperf3 server receives of one stream of {WRITE_KIB} KiB writes
-in {transfer_seconds(run.settings)} s. New connections are wrk's to nginx, {CONNECTIONS} at a time, with TIME_WAIT
-turned off. The rows take turns, and each rate is divided by {TUNNEL}'s of its round.
-
-`make bench-secure` writes this section. Measured on {run.date}, in {run.settings.rounds} rounds:
-{machine(about)}. {other_load(about)}
+All rows use the same two hosts of a secure cluster. *{APPSWITCH}* and plain processes (*{TUNNEL}*) use its tunnel,
+whereas {about[STUNNEL]} uses TLS 1.3 outside it. The last row has no encryption. Throughput is that of one iperf3
+stream, and new connections are wrk's to nginx.
 """
     return reflow(section) + "\n"

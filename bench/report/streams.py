@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ..harness.record import Run
 from . import workloads
-from .tables import LATE_CLOSE, gaps, made, reflow
+from .tables import gaps, made, reflow
 
 NAME = "stream-benchmarks"
 FILE = f"{workloads.NAME}.md"
@@ -22,11 +22,11 @@ def files(run: Run) -> dict[str, str]:
 
 This section measures an open connection within a host, on the networks of the [workloads](#ordinary-workloads).
 
-{made(run, "make bench WHAT=streams", NAME)}
+{made(run, "make bench WHAT=streams")}
 
 {workloads.rates(results, "writes a second", titles)}
 
-Each run of iperf 2 sends one stream for {run.settings.transfer_s:g} s. {LATE_CLOSE}
+Each run of iperf 2 sends one stream for {run.settings.transfer_s:g} s.
 
 {gaps(results)}
 """

@@ -2,22 +2,13 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 
 from ..harness import traps
-from ..harness.cpu import idle_case
 from ..harness.machine import BACKGROUND_CORES, IDLE, MAX_STEAL_PERCENT, STEAL
 from ..harness.record import Run
+from ..harness.sections import OWN_MACHINE, fill
 from ..harness.stats import NOT_MEASURED, Figure, Results, ratio
-
-WIDTH = 118
-IDLE_CORES = "idle cores"
-TRAPS_LEGEND = """*Traps* are the system calls that the switch answered. Those *in Python* left the
-[compiled core](../guides/operating.md#check-the-compiled-core), as did the *other events*, such as a connect that
-failed. The relay's work on datagrams and forwarded lookups is in neither count."""
-LATE_CLOSE = """The server of iperf 2 sometimes closes a second late, with or without AppSwitch, and its client counts
-that second. Such a run is repeated, on every network alike."""
 
 
 def figure(value: float | None, digits: int | None = None) -> str:
@@ -41,14 +32,14 @@ def beside(value: float | None, native: float | None, digits: int | None = None)
     return NOT_MEASURED if value is None else f"{figure(value, digits)} ({figure(ratio(value, native))})"
 
 
-def idle_cores(results: Results, case: str, cell: str, variants: Sequence[str]) -> str:
-    """Format the number of idle cores during each variant's measurement, such as `0.1 / 0.9`."""
-    return " / ".join(figure(results.median(idle_case(case), cell, variant), 1) for variant in variants)
-
-
 def trap_counts(results: Results, case: str, cell: str) -> list[str]:
     """Format the switch's counts for each request, in the order of `traps.COLUMNS`."""
     return [figure(results.median(traps.traps_case(case), cell, column), 2) for column in traps.COLUMNS]
+
+
+def trap_table(results: Results, case: str, cells: Iterable[str]) -> str:
+    """Return the table of the switch's counts for each request, which contributors compare between commits."""
+    return table(["for each request", *traps.COLUMNS], [[cell, *trap_counts(results, case, cell)] for cell in cells])
 
 
 def span(values: Iterable[float | None], digits: int = 1) -> str:
@@ -73,12 +64,16 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join([line(cells[0]), line(rule), *map(line, cells[1:])])
 
 
+def version(about: Mapping[str, str]) -> str:
+    """Name the version and the commit of AppSwitch that were measured."""
+    return "AppSwitch " + ", commit ".join(about[key] for key in ("AppSwitch", "Commit") if key in about)
+
+
 def machine(about: Mapping[str, str]) -> str:
-    """Describe the AppSwitch version and the machine that were measured."""
-    version = ", commit ".join(about[key] for key in ("AppSwitch", "Commit") if key in about)
-    details = [about[key] for key in ("Kernel", "Processor", "Hypervisor", "Memory", "Distribution") if key in about]
+    """Return the paragraph that describes the machine. `harness/sections.py` drops it if the page has the same."""
+    details = [about[key] for key in ("Processor", "Hypervisor", "Memory", "Distribution", "Kernel") if key in about]
     python = [f"Python {about['Python']}"] if "Python" in about else []
-    return ", ".join([f"AppSwitch {version}", *python, *details])
+    return f"{OWN_MACHINE}{', '.join([*details, *python]) or 'unknown'}."
 
 
 def duration(seconds: float) -> str:
@@ -87,38 +82,32 @@ def duration(seconds: float) -> str:
     return f" in {minutes} minute{'s' if minutes > 1 else ''}" if seconds else ""
 
 
-def made(run: Run, command: str, name: str, method: str = "") -> str:
-    """Return two paragraphs on how to reproduce the figures, and on when, where and how they were measured."""
-    user = "root" if run.machine.get("User") == "root" else "an ordinary user"
-    method = method or f"The variants take turns for {run.settings.rounds} rounds."
+def made(run: Run, command: str, rounds: int | None = None) -> str:
+    """Return two paragraphs on when, how and where the figures were measured. `rounds` overrides the settings."""
+    user = {"root": ", as root", "ordinary user": ", as an ordinary user"}.get(run.machine.get("User", ""), "")
+    rounds = rounds or run.settings.rounds
     return f"""
-`{command}` writes these figures{duration(run.seconds)}, and saves all samples in `build/bench/{name}.json`.
 
-Measured on {run.date}, as {user}: {machine(run.machine)}. {other_load(run.machine)} {method} Figures are medians,
-with the lowest and the highest sample in brackets.
+Measured on {run.date} by `{command}`{user} ({rounds} round{"s" if rounds > 1 else ""}{duration(run.seconds)}):
+{version(run.machine)}. {_load_before(run.machine)} {_steal_time(run.machine)}
+
+{machine(run.machine)}
+
 """
 
 
-def other_load(about: Mapping[str, str]) -> str:
-    """Return sentences on what else used the processors: in this machine, and in other guests of its hypervisor."""
-    return f"{_load_before(about)} {_steal_time(about)}".strip()
-
-
 def _steal_time(about: Mapping[str, str]) -> str:
-    if STEAL not in about:
+    if float(about.get(STEAL, 0)) <= MAX_STEAL_PERCENT:
         return ""
-    sentence = f"Steal time during the run was {about[STEAL]} %"
-    if float(about[STEAL]) > MAX_STEAL_PERCENT:
-        return f"{sentence}, so other virtual machines have **disturbed these figures**."
-    return f"{sentence}."
+    return f"Steal time was {about[STEAL]} %, so other virtual machines have **disturbed these figures**."
 
 
 def _load_before(about: Mapping[str, str]) -> str:
     if IDLE not in about:
         return ""
     idle, cores = map(float, about[IDLE].split(" of "))
-    state = "idle" if round(cores - idle, 2) <= BACKGROUND_CORES else "**not idle**"
-    return f"The machine was {state} before the run ({about[IDLE]} cores idle)."
+    is_idle = round(cores - idle, 2) <= BACKGROUND_CORES
+    return "" if is_idle else f"The machine was **not idle** before the run ({about[IDLE]} cores idle)."
 
 
 def gaps(results: Results) -> str:
@@ -133,10 +122,4 @@ def gaps(results: Results) -> str:
 def reflow(text: str) -> str:
     """Wrap paragraphs to the page's width, leaving tables, headings, lists and images unchanged."""
     parts = [part.strip() for part in text.split("\n\n")]
-    return "\n\n".join(
-        part
-        if part[0] in "|#!-"
-        else textwrap.fill(" ".join(part.split()), WIDTH, break_long_words=False, break_on_hyphens=False)
-        for part in parts
-        if part
-    )
+    return "\n\n".join(part if part[0] in "|#!-" else fill(part) for part in parts if part)

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from ..harness import traps
+from ..harness.cpu import idle_case
 from ..harness.record import Run
 from ..harness.stats import Results
 from ..host import web
 from . import charts
-from .tables import TRAPS_LEGEND, figure, gaps, idle_cores, made, reflow, spread, table, trap_counts
+from .tables import figure, gaps, made, reflow, spread, table, trap_counts
 
 NAME, PLOT = "workload-benchmarks", "workloads.svg"
 CASE, SWITCH_TIME, KERNEL_SHARE = "workloads", "workloads switch time", "workloads switch time in the kernel"
@@ -23,7 +24,7 @@ BY_NAME = "php", "requests", "redis-name", "lookup"
 #: The workloads and networks that `run` refuses to combine.
 REFUSED = {("outside-allowed", KERNEL)}
 
-#: The title and the description of each workload.
+#: The title of each workload, and its description unless the title says it all.
 WORKLOADS = {
     "wordpress": (
         "WordPress with MariaDB",
@@ -35,20 +36,20 @@ WORKLOADS = {
     ),
     "gunicorn": ("gunicorn behind nginx", "Three sync workers run a Flask page with one query to Redis, pooled."),
     "php": ("PHP-FPM behind nginx", "Four workers run a page that looks Redis up, connects and makes one query."),
-    "php-unix": ("PHP-FPM by Unix socket", "The same, but nginx reaches PHP-FPM through a Unix socket."),
+    "php-unix": ("PHP-FPM by Unix socket", ""),
     "go": ("Go's default client", "It keeps two idle connections, so many requests look nginx up and connect."),
     "node": ("Node's default agent", "It keeps its connections to nginx since Node 19."),
     "requests": ("Python's requests", "`requests.get()` looks nginx up and connects for each request, one at a time."),
     "redis-name": ("Redis by name", "redis-benchmark makes a lookup and a connection for each request."),
     "lookup": ("lookups", "A C program calls `getaddrinfo()` for another program's name, one at a time."),
-    "outside": ("new connections to the outside", "wrk connects to nginx in the outside for each request."),
+    "outside": ("new connections to the outside", ""),
     "outside-allowed": (
         "the outside under an allow list",
-        "The same with `--egress-allow NAME:PORT`. The other networks filter nothing.",
+        "Only the switch applies the list.",
     ),
     "udp": ("UDP, new socket each time", "A C program opens a socket, exchanges 100 bytes and closes, one at a time."),
-    "nginx-new": ("nginx, new connections", "wrk connects for each request."),
-    "nginx-kept": ("nginx, kept connections", "wrk keeps its connections."),
+    "nginx-new": ("nginx, new connections", ""),
+    "nginx-kept": ("nginx, kept connections", ""),
 }
 
 
@@ -65,15 +66,12 @@ def files(run: Run) -> dict[str, str]:
     text = f"""
 ## Ordinary workloads
 
-This section measures ordinary servers and clients with their default settings:
-on native loopback, on a Linux bridge, and under AppSwitch. The column *AppSwitch* is root's switch with its defaults.
-*User* is an ordinary user's switch with `--transport tcp`, as on older kernels; new ones give it Unix pairs.
-*Kernel* has
-the [kernel generator](../reference/generators.md#the-kernel-generator) for all programs, and refuses allow lists.
-The *floor* is native loopback with AppSwitch's traps, and a handler that only hands over a descriptor for each
-connect and accept, and lets the call continue. It shows what a switch would cost if it did nothing else.
+Servers and clients run with their default settings. *AppSwitch* is root's switch. *User* is an ordinary user's switch
+with `--transport tcp`, as on older kernels; new ones give it Unix pairs. *Kernel* has the
+[kernel generator](../reference/generators.md#the-kernel-generator) for all programs. The *floor* traps the same calls
+as AppSwitch and hands over a descriptor, but does nothing else. No switch of this design can connect much faster.
 
-{made(run, "make bench WHAT=workloads", NAME)}
+{made(run, "make bench WHAT=workloads")}
 
 ![The rate of each workload, divided by the bridge's]({PLOT})
 
@@ -81,25 +79,14 @@ connect and accept, and lets the call continue. It shows what a switch would cos
 
 {_cached(results, cells) if {CACHED, CACHED_KERNEL} & {*networks} else ""}
 
-{_costs(results, cells) if APPSWITCH in networks else ""}
-
 ### Method
 
-Each network has its own host, which is a network namespace, and a veth pair from there to another one, the *outside*.
-On the bridge each program has its own namespace. The bridge has no firewall, which is its best case, and NAT to the
-outside. The column *user* sets `--transport tcp` instead of lowering the machine's `net.core.wmem_max`. TIME_WAIT is
-off everywhere.
-
-All networks run the same commands. Where a client looks a name up, dnsmasq answers natively and on the bridge. Clients
-make {web.CONNECTIONS} requests at a time, unless the list says otherwise. One failed request discards the figure. Each
-rate is divided by the bridge's of the same round. Apart from those of WordPress and Django, the pages do almost
-nothing. Applications get their database's name from a variable, nginx has its upstream's name in its configuration,
-and the load generators have theirs on the command line.
+On the bridge, each program has its own network namespace, and dnsmasq answers lookups. The bridge has no firewall,
+which is its best case, and NAT to the *outside*, which is another namespace. TIME_WAIT is off everywhere. Clients make
+{web.CONNECTIONS} requests at a time, unless the list says otherwise. Apart from those of WordPress and Django, the
+pages do almost nothing.
 
 {_descriptions(run, cells)}
-
-To repeat one comparison without writing this section:
-`make bench WHAT=workloads BENCH_ARGS="--only gunicorn --networks bridge,appswitch --rounds 3"`.
 
 {gaps(results)}
 """
@@ -140,39 +127,41 @@ These clients look up a name for each request. The option
 """
 
 
-def _costs(results: Results, cells: Sequence[str]) -> str:
+def costs(run: Run) -> str:
+    """Return the table of the switch's work for each request, or "" if the run lacks root's switch.
+
+    *Switch* is the processor time of all its processes. A faster language could shorten only the part outside the
+    kernel. The last two columns have that time for the other two switches. harness/traps.py explains the counts.
+    """
+    results = run.results
+    if APPSWITCH not in results.variants(CASE):
+        return ""
     rows = [
         [
             WORKLOADS[cell][0],
             *trap_counts(results, CASE, cell),
             figure(results.median(SWITCH_TIME, cell, APPSWITCH), 0),
             figure(results.median(KERNEL_SHARE, cell, APPSWITCH), 0),
-            idle_cores(results, CASE, cell, [APPSWITCH]),
+            figure(results.median(idle_case(CASE), cell, APPSWITCH), 1),
             *(
                 figure(results.median(SWITCH_TIME, cell, each), 0) if (cell, each) not in REFUSED else "refused"
                 for each in (USER, KERNEL)
             ),
         ]
-        for cell in cells
+        for cell in WORKLOADS
+        if cell in results.cells(CASE)
     ]
     titles = [*traps.COLUMNS, "switch, µs", "% in the kernel", "idle cores", f"{USER}, µs", f"{KERNEL}, µs"]
-    return f"""
-### What the switch does for a request
-
-{table(["for each request", *titles], rows)}
-
-{TRAPS_LEGEND} *Switch* is the processor time of all the switch's processes. A faster language could
-shorten only the part outside the kernel. The last two columns have that time for the other two switches.
-"""
+    return table(["for each request", *titles], rows)
 
 
 def _descriptions(run: Run, cells: Sequence[str]) -> str:
     def line(cell: str) -> str:
         title, description = WORKLOADS[cell]
-        version = f", version {run.machine[cell]}" if cell in run.machine else ""
-        return f"- **{title}** (`{cell}`{version}). {description}"
+        version = f" (version {run.machine[cell]})" if cell in run.machine else ""
+        return f"- **{title}**{version}. {description}"
 
-    return "\n".join(map(line, cells))
+    return "\n".join(line(cell) for cell in cells if WORKLOADS[cell][1])
 
 
 def _plot(results: Results, cells: Sequence[str]) -> str:

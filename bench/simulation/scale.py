@@ -2,6 +2,11 @@
 
 Writes docs/results/scale.md and docs/results/scale.svg. Each cell is a scene (scale_scenes.py) with its own seed, in a
 process of its own.
+
+The simulator is limited by time and memory, which both grow at least in proportion to the hosts. The scenes of 16,000
+hosts take about 10 minutes of processor time, and the largest needs 0.7 GiB. AppSwitch itself cannot form a much larger
+cluster (see the page). Addresses are not its limit: the default range of virtual IPs has 4 million addresses, and the
+range for the tunnels of a secure cluster has 16 million.
 """
 
 from __future__ import annotations
@@ -29,12 +34,13 @@ from .scale_scenes import play
 
 SIZES = (10, 100, 1000, 5000, 16_000)
 LOSSES = (0.0, 0.1, 0.3)
+MEMORY_CAP = 3 << 30
+"""The bytes of data that the process of one scenario may use."""
 
 Cell = tuple[str, dict[str, Any]]
 _COUNTS = {  # by size; quick runs take a fraction
     "rows": {10: 1000, 100: 300, 1000: 20, 5000: 4, 16_000: 2},
     "missed": {10: (1, 100), 100: (2, 50), 1000: (20, 2), 5000: (20, 1), 16_000: (10, 1)},
-    "detection": {10: (1, 100), 100: (1, 40), 1000: (20, 2), 5000: (100, 1), 16_000: (100, 1)},
     "everybody": {10: 20, 100: 8, 1000: 1, 5000: 1, 16_000: 1},
     "idle": {10: 300.0, 100: 60.0, 1000: 9.0, 5000: 2.0, 16_000: 0.3},
     "whole": {10: 300.0, 100: 60.0, 1000: 3.6, 5000: 0.54, 16_000: 0.15},
@@ -48,10 +54,6 @@ def cells(quick: bool) -> Iterator[Cell]:
     for size in reversed([size for size in SIZES if size < 1000 or not quick]):
         yield "everybody", {"size": size, "deaths": _COUNTS["everybody"][size]}
         yield "joining", {"size": size}
-        deaths, worlds = _COUNTS["detection"][size]
-        worlds //= fraction
-        for loss in (LOSSES[0], LOSSES[-1]):
-            yield "detection", {"size": size, "loss": loss, "deaths": deaths, "worlds": worlds}
         for loss in LOSSES:
             yield "rows", {"size": size, "loss": loss, "count": _COUNTS["rows"][size] // fraction}
         victims, count = _COUNTS["missed"][size]
@@ -68,7 +70,7 @@ def cells(quick: bool) -> Iterator[Cell]:
 def _prepare_worker() -> None:
     """Cap a worker's memory, and let it ignore Ctrl-C, because its parent terminates it."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    resource.setrlimit(resource.RLIMIT_DATA, (report.MEMORY_CAP, report.MEMORY_CAP))
+    resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_CAP, MEMORY_CAP))
 
 
 def simulate(quick: bool, workers: int) -> report.Run:

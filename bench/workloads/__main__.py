@@ -17,6 +17,7 @@ PAGE = page.Page(
     report.files,
     networks=report.NETWORKS,
     switches=runner.switches_among(report.NETWORKS),
+    details=report.costs,
 )
 
 if __name__ == "__main__":

@@ -1,6 +1,8 @@
 """Compares CPython's network tests natively and under AppSwitch, and writes a section of docs/results/compatibility.md.
 
 Exit status: 1 when a test that passes natively fails under AppSwitch and is not listed in exceptions.py.
+
+Skipped tests (other systems, missing modules, too little memory) are not counted.
 """
 
 from __future__ import annotations
@@ -93,7 +95,7 @@ def _compare(
 
 def _report(judged: Sequence[Judged], natively: dict[tuple[str, str], Outcomes], options: argparse.Namespace) -> int:
     version = subprocess.run([modules.PYTHON, "-VV"], check=True, capture_output=True, text=True).stdout
-    facts = {"python": " ".join(version.split()[:2]) + " (Debian)", "origin": origin()}
+    facts = {"python": " ".join(version.split()[:2]) + " (Debian)", "origin": origin("make suites")}
     if options.output:
         page.write(options.output, report.HEADING, report.markdown(judged, natively, facts))
     return page.summarize(judged)

@@ -12,21 +12,11 @@ from .verdicts import Judged
 
 HEADING = "## CPython"
 
-_HEAD = (
-    """
-`make suites` writes this section. {origin}
-""",
-    """
-The tests are those of {python}. Each runs natively on the host's loopback, and under `appswitch run --ip …` with
-`--transport unix` and `--transport tcp`. It runs as root under root's switch, and as an ordinary user under that user's
-own switch. Of {total} such runs of tests that pass natively, {failed} fail: **{share:.2f}%**. All of them are listed
-below. The table counts the tests that pass.
-""",
-    """
-Tests of VSOCK and tests that need the Internet are excluded. Skipped tests (other systems, missing modules, too little
-memory) are not counted.
-""",
-)
+_METHOD = """
+The tests are those of {modules} network modules of {python}, except for those that need VSOCK or the Internet. Each
+runs natively and under `appswitch run` with each `--transport`, both as root and as an ordinary user with that user's
+own switch. Of {total} such runs of tests that pass natively, {failed} fail: **{share:.2f}%**.
+"""
 
 
 def markdown(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcomes], facts: Mapping[str, str]) -> str:
@@ -34,7 +24,8 @@ def markdown(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcom
     total = sum(run.natively for run in judged)
     failed = sum(len(run.listed) + len(run.new) for run in judged)
     figures = {"total": f"{total:,}", "failed": failed, "share": 100 * failed / total if total else 0, **facts}
-    parts = [fill(text.format(**figures)) for text in _HEAD]
+    method = _METHOD.format(modules=len({run.module for run in judged}), **figures)
+    parts = [facts["origin"] + "\n", fill(method)]
     parts += [_table(judged, natively), _known_failures(judged), reruns(judged)]
     return "\n".join(part for part in parts if part)
 
@@ -51,13 +42,12 @@ def _table(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcomes
     cells = {(str(run.lane.mode), run.lane.transport, run.module): run.natively - _failing(run) for run in judged}
     for (mode, module), outcomes in natively.items():
         cells[mode, NATIVE, module] = sum(outcome.passed for outcome in outcomes.values())
-    modules = list(dict.fromkeys(run.module for run in judged))
-    lines = ["| module | " + " | ".join(f"{_MODE_LABELS[mode]}, {transport}" for mode, transport in columns) + " |"]
-    lines += ["|---|" + "---:|" * len(columns)]
-    for module in modules:
-        lines.append(f"| {module} | " + " | ".join(str(cells.get((*column, module), "-")) for column in columns) + " |")
     sums = [sum(count for key, count in cells.items() if key[:2] == column) for column in columns]
-    lines.append("| **all** | " + " | ".join(f"**{count}**" for count in sums) + " |")
+    lines = [
+        "| | " + " | ".join(f"{_MODE_LABELS[mode]}, {transport}" for mode, transport in columns) + " |",
+        "|---|" + "---:|" * len(columns),
+        "| tests that pass | " + " | ".join(map(str, sums)) + " |",
+    ]
     return "\n".join(lines) + "\n"
 
 
@@ -88,7 +78,14 @@ def _known_failures(judged: Sequence[Judged]) -> str:
 
 def reruns(judged: Sequence[Judged]) -> str:
     """Return the list of the tests that were run again, or "" if there are none."""
-    lines = [f"- `{name}` ({run.lane}): sometimes fails natively too" for run in judged for name in run.fickle]
-    lines += [f"- `{name}` ({run.lane}): failed, then passed three times" for run in judged for name in run.once]
-    lines += [f"- `{name}` ({run.lane}): **not listed**" for run in judged for name in run.new]
+    lanes: dict[tuple[str, str], list[str]] = {}
+    for run in judged:
+        for names, verdict in (
+            (run.fickle, "sometimes fails natively too"),
+            (run.once, "failed, then passed three times"),
+            (run.new, "**not listed**"),
+        ):
+            for name in names:
+                lanes.setdefault((name, verdict), []).append(str(run.lane))
+    lines = [f"- `{name}` ({', '.join(where)}): {verdict}" for (name, verdict), where in lanes.items()]
     return "\n".join(["### Run again\n", *lines]) + "\n" if lines else ""

@@ -63,7 +63,7 @@ def main() -> int:
     published = ROOT / "docs/results/compatibility.md"
     page = BUILD / published.name if is_partial else published
     page.parent.mkdir(parents=True, exist_ok=True)
-    page.write_text(with_section(published.read_text(), report.markdown(programs, saved, found, origin())))
+    page.write_text(with_section(published.read_text(), report.markdown(programs, saved, found, origin("make compat"))))
     print(f"Written: {page}")
     explained = {(program.name, case.name) for program in programs for case in program.cases if case.remark}
     wrong = [

@@ -8,7 +8,6 @@ from .cannot import IMPOSSIBLE
 from .lanes import LANES, NATIVE
 from .program import Case, Program
 from .results import Result, judged
-from .scene import End
 from .words import CANNOT, HEAD
 
 Results = Mapping[tuple[str, str, str], Result]
@@ -19,45 +18,41 @@ def markdown(programs: Sequence[Program], results: Results, versions: Versions, 
     """Return the section. `origin` states the date, the commit and the machine."""
     notes: list[str] = []
     cases = [case for program in programs for case in program.cases]
-    rows = [row(case, results, versions, notes) for case in cases]
-    head = ["program", "version", "case", *LANES, "SIGTERM"]
-    facts = list(dict.fromkeys(_facts(results)))
+    rows = [_row(program, results, versions, notes) for program in programs]
     parts = [
         HEAD.format(origin=origin),
         _counted(results),
-        _table(head, rows),
+        _table(["program", "version", "cases", "runs that pass"], rows),
         _section("What failed", [f"{number}. {text}" for number, text in enumerate(notes, 1)]),
-        _section("Further figures", [f"- {fact}" for fact in facts]),
+        _section("Further figures", [f"- {fact}" for fact in _facts(results)]),
         _section("Not tried", [f"- {lack}" for case in cases if (lack := _lack(case, versions))]),
         CANNOT.replace("ROWS", _table(["what", "call", "error"], _impossible())),
     ]
     return "\n\n".join(part.strip() for part in parts if part) + "\n"
 
 
-def row(case: Case, results: Results, versions: Versions, notes: list[str]) -> list[str]:
-    """A case in all lanes; reasons of failures go to `notes`."""
-    version = versions.get(case.program.packages[0], "")
-    cells = [case.program.name, version or "not installed", case.name]
-    native = results.get((case.program.name, case.name, NATIVE))
-    found = [results.get((case.program.name, case.name, lane)) for lane in LANES]
-    lacking = _lack(case, versions)
-    for lane, result in zip(LANES, found, strict=True):
-        if lane not in case.lanes:
-            cells.append("-")
-            continue
-        if result is None or lacking:
-            cells.append("not tried")
-            continue
-        reason = judged(result, native if lane != NATIVE else None)
-        if reason:
-            remark = f" ({case.remark})" if case.remark and not any(case.remark in note for note in notes) else ""
-            notes.append(f"{case.program.name}, {case.name}, {lane}: {reason}{remark}")
-            cells.append(f"**fails** [{len(notes)}]")
-        else:
-            datagrams = ["udp"] if case.udp and lane != NATIVE else []
-            cells.append("+".join([*result.transports, *datagrams]) or "passes")
-    cells.append(_ends([result for result in found if result is not None]))
-    return cells
+def _row(program: Program, results: Results, versions: Versions, notes: list[str]) -> list[str]:
+    """Count a program's runs under AppSwitch. The reasons of all failures, also of native ones, go to `notes`."""
+    first_note, passed = len(notes) + 1, []
+    for case in program.cases:
+        native = results.get((program.name, case.name, NATIVE))
+        for lane in case.lanes:
+            result = results.get((program.name, case.name, lane))
+            if result is None or _lack(case, versions):
+                continue
+            if reason := judged(result, native if lane != NATIVE else None):
+                remark = f" ({case.remark})" if case.remark and not any(case.remark in note for note in notes) else ""
+                notes.append(f"{program.name}, {case.name}, {lane}: {reason}{remark}")
+            if lane != NATIVE:
+                passed.append(not reason)
+    outcome = f"{sum(passed)} of {len(passed)}" if passed else "not tried"
+    marks = [f"[{number}]" for number in range(first_note, len(notes) + 1)]
+    return [
+        program.name,
+        versions.get(program.packages[0]) or "not installed",
+        str(len(program.cases)),
+        f"**{outcome}** {', '.join(marks)}" if marks else outcome,
+    ]
 
 
 def _lack(case: Case, versions: Versions) -> str:
@@ -65,28 +60,19 @@ def _lack(case: Case, versions: Versions) -> str:
     return f"{case.program.name}, {case.name}: {', '.join(lacking)} could not be installed." if lacking else ""
 
 
-def _ends(found: Sequence[Result]) -> str:
-    """Exit codes and seconds of the first server that was ended, in all lanes."""
-    ends: list[End] = [result.ends[0] for result in found if result.ends]
-    if not ends:
-        return ""
-    codes = list(dict.fromkeys(_code(end.code) for end in ends))
-    times = [f"{end.seconds:.1f}" for end in ends]
-    return f"{' / '.join(codes)}; {times[0] if len(set(times)) == 1 else ' / '.join(times)} s"
-
-
-def _code(code: int) -> str:
-    return f"signal {-code}" if code < 0 else f"exit {code}"
-
-
 def _facts(results: Results) -> list[str]:
-    return [
-        f"{result.program}, {result.case}, {result.lane}: {key}: {value}."
-        for lane in LANES
-        for result in results.values()
-        if result.lane == lane
-        for key, value in result.facts.items()
-    ]
+    """Return a sentence for each figure that a case has noted. It names the lanes only if their values differ."""
+    found: dict[str, dict[str, str]] = {}
+    for lane in LANES:
+        for result in results.values():
+            for key, value in result.facts.items() if result.lane == lane else ():
+                found.setdefault(f"{result.program}, {result.case}: {key}", {})[lane] = value
+    sentences = []
+    for fact, values in sorted(found.items()):
+        distinct = set(values.values())
+        text = distinct.pop() if len(distinct) == 1 else "; ".join(f"{values[lane]} ({lane})" for lane in values)
+        sentences.append(f"{fact}: {text}.")
+    return sentences
 
 
 def _impossible() -> list[list[str]]:

@@ -54,15 +54,15 @@ def test_the_page_reports_failed_and_untried_cases() -> None:
         result("native", End(0, 0.1)),
         result("one host", End(0, 0.1), transports=("unix",)),
         result("two hosts", End(-9, 0.1)),
-        Result("web", "datagrams", "native", ""),
-        Result("web", "datagrams", "one host", ""),
+        Result("web", "datagrams", "native", "", facts={"lost": "0"}),
+        Result("web", "datagrams", "one host", "", facts={"lost": "1"}),
     ]
     text = markdown([program], {row.key: row for row in found}, {"deb:web": "1.2"}, "Run on commit abc.")
     assert "Run on commit abc." in text
-    assert "| web | 1.2 | static | passes | unix | not tried | **fails** [1] | exit 0 / signal 9; 0.1 s |" in text
+    assert "| web | 1.2 | 3 | **2 of 3** [1] |" in text
     assert "\n1. web, static, two hosts: SIGTERM ended it with -9, natively with 0\n" in text
     assert "web, other: deb:lacking could not be installed." in text
-    assert "| web | 1.2 | datagrams | passes | udp | - | not tried |" in text
+    assert "- web, datagrams: lost: 0 (native); 1 (one host)." in text
     assert "2 of 3 runs pass" in text
 
 

@@ -115,8 +115,8 @@ def test_the_page_has_every_figure() -> None:
     natively = {("root", "m"): {LISTED: PASSED, "m.C.other": PASSED}}
     page = report.markdown([ours, tcp], natively, {"origin": "ORIGIN", "python": "PYTHON"})
     assert "ORIGIN" in page
-    assert "| module | root, natively | root, unix | root, tcp |" in page
-    assert "| m | 2 | 1 | 2 |" in page
+    assert "| | root, natively | root, unix | root, tcp |" in page
+    assert "| tests that pass | 2 | 1 | 2 |" in page
     assert "Of 4 such runs of tests that pass natively, 1 fail: **25.00%**" in " ".join(page.split())
     assert f"  - `{LISTED}`\n" in page
     assert NATIVE not in page.partition("## Known failures")[2].partition("## Run again")[0]

@@ -15,7 +15,7 @@ from bench.harness.procs import Procs, Unavailable
 from bench.harness.record import Run
 from bench.harness.stats import Load
 from bench.report import busy as report
-from bench.report.beside_pasta import ATTEMPTS, BRIDGE, PASTA, ROOT
+from bench.report.beside_pasta import ATTEMPTS, BRIDGE, CASE, PASTA, ROOT, USER
 
 from support.needs import need
 
@@ -28,34 +28,29 @@ def rows(text, title):
     return [cells[1:] for cells in lines if cells[:1] == [title]]
 
 
-def test_the_page_divides_by_the_bridge_and_by_the_rate_without_idle_clients():
+def test_the_page_divides_by_the_bridge():
     assert list(report.ROWS) == list(cases.CASES)
     without, with_idle = report.ROWS["go"]
     run = Run("2000-01-02", {"AppSwitch": "9.8.7"}, FULL)
     for row, network, rate in (
         (without, BRIDGE, 1000),
         (with_idle, BRIDGE, 800),
-        (without, report.USER, 500),
-        (with_idle, report.USER, 200),
+        (without, USER, 500),
+        (with_idle, USER, 200),
     ):
-        run.results.put(report.CASE, row, network, [rate])
+        run.results.put(CASE, row, network, [rate])
     text = PAGE.write(run)[PAGE.file]
-    assert rows(text, without) == [["0.50"], ["0.80", "0.40"], ["1,000", "500"]]
-    assert rows(text, with_idle) == [["0.25"], ["800", "200"]]
+    assert rows(text, without) == [["1,000", "0.50"]]
+    assert rows(text, with_idle) == [["800", "0.25"]]
     assert not rows(text, "Go to the outside"), "a case that was not run has no row"
 
 
-def test_the_page_compares_a_kernel_server_with_a_default_one_and_a_proxy_with_its_bound():
-    default, kernel = report.ROWS["kernel-server"]
-    _, proxy = report.ROWS["proxy-outside"]
+def test_a_run_without_the_bridge_shows_plain_rates():
+    default, _ = report.ROWS["kernel-server"]
     run = Run("2000-01-02", {"AppSwitch": "9.8.7"}, FULL)
-    run.results.put(report.CASE, default, ROOT, [500])
-    run.results.put(report.CASE, kernel, ROOT, [400])
-    run.results.put(report.CASE, proxy, report.USER, [150])
-    run.results.put(report.LISTING, "proxy-outside", "", [5])
-    text = PAGE.write(run)[PAGE.file]
-    assert rows(text, default)[0] == ["0.80", ""], "an ordinary user has no kernel generator"
-    assert rows(text, proxy)[-1] == ["5.00", "200", "150", "0.75"]
+    run.results.put(CASE, default, ROOT, [500])
+    run.results.put(CASE, report.ROWS["go"][0], USER, [150])
+    assert rows(PAGE.write(run)[PAGE.file], default) == [["500", ""]], "an ordinary user has no kernel generator"
 
 
 def test_a_failed_run_is_repeated_and_named_on_the_page(tmp_path):
@@ -86,4 +81,4 @@ def test_datagrams_and_lookups_reach_the_outside(tmp_path, monkeypatch):
         datagrams.measure(lab, ["udp", "lookup"])
     assert not list(lab.results.gaps())
     for row in (*datagrams.report.ROWS["udp"], *datagrams.report.ROWS["lookup"]):
-        assert lab.results.median(report.CASE, row, ROOT)
+        assert lab.results.median(CASE, row, ROOT)

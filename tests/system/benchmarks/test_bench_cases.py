@@ -27,14 +27,13 @@ PRINTED = {
     "redis-benchmark": '"GET","5.0"',
     "pgbench": "tps = 5.0",
     "wrk": "Requests/sec: 5.0",
-    "look": "1000 2000",
     "client": "1000 2000 3000",
     "ask": "1000",
     "flood": "100",
     "services": "0.5",
 }
 #: What servers have written once a client has ended.
-REPORTED = {"sink": "100 1000000000", "listen": "1000"}
+REPORTED = {"sink": "100 1000000000"}
 
 
 def said(argv: Sequence[str], texts: dict[str, str]) -> str:
@@ -176,10 +175,7 @@ def test_the_count_of_requests_of_wrk() -> None:
 
 @pytest.mark.extended
 def test_the_udp_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(udp.sockperf, "measure", lambda *_: None)
     udp.measure(lab, ["all"])
     assert list(lab.results.gaps()) == []
     text = udp.PAGE.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["benchmarks.md"]
-    missing = [line for line in text.splitlines() if "not measured" in line]
-    assert len(missing) == 5, missing
-    assert all("by sockperf" in line or "by iperf" in line for line in missing)
+    assert "not measured" not in text

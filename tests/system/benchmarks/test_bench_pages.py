@@ -88,7 +88,7 @@ def test_steal_time_keeps_a_run_out_of_the_docs(measured, tmp_path, monkeypatch,
 
     assert page.main(one, ["--again"]) == 0
     text = " ".join(file.read_text().split())
-    assert f"Steal time during the run was {steal / 10} %" in text
+    assert (f"Steal time was {steal / 10} %" in text) == is_disturbed
     assert ("disturbed these figures" in text) == is_disturbed
 
 
@@ -150,7 +150,7 @@ def test_missing_results_are_reported(measured: list[str], tmp_path: Path, capsy
     assert page.main(one, ["--write", str(tmp_path)]) == 1
     text = (tmp_path / "benchmarks.md").read_text()
     assert f"- stores, {OWN}: redis is not there ({CELL})" in text
-    assert row(text, CELL)[2:5] == ["not measured"] * 3
+    assert row(text, CELL)[2:4] == ["not measured"] * 2
 
 
 @pytest.mark.parametrize(("error", "code"), [(Unavailable("run it as root"), 1), (KeyboardInterrupt(), 130)], ids=str)
@@ -172,12 +172,12 @@ def test_the_host_page_has_medians_ranges_and_ratios() -> None:
         ("stores", CELL, OWN, [8, 9, 10]),
         ("transactions", "blocking server, one core", NATIVE, [100]),
         ("transactions", "blocking server, one core", OWN, [250]),
-        ("http", "nginx as a proxy, only clients keep connections", NATIVE, [1000]),
+        ("http", "nginx as a proxy, only clients keep connections", BRIDGE, [1000]),
         ("http", "nginx as a proxy, only clients keep connections", OWN, [1500]),
     )
     text = host.write(run)["benchmarks.md"]
-    cells = ["20 (10 to 40)", "4 (4 to 4)", "9 (8 to 10)", "0.45", "2.25"]
-    assert row(text, CELL)[:5] == cells
+    cells = ["20 (10 to 40)", "4 (4 to 4)", "9 (8 to 10)", "2.25"]
+    assert row(text, CELL)[:4] == cells
     assert row(text, "blocking server, one core")[:3] == ["100", "250", "2.50"]
     assert row(text, "nginx as a proxy, only clients keep connections")[3] == "1.50"
     for words in ("AppSwitch 9.8.7", "2000-01-02", "`make bench-host`"):
@@ -185,22 +185,12 @@ def test_the_host_page_has_medians_ranges_and_ratios() -> None:
     assert "idle switch" not in text, "a case that was not run has no section"
 
 
-def test_idle_cores_stand_beside_ratios() -> None:
-    lone, redis = "blocking server, unpinned", CELL
-    run = run_of()
-    for case, cell in (("transactions", lone), ("stores", redis)):
-        for variant, value, idle in ((NATIVE, 100, 0.1), (OWN, 250, 0.9)):
-            run.results.put(case, cell, variant, [value])
-            run.results.put(f"{case} idle cores", cell, variant, [idle])
-    text = host.write(run)["benchmarks.md"]
-    assert row(text, lone)[2:4] == row(text, redis)[3:6:2] == ["2.50", "0.1 / 0.9"]
-
-
-@pytest.mark.parametrize(("cores", "words"), [("1.97 of 2", "was idle"), ("1.20 of 2", "was **not idle**")])
-def test_a_page_says_whether_the_machine_was_idle(cores: str, words: str) -> None:
+@pytest.mark.parametrize(("cores", "is_busy"), [("1.97 of 2", False), ("1.20 of 2", True)])
+def test_a_page_says_if_the_machine_was_not_idle(cores: str, is_busy: bool) -> None:
     run = run_of()
     run.machine[machine.IDLE] = cores
-    assert f"{words} before the run ({cores} cores idle)" in " ".join(host.write(run)["benchmarks.md"].split())
+    text = " ".join(host.write(run)["benchmarks.md"].split())
+    assert (f"**not idle** before the run ({cores} cores idle)" in text) == is_busy
 
 
 def test_alternatives_are_compared_within_each_round() -> None:
@@ -209,8 +199,8 @@ def test_alternatives_are_compared_within_each_round() -> None:
     assert row(host.write(run)["benchmarks.md"], cell) == ["1.00 (0.50 to 2.00)", "not measured", "not measured"]
 
 
-@pytest.mark.parametrize(("load", "words"), [(0.3, "not saturated"), (0.9, "rates: blocking, 1 instance, native.")])
-def test_a_saturated_link_is_reported(load: float, words: str) -> None:
+@pytest.mark.parametrize(("load", "is_saturated"), [(0.3, False), (0.9, True)])
+def test_a_saturated_link_is_reported(load: float, is_saturated: bool) -> None:
     cell = "blocking, 1 instance"
     run = run_of(
         ("delay", cell, "native", [800]),
@@ -219,34 +209,29 @@ def test_a_saturated_link_is_reported(load: float, words: str) -> None:
         ("delay link load", cell, "native", [load]),
     )
     text = cluster.PAGE.write(run)["cluster-benchmarks.md"]
-    assert row(text, cell)[2::2] == ["0.75", "250"]
-    assert words in " ".join(text.split())
+    assert row(text, cell)[2:] == ["0.75", "250"]
+    assert ("rates: blocking, 1 instance, native." in " ".join(text.split())) == is_saturated
 
 
 def test_a_cluster_s_page() -> None:
     run = run_of(
-        ("connect", "blocking server, one core", "native", [50]),
-        ("connect", "blocking server, one core", OWN, [300]),
-        ("connect", "blocking server, one core", Lab.NO_CORE, [400]),
+        ("transaction", "blocking server, one core", "native", [50]),
+        ("transaction", "blocking server, one core", OWN, [300]),
+        ("transaction", "blocking server, one core", Lab.NO_CORE, [400]),
         ("propagation", "new listener", OWN, range(1, 101)),
         ("idle", "CPU", OWN, [1, 2, 3]),
     )
     text = cluster.PAGE.write(run)["cluster-benchmarks.md"]
-    assert row(text, "connect(), µs; one core") == ["50.0", "300", "6.00", "400 (8.00)"]
-    assert row(text, "new listener") == ["50.0", "99.0", "100", "100"]
+    assert row(text, "connect, 1 byte each way, close, µs; one core") == ["50.0", "300", "6.00", "400 (8.00)"]
+    assert row(text, "new listener") == ["50.0", "100", "100"]
     assert "2.0 (1.0 to 3.0) ms" in text
 
 
-def test_the_fleet_page_has_a_column_for_each_version() -> None:
-    run = run_of(
-        ("fleet", "unnamed", "0.5.0", [480]),
-        ("fleet", "unnamed", "current", [9]),
-        ("fleet", "few instances", "current", [1, 2, 3]),
-        ("fleet", "many instances", "current", [5]),
-    )
+def test_the_fleet_page_has_packets_and_processor_time() -> None:
+    run = run_of(("fleet", "unnamed", OWN, [9]), ("fleet", "many instances", OWN, [1, 2, 3]))
     text = fleet.PAGE.write(run)["cluster-benchmarks.md"]
-    assert row(text, "each of 100 unnamed") == ["480", "9"]
-    assert row(text, "40 ÷ 10") == ["not measured", "2.5"]
+    assert row(text, "each of 100 unnamed") == ["9"]
+    assert row(text, "… with 40 instances") == ["2.00 (1.00 to 3.00)"]
 
 
 def test_the_detection_page_has_a_row_for_each_case() -> None:
@@ -263,13 +248,11 @@ def test_udp_s_page() -> None:
     run = run_of(
         ("exchange", "100 bytes, one core", NATIVE, [20]),
         ("exchange", "100 bytes, one core", OWN, [25]),
-        ("sockperf", "100 bytes, one core", OWN, [10]),
-        ("one way", "8000 bytes, unpinned", OWN, [30_000, 40_000]),
+        ("one way", "1400 bytes, unpinned", OWN, [30_000, 40_000]),
     )
-    exchanges, _, ways = udp.PAGE.write(run)["benchmarks.md"].partition("## One-way")
+    exchanges, _, ways = udp.PAGE.write(run)["benchmarks.md"].partition("| thousands")
     assert row(exchanges, "100 bytes, one core") == ["20.0", "not measured", "25.0", "not measured", "1.25"]
-    assert row(exchanges, "100 bytes, one core, by sockperf")[2] == "20.0", "two halves"
-    assert row(ways, "8000 bytes, unpinned")[2] == "35.0 (30.0 to 40.0)", "thousands"
+    assert row(ways, "1400 bytes, unpinned")[2] == "35.0 (30.0 to 40.0)", "thousands"
 
 
 def test_the_page_of_simulated_clusters() -> None:
@@ -281,22 +264,17 @@ def test_the_page_of_simulated_clusters() -> None:
             ("rows", {"size": size, "loss": 0.0}, {"times": [[0.1, 0.2, 0.3, 0.4], [0.1, 0.2, 0.3, 0.6]]}),
             ("rows", {"size": size, "loss": 0.3}, {"times": [[0.1, 0.2, 0.3, 0.7]]}),
             ("missed", {"size": size, "loss": 0.3}, {"took": [3.0, 4.0, 5.0]}),
-            ("detection", {"size": size, "loss": 0.0}, {"took": [1.0, 2.0]}),
-            ("detection", {"size": size, "loss": 0.3}, {"took": [2.0, 3.0]}),
             ("joining", {"size": size}, {"seed": 2000.0}),
             ("load", {"size": size}, octets | {"cpu": 0.004, "comparisons": 0}),
             ("everybody", {"size": size}, {"whole": [7.0, 9.0]}),
             ("idle", {"size": size}, octets),
             ("idle", {"size": size, "whole": True}, octets),
         ]
-    run.cells += [
-        (name, arguments, figures | {"memory": 1 << 20, "seconds": 1.0}) for name, arguments, figures in cells
-    ]
+    run.cells += cells
     text = scale.markdown(run)
     propagation = text.partition("## Repair")[0]
     assert row(propagation, "0 % loss: median") == ["0.40", "0.40"]
-    assert row(propagation, "0 % loss: 99th percentile") == ["0.60", "0.60"]
-    assert row(text, "0 % loss: Serf's formula") == ["1.60", "2.20"], "as Serf publishes it"
+    assert row(propagation, "0 % loss: maximum") == ["0.60", "0.60"]
     assert row(text, "number of misses") == ["3", "3"]
     assert row(text, "maximum, without loss") == ["9.0", "9.0"]
     assert row(text, "idle: bytes sent per second") == ["110", "1,100"]

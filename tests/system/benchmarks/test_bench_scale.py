@@ -44,7 +44,7 @@ def test_the_simulation_covers_everything_on_the_page(monkeypatch: pytest.Monkey
     text = (tmp_path / "scale.md").read_text()
     own = text.replace(section_of(text, signing.HEADING), "")
     rows = [line for line in own.splitlines() if line.startswith("| ") and "---" not in line]
-    assert len(rows) == 5 + 13 + 4 + 7 + 3 + 5  # the heads, and the rows of each table
+    assert len(rows) == 4 + 7 + 3 + 3 + 4  # the heads, and the rows of each table
     monkeypatch.setattr(sys, "argv", ["bench.simulation.scale", "--again", "--write", str(tmp_path / "again")])
     assert scale.main() == 0
     assert (tmp_path / "again" / "scale.md").read_text() == text

@@ -7,7 +7,7 @@ import pytest
 from bench.harness import page
 from bench.harness.lab import FULL
 from bench.harness.record import Run
-from bench.harness.sections import section_of, with_section
+from bench.harness.sections import OWN_MACHINE, SHARED_MACHINE, section_of, with_section
 from bench.report import sandbox, secure
 
 from external.compat import report as compat
@@ -58,3 +58,16 @@ def test_a_benchmark_rewrites_only_its_section(module: str, tmp_path: Path, monk
 def test_the_report_on_programs_keeps_the_test_suites() -> None:
     before = (page.PAGES_DIR / "compatibility.md").read_text()
     assert_only_one_section_is_new(before, with_section(before, compat.markdown([], {}, {}, DATE)), "## Programs")
+
+
+def test_a_section_describes_its_machine_only_if_the_page_has_another() -> None:
+    def section(heading: str, machine: str) -> str:
+        return f"## {heading}\n\nFigures.\n\n{OWN_MACHINE}{machine}."
+
+    def page_of(machine: str) -> str:
+        return f"# Title\n\n{SHARED_MACHINE}{machine}.\n\n## A\n\nFigures.\n\n## B\n\nFigures.\n"
+
+    assert with_section(page_of("abacus"), section("A", "abacus")) == page_of("abacus")
+    mixed = with_section(page_of("abacus"), section("B", "slide rule"))
+    assert mixed == f"{page_of('abacus')}\n{OWN_MACHINE}slide rule.\n"
+    assert with_section(mixed, section("A", "slide rule")) == page_of("slide rule")

@@ -41,20 +41,14 @@ def test_the_section_names_its_wireguard(wireguard: str) -> None:
 
 
 @pytest.mark.extended
-def test_signatures_are_counted_in_a_small_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_signatures_are_timed_in_a_small_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     report = signing.report
     monkeypatch.setattr(report, "HOSTS", 10)
     monkeypatch.setattr(report, "ROWS", (1, 20))
     run = Run("2000-01-02", {"AppSwitch": "9.8.7"}, Settings(rounds=1))
     signing.measure(Lab(Procs(), tmp_path, run.settings, run.results), [report.CASE])
-
-    def both(cell: str) -> list[float]:
-        return [run.results.get(report.CASE, cell, variant).samples[0] for variant in report.VARIANTS]
-
-    assert both(report.CHANGE_CHECKS) == both(report.JOIN_CHECKS) == [0, 1]
-    assert both(report.NEW_CHECKS) == [0, 10]
-    for unsigned, signed in map(both, (report.SENT, report.JOIN_SENT)):
-        assert 0 < unsigned < signed
+    cells = report.LEDGER_SIZE, report.LOAD, report.JOIN_TIME, *map(report.taking, report.ROWS)
+    assert run.results.cells(report.CASE) == list(cells)
     text = report.with_section(BEFORE + AFTER, run)
     assert text.startswith(f"{BEFORE}\n{report.HEADING}\n")
     assert text.endswith(AFTER)

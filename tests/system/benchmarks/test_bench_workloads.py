@@ -62,7 +62,7 @@ def test_real_workloads_are_counted_and_failed_requests_fail_the_run(results_dir
     assert not page.ROOT.exists(), "a partial run writes no page"
 
 
-def test_the_page_divides_within_rounds_and_shows_the_counts():
+def test_the_page_divides_within_rounds_and_the_counts_are_printed():
     assert list(report.WORKLOADS) == list(WORKLOADS)
     run = Run("2000-01-02", {"AppSwitch": "9.8.7", "Commit": "abc1234", "gunicorn": "20.1"}, FULL)
     run.results.put(report.CASE, "gunicorn", report.BRIDGE, [100, 200, 400])
@@ -72,7 +72,7 @@ def test_the_page_divides_within_rounds_and_shows_the_counts():
     traps.record(run.results, report.CASE, "gunicorn", before, after, 100)
     files = PAGE.write(run)
     text = files["workload-benchmarks.md"]
-    rates, counts = rows(text, "gunicorn behind nginx")
+    [rates], [counts] = (rows(each, "gunicorn behind nginx") for each in (text, PAGE.details(run)))
     assert rates == ["200 (100 to 400)", "0.80 (0.50 to 0.90)"]
     assert counts[:3] == ["6.00", "1.40", "0.05"]
     assert "abc1234" in text
@@ -108,5 +108,5 @@ def test_the_counts_of_pods_are_those_of_all_nodes(tmp_path):
     pods = SimpleNamespace(lab=cluster, runtime="appswitch", sh=wrk, flows=lambda pod: [{"transport": "unix"}])
     lab = Lab(None, tmp_path, FULL)
     assert kubernetes._requests(lab, pods, kubernetes.report.NEW) == 0.1
-    [text] = kubernetes.report.files(Run("2000-01-02", {}, FULL, lab.results)).values()
-    assert rows(text, kubernetes.report.NEW)[1] == ["3.00", "1.00", "0.00"]
+    text = kubernetes.PAGE.details(Run("2000-01-02", {}, FULL, lab.results))
+    assert rows(text, kubernetes.report.NEW) == [["3.00", "1.00", "0.00"]]

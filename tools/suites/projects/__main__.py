@@ -1,6 +1,8 @@
 """Compares the tests of libuv, Node and Twisted natively and under AppSwitch, for docs/results/compatibility.md.
 
 Exit status: 1 when a test that passes natively fails under AppSwitch and is not listed in causes.py.
+
+The tests come from Debian's source packages and from PyPI, and run in network namespaces without a route out.
 """
 
 from __future__ import annotations
@@ -89,7 +91,7 @@ def _report(judged: Sequence[Judged[str]], headings: Mapping[str, str], options:
     if not judged:
         return 0
     if options.complete:
-        page.write(page.PATH, report.HEADING, report.markdown(judged, headings, origin()))
+        page.write(page.PATH, report.HEADING, report.markdown(judged, headings, origin("make suites-projects")))
     status = page.summarize(judged)
     print(f"\n{report.table(judged, headings)}", end="")
     return status

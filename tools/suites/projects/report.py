@@ -11,17 +11,16 @@ from .causes import CAUSES
 HEADING = "## libuv, Node and Twisted"
 
 _METHOD = """
-`make suites-projects` writes this section. {origin} The tests come from Debian's source packages and from PyPI, and run
-as root in network namespaces without a route out. *seccomp*, *ptrace* and *kernel* are the
+The tests run as root. *seccomp*, *ptrace* and *kernel* are the
 [generators](../reference/generators.md#choose-a-generator); *tcp* and *unix* are seccomp with that `--transport`. Tests
-that address other hosts, use multicast or fail natively are excluded. `SUITES_ARGS=-h` shows how to select tests.
+that address other hosts, use multicast or fail natively are excluded.
 """
 
 
 def markdown(judged: Sequence[Judged[str]], headings: Mapping[str, str], origin: str) -> str:
     """Return the section. `headings` names the row of each suite; `origin` states the commit and the machine."""
-    method = fill(_METHOD.format(origin=origin))
-    return "\n".join(filter(None, (method, table(judged, headings), _causes(judged), reruns(judged))))
+    parts = (f"{origin}\n", fill(_METHOD), table(judged, headings), _causes(judged), reruns(judged))
+    return "\n".join(filter(None, parts))
 
 
 def table(judged: Sequence[Judged[str]], headings: Mapping[str, str]) -> str:
