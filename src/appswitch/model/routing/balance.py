@@ -120,7 +120,12 @@ class PreparedOrder:
 
 
 def prepare(instances: Sequence[Service], client: bytes) -> PreparedOrder | None:
-    """Prepare `order`, given `prefer_local` and no failures. Return None if it depends on the open connections."""
+    """Prepare `order`, given `prefer_local` and no failures. Return None if it depends on the open connections.
+
+    `least-connections` must compare all instances for each connection, because close() is not trapped and any of them
+    may have lost connections. The other methods do so only at published ports, for UDP, while an instance is slow, or
+    just after a host has failed.
+    """
     rows = usable(instances)
     chosen = method(instances)
     if chosen == LEAST_CONNECTIONS or (chosen != HASH and any(row.state == SLOW for row in rows)):
