@@ -19,4 +19,11 @@ Their infrastructure:
     harness/     the command line, processes, networks and statistics that they share
     programs/    the clients, servers and other small programs that they run
     report/      renders their pages and charts
+
+They also use the tests' fixtures, in tests/support.
 """
+
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))

@@ -1,4 +1,7 @@
-"""The networks of workloads/networks.py with a second host, as an ordinary user, and with pasta."""
+"""The networks of workloads/networks.py with a second host, as an ordinary user, and with pasta.
+
+Pasta keeps root's user ID, because some machines let only root open a TUN device.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +9,12 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 
+from support.modes import ORDINARY_ID
+
 from ..harness import names
 from ..harness.lab import Lab
 from ..harness.namespace import Namespace
-from ..harness.switch import ORDINARY_USER, Switch
+from ..harness.switch import Switch
 from ..host import forwarders, web
 from ..report.beside_pasta import BRIDGE, PASTA, ROOT, USER
 from ..workloads.networks import APP, CLIENT, OUTSIDE, UPLINK, UPLINK_ADDRESS, Bridged, Network, Switched
@@ -106,7 +111,7 @@ class TwoPastas(Forwarded):
 #: Creates each network of a case, by its name.
 Layout = Mapping[str, Callable[[Lab, ExitStack], Network]]
 
-ONE_HOST: Layout = {BRIDGE: Bridged, ROOT: Switched, USER: partial(Switched, user=ORDINARY_USER), PASTA: Forwarded}
-TWO_SWITCHES: Layout = {**ONE_HOST, ROOT: Clustered, USER: partial(Clustered, user=ORDINARY_USER)}
+ONE_HOST: Layout = {BRIDGE: Bridged, ROOT: Switched, USER: partial(Switched, user=ORDINARY_ID), PASTA: Forwarded}
+TWO_SWITCHES: Layout = {**ONE_HOST, ROOT: Clustered, USER: partial(Clustered, user=ORDINARY_ID)}
 TWO_HOSTS: Layout = {**TWO_SWITCHES, BRIDGE: TwoBridges, PASTA: TwoPastas}
 KERNEL_SERVER: Layout = {BRIDGE: Bridged, ROOT: WithKernelServer, PASTA: Forwarded}

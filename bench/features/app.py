@@ -6,7 +6,9 @@ Each part (an entry of app.toml) is a small Python server. Natively, a part star
 from __future__ import annotations
 
 import json
+import os
 import socket
+import subprocess
 import sys
 import tempfile
 import time
@@ -63,11 +65,12 @@ def time_native_start(ports: list[int], is_chain: bool) -> float:
 
 def time_app_up(file: Path, switch_is_up: bool) -> float:
     with Procs() as procs, ExitStack() as stack:
-        switch = Switch(procs, file.with_name("run"))
+        switch = Switch(file.with_name("run"))
         env = {**switch.env, "XDG_STATE_HOME": str(file.with_name("state"))}
-        stack.push(switch)  # also stops a switch that `app up` starts
         if switch_is_up:
-            switch.__enter__()
+            stack.enter_context(switch)
+        else:  # `app up` starts it
+            stack.callback(subprocess.run, [command(), "down", "--force"], env=os.environ | env, capture_output=True)
         log = file.with_name("up.log")
         try:
             started_at = time.monotonic()

@@ -49,7 +49,7 @@ def main() -> None:
         flags = "-O2", "-static", f"-I{sysconfig.get_path('include')}", "-Wl,--unresolved-symbols=ignore-all"
         procs.run(["cc", *flags, "-o", loop, source])
         for label, without in (("compiled core", ""), ("Python alone", "core")):
-            with Switch(procs, Path(folder, f"run{without}"), CPU, without) as switch:
+            with Switch(Path(folder, f"run{without}"), CPU, without) as switch:
                 server = switch.run(*PEER, "server", "0.0.0.0", str(PORT), "blocking", name="db")
                 switch.wait_service("db", procs.spawn(server, env=switch.env, cpu=CPU))
                 client = switch.run(*PEER, "client", "db", str(PORT), "100", str(CONNECTS), name="web")

@@ -54,7 +54,7 @@ def prepare(row: Row, procs: Procs, stack: ExitStack, transact: str, cpu: int | 
         wait_listening(server.pid, port)
         return lambda: parse(procs.run([transact, "client", "127.0.0.1", str(port), *counts], cpu=cpu))
     folder = stack.enter_context(tempfile.TemporaryDirectory())
-    switch = stack.enter_context(Switch(procs, Path(folder, "run"), cpu, row.without))
+    switch = stack.enter_context(Switch(Path(folder, "run"), cpu, row.without))
     serve = switch.run(transact, "server", "0.0.0.0", str(PORT), "polling", name="db")
     server = procs.spawn(serve, env=switch.env, cpu=cpu)
     stack.callback(procs.stop, server)

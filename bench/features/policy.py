@@ -48,7 +48,7 @@ def main() -> None:
             file = Path(folder, f"{count}.toml")
             file.write_text(policy_toml(count))
             for without in ("", "core"):
-                switch = stack.enter_context(Switch(procs, Path(folder, f"{count}{without}"), CPU, without))
+                switch = stack.enter_context(Switch(Path(folder, f"{count}{without}"), CPU, without))
                 argv = switch.run(*PEER, "server", "0.0.0.0", str(PORT), "blocking", name="db")
                 switch.wait_service("db", procs.spawn(argv, env=switch.env, cpu=CPU))
                 started_at = time.monotonic()

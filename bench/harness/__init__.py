@@ -10,7 +10,7 @@ Running a benchmark:
 
 Setting up networks:
 
-    switch      a private switch, driven through its command line
+    switch      a private switch
     namespace   a private network namespace
     bridge      several namespaces, joined by veth pairs and a bridge
     names       dnsmasq, which answers the lookups of programs outside AppSwitch
@@ -23,5 +23,5 @@ Recording results:
     traps       the trapped calls for each request, and how many entered Python
     throughput  the reports of iperf 2, and the repetition of its late runs
     machine     the machine and the tools' versions
-    origin      the same in a sentence, for the pages of test suites
+    origin      the same in prose, for the pages of test suites
 """

@@ -117,7 +117,7 @@ class Lab:
             run_dir /= "run"
         variant = self._variant or Variant(self.APPSWITCH)
         without = ",".join(filter(None, (without, variant.without)))
-        return Switch(self.procs, run_dir, cpu, without, options, enter, user, variant.executable)
+        return Switch(run_dir, cpu, without, options, enter, user, variant.executable)
 
     @cached_property
     def compiler(self) -> str | None:

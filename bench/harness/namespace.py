@@ -1,4 +1,8 @@
-"""An anonymous network namespace. A sleeping process holds it, so it disappears however the run ends."""
+"""An anonymous network namespace. A sleeping process holds it, so it disappears however the run ends.
+
+Unlike the tests' `support.hosts.Namespace`, it can belong to a user namespace. pasta and slirp4netns need that, and so
+does a bridge that an ordinary user measures.
+"""
 
 from __future__ import annotations
 

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import ctypes
 import os
-import select
 import signal
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
-from types import TracebackType
-from typing import TypeVar
+from typing import Any, TypeVar
+
+from support.modes import MYSELF
+from support.program import Program
 
 PR_SET_PDEATHSIG = 1  # prctl(2)
 _libc = ctypes.CDLL(None)
+_PREFIX = "appswitch-bench-"
+_GRACE = 0.3
 
 T = TypeVar("T")
 
@@ -26,7 +28,10 @@ class Unavailable(Exception):
 
 
 def until(probe: Callable[[], T | None], what: str, seconds: float = 10.0, pause: float = 0.01) -> T:
-    """Poll `probe` until it returns a true value, and return that. Raises Unavailable, naming `what`, on timeout."""
+    """Poll `probe` until it returns a true value, and return that. Raises Unavailable, naming `what`, on timeout.
+
+    Unlike the tests' `wait_until`, it keeps its pace, because some benchmarks time the wait.
+    """
     deadline = time.monotonic() + seconds
     while True:
         result = probe()
@@ -43,22 +48,20 @@ def brief(text: str) -> str:
     return lines[-1] if lines else "it said nothing"
 
 
-@dataclass
 class Procs:
-    """Starts processes and stops them all on exit. Each has its own session, so Ctrl-C reaches only this process."""
+    """Starts the tests' `Program`s, and stops them on exit. Each has a session, so Ctrl-C reaches only this process."""
 
-    _live: list[subprocess.Popen[bytes]] = field(default_factory=list)
+    def __init__(self) -> None:
+        self._live: dict[subprocess.Popen[bytes], Program] = {}
 
     def __enter__(self) -> Procs:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         # Signal all processes first, so that they exit in parallel.
-        for proc in self._live:
-            _signal_group(proc, signal.SIGTERM)
-        for proc in reversed(self._live[:]):
+        for program in self._live.values():
+            program.signal_group(signal.SIGTERM)
+        for proc in reversed([*self._live]):
             self.stop(proc)
 
     def spawn(
@@ -74,42 +77,19 @@ class Procs:
 
         Raises Unavailable if it cannot be started.
         """
-
-        def prepare() -> None:
-            # Have the kernel kill the child even if this process gets SIGKILL.
-            _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-            if cpu is not None:
-                os.sched_setaffinity(0, {cpu})
-
         with (
             open(out or os.devnull, "ab") as stdout,
             open(err or os.devnull, "ab") as stderr,
+            tempfile.TemporaryDirectory(prefix=_PREFIX) as unused_folder,
         ):
-            try:
-                proc = subprocess.Popen(
-                    argv,
-                    stdin=subprocess.DEVNULL,
-                    stdout=stdout,
-                    stderr=stderr,
-                    env={**os.environ, **(env or {})},
-                    start_new_session=True,
-                    preexec_fn=prepare,
-                )
-            except OSError as error:
-                raise Unavailable(f"{Path(argv[0]).name} could not be started: {error.strerror}") from error
-        self._live.append(proc)
-        return proc
+            program = _start(argv, Path(unused_folder), env, cpu, stdout=stdout, stderr=stderr)
+        self._live[program.process] = program
+        return program.process
 
-    def stop(self, proc: subprocess.Popen[bytes], grace: float = 0.3) -> None:
+    def stop(self, proc: subprocess.Popen[bytes], grace: float = _GRACE) -> None:
         """Stop a process and its group with SIGTERM, and with SIGKILL after `grace` seconds."""
-        _signal_group(proc, signal.SIGTERM)
-        try:
-            proc.wait(grace)
-        except subprocess.TimeoutExpired:
-            _signal_group(proc, signal.SIGKILL)
-            proc.wait()
-        if proc in self._live:
-            self._live.remove(proc)
+        if program := self._live.pop(proc, None):
+            program.stop(grace)
 
     def run(
         self,
@@ -126,39 +106,37 @@ class Procs:
         program `name`, or by its first two words.
         """
         name = name or " ".join([Path(argv[0]).name, *argv[1:2]])
-        # Use files, because a background child that kept a pipe open would block the read forever.
-        with tempfile.TemporaryDirectory(prefix="appswitch-bench-") as folder:
-            out, err = Path(folder, "out"), Path(folder, "err")
-            proc = self.spawn(argv, out=out, err=err, env=env, cpu=cpu)
+        with tempfile.TemporaryDirectory(prefix=_PREFIX) as folder:
+            program = _start(argv, Path(folder), env, cpu)
             try:
-                code = _wait(proc, seconds)
-            except subprocess.TimeoutExpired:
+                code = program.wait(seconds)
+            except AssertionError:
                 raise Unavailable(f"`{name}` took longer than {seconds:g} s") from None
             finally:
-                self.stop(proc)
+                if program.returncode is None:
+                    program.stop(_GRACE)
             if code:
-                raise Unavailable(f"`{name}` failed ({_describe_exit(code)}): {brief(err.read_text(errors='replace'))}")
-            return out.read_text(errors="replace")
+                raise Unavailable(f"`{name}` failed ({_describe_exit(code)}): {brief(program.errors())}")
+            return program.output()
 
 
-def _wait(proc: subprocess.Popen[bytes], seconds: float) -> int:
-    """Wait like `proc.wait`, but on a pidfd. `proc.wait` polls every 50 ms, which would count as idle time."""
-    pidfd = os.pidfd_open(proc.pid)
+def _start(argv: Sequence[str], folder: Path, env: Mapping[str, str] | None, cpu: int | None, **popen: Any) -> Program:
+    """Start a program whose output goes to files in `folder`, unless `popen` names others. Raises Unavailable."""
+
+    def prepare() -> None:
+        # Have the kernel kill the child even if this process gets SIGKILL.
+        _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+        if cpu is not None:
+            os.sched_setaffinity(0, {cpu})
+
+    popen |= {"process_group": None, "start_new_session": True, "preexec_fn": prepare}
     try:
-        ended = select.select([pidfd], [], [], seconds)[0]
-    finally:
-        os.close(pidfd)
-    return proc.wait(seconds if ended else 0)  # a tracer must reap a traced process first
+        return Program(
+            argv, directory=folder, label="program", person=MYSELF, env={**os.environ, **(env or {})}, **popen
+        )
+    except OSError as error:
+        raise Unavailable(f"{Path(argv[0]).name} could not be started: {error.strerror}") from error
 
 
 def _describe_exit(code: int) -> str:
     return f"exit code {code}" if code > 0 else signal.Signals(-code).name
-
-
-def _signal_group(proc: subprocess.Popen[bytes], number: int) -> None:
-    # Signal only while the leader is unreaped, because afterwards its pid may be reused.
-    if proc.poll() is None:
-        try:
-            os.killpg(proc.pid, number)
-        except ProcessLookupError:
-            pass

@@ -1,28 +1,28 @@
-"""Starts a private switch (the AppSwitch daemon) for a benchmark, and controls it only through its command line."""
+"""A private switch (the AppSwitch daemon) for a benchmark. The tests' fixture starts, queries and stops it."""
 
 from __future__ import annotations
 
-import json
 import os
-import signal
 import subprocess
-import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import TracebackType
 from typing import Any
 
-from .procs import Procs, Unavailable, brief, until
+import support.switch
+from support.command import installed_command
+from support.modes import MYSELF, Mode
+from support.program import Program
+
+from .procs import Unavailable, brief, until
 
 TAG = "group=bench"
-#: A user and group ID that Debian leaves unused.
-ORDINARY_USER = 64123
 
 
 def command() -> str:
     """Return the `appswitch` executable: $APPSWITCH, or else the one next to this interpreter."""
-    return os.environ.get("APPSWITCH") or str(Path(sys.executable).with_name("appswitch"))
+    return os.environ.get("APPSWITCH") or str(installed_command())
 
 
 @dataclass
@@ -31,9 +31,9 @@ class Switch:
 
     `without` names the features to disable (APPSWITCH_WITHOUT), and `options` are those of `up`. `enter` is the
     command prefix that leads into the switch's namespaces. `user` owns the switch and its programs, if that is given.
+    Its methods raise Unavailable if the switch does not answer.
     """
 
-    procs: Procs
     run_dir: Path
     cpu: int | None = None
     without: str = ""
@@ -41,7 +41,6 @@ class Switch:
     enter: Sequence[str] = ()
     user: int | None = None
     executable: str = field(default_factory=command)
-    _start_times: dict[int, int] = field(default_factory=dict)
 
     @property
     def env(self) -> Mapping[str, str]:
@@ -49,125 +48,102 @@ class Switch:
         return {"APPSWITCH_RUN_DIR": str(self.run_dir), "APPSWITCH_WITHOUT": self.without}
 
     @property
-    def _cli(self) -> list[str]:
+    def prefix(self) -> list[str]:
+        """The words that run a command in the switch's namespaces, as its user."""
         if self.user is None:
-            return [self.executable]
+            return [*self.enter]
         ids = [f"--reuid={self.user}", f"--regid={self.user}", "--clear-groups"]
-        return ["setpriv", *ids, "--pdeathsig=keep", "env", "--chdir=/", f"HOME={self.run_dir.parent}", self.executable]
+        return [*self.enter, "setpriv", *ids, "--pdeathsig=keep", "env", "--chdir=/", f"HOME={self.run_dir.parent}"]
 
     def __enter__(self) -> Switch:
-        log = self.run_dir.with_suffix(".log")
-        argv = [*self.enter, *self._cli, "up", *self.options]
-        up = self.procs.spawn(argv, out=log, err=log, env=self.env, cpu=self.cpu)
-
-        def ready() -> bool:
-            if up.poll():
-                raise Unavailable(f"`appswitch up` failed: {brief(log.read_text(errors='replace'))}")
-            try:
-                self.status()
-            except Unavailable:
-                return False
-            return True
-
+        self._fixture = _Fixture(self)
         try:
-            until(ready, "an answer from the switch", 15.0, pause=0.1)
+            with _or_unavailable("`appswitch up` failed"):
+                self._fixture.up(*self.options)
         except BaseException:
-            self._down()
+            self._fixture.close()
             raise
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._down()
-
-    def _down(self) -> None:
-        try:
-            self.procs.run([*self._cli, "down", "--force"], seconds=15.0, env=self.env)
-        except Unavailable:
-            pass
-        # Kill any process that `down` left. The start time guards against a reused pid.
-        for pid, started_at in self._start_times.items():
-            if _start_time(pid) == started_at:
-                try:
-                    os.kill(pid, signal.SIGKILL)
-                except ProcessLookupError:
-                    pass
-        self._start_times.clear()
+    def __exit__(self, *_: object) -> None:
+        with _or_unavailable("the switch did not stop cleanly"):
+            self._fixture.close()
 
     def status(self) -> dict[str, Any]:
-        """Return the result of `appswitch status -o json`. Raises Unavailable if the switch does not answer."""
-        text = self.procs.run([*self._cli, "status", "-o", "json"], seconds=10.0, env=self.env)
-        try:
-            answer = json.loads(text)
-            pids = [int(row["pid"]) for row in answer.get("processes", [])]
-        except (ValueError, TypeError, KeyError, AttributeError) as error:
-            raise Unavailable("`appswitch status -o json` did not print what was expected") from error
-        for pid in pids:
-            started_at = _start_time(pid)
-            if started_at is not None:
-                self._start_times.setdefault(pid, started_at)
-        result: dict[str, Any] = answer
-        return result
+        """Return the result of `appswitch status -o json`."""
+        with _or_unavailable("`appswitch status` failed"):
+            return dict(self._fixture.ask("status"))
 
     def token(self) -> str:
         """Return the token with which another switch joins this one's cluster."""
-        return self.procs.run([*self._cli, "token"], seconds=10.0, env=self.env).strip()
+        with _or_unavailable("`appswitch token` failed"):
+            return str(self._fixture.cli("token")).strip()
 
     def pids(self) -> dict[int, str]:
         """Return the role of each of the switch's processes, by pid."""
-        rows = self.status().get("processes") or []
-        found = {int(row["pid"]): str(row.get("role", "?")) for row in rows}
-        if not found:
-            raise Unavailable("`appswitch status` does not tell the switch's processes")
-        return found
+        return {row["pid"]: row["role"] for row in self.status()["processes"]}
 
     def run(
         self, *argv: str, name: str | None = None, transport: str = "auto", options: Sequence[str] = ()
     ) -> list[str]:
         """Return the command line that runs a program under this switch. A server needs a `name` to be found."""
-        identity = ["--name", name] if name else []
-        return [
-            *self.enter,
-            *self._cli,
-            "run",
-            *identity,
-            "--tag",
-            TAG,
-            "--transport",
-            transport,
-            *options,
-            "--",
-            *argv,
-        ]
+        options = ["--transport", transport, *options]
+        return [*self.prefix, *self._fixture.command_line(argv, name=name, tags=[TAG], options=options)]
 
     def wait_service(self, name: str, server: subprocess.Popen[bytes]) -> None:
         """Wait until the service table lists `name`. Raises Unavailable if the server exits first."""
 
-        def listed() -> bool:
+        def is_listed() -> bool:
             if server.poll() is not None:
                 raise Unavailable(f"the server {name} ended before it listened")
-            text = self.procs.run([*self._cli, "services", "-o", "json"], seconds=10.0, env=self.env)
-            return name in text
+            return bool(self._services(name))
 
-        until(listed, f"the row of {name} in `appswitch services`", 15.0, pause=0.1)
+        until(is_listed, f"the row of {name} in `appswitch services`", 15.0, pause=0.1)
 
     def address(self, name: str) -> str:
         """Return the virtual IP of a service that `wait_service` has seen."""
-        text = self.procs.run([*self._cli, "services", "-o", "json"], seconds=10.0, env=self.env)
-        for row in json.loads(text):
-            if row["name"] == name:
-                return str(row["vip"])
+        for row in self._services(name):
+            return str(row["vip"])
         raise Unavailable(f"`appswitch services` does not show {name}")
 
+    def _services(self, name: str) -> list[support.switch.Row]:
+        with _or_unavailable("`appswitch services` failed"):
+            return self._fixture.services(name)
 
-def _start_time(pid: int) -> int | None:
-    """Return a process's start time in ticks since boot (proc_pid_stat(5), field 22), or None if it is gone."""
+
+class _Fixture(support.switch.Switch):
+    """The tests' switch, with a benchmark's run directory, namespaces and CPU."""
+
+    def __init__(self, switch: Switch) -> None:
+        super().__init__(Mode("bench", MYSELF, MYSELF), lambda _: Path(switch.executable))
+        self.run_dir = switch.run_dir
+        self._switch = switch
+
+    def environment(self) -> dict[str, str]:
+        return {**os.environ, **self._switch.env}
+
+    def start(self, argv: Sequence[str], *arguments: Any, **keywords: Any) -> Program:
+        pin = [] if self._switch.cpu is None else ["taskset", "--cpu-list", str(self._switch.cpu)]
+        return super().start([*pin, *self._switch.prefix, *argv], *arguments, **keywords)
+
+    def _down(self) -> list[str]:
+        """Stop the switch, and report nothing as left over, because its programs may still run."""
+        if self.is_up():
+            self.control("down", "--force")
+        return []
+
+    def _remove_leftovers(self) -> list[str]:
+        """Leave the programs to the `Procs` that started them."""
+        return []
+
+
+@contextmanager
+def _or_unavailable(what: str) -> Iterator[None]:
+    """Turn a failed check of the fixture into Unavailable."""
     try:
-        text = Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return None
-    return int(text.rpartition(")")[2].split()[19])
+        yield
+    except AssertionError as error:
+        raise Unavailable(f"{what}: {brief(str(error))}") from error
 
 
 def context_switches(pids: Sequence[int]) -> int:

@@ -1,6 +1,9 @@
 """Measures a connect under a long allow list, beside `--egress allow`, and the switch's memory after many lookups.
 
 It needs root. Run as a module, it is the client or the server of that measurement, in a new network namespace.
+
+The program looks up more and more different names. At each stage, it takes turns with a program under
+`--egress allow`, and both connect to an allowed server. The switch has one worker, and all processes share one core.
 """
 
 from __future__ import annotations
@@ -111,7 +114,7 @@ def run(lab: Lab) -> None:
         stack.callback(lab.procs.stop, lab.procs.spawn([*host.enter, *_MODULE, "server"], cpu=CPU))
         wait_listening(host.pid, PORT)
         options = "--workers", "1", "--resolver", f"{RESOLVER[0]}:{RESOLVER[1]}"
-        switch = stack.enter_context(Switch(lab.procs, lab.folder / CASE, CPU, "", options, host.enter))
+        switch = stack.enter_context(Switch(lab.folder / CASE, CPU, "", options, host.enter))
         clients = {
             PLAIN: _start_client(switch, stack, "--egress", "allow"),
             LISTED: _start_client(switch, stack, "--egress-allow", f"@{patterns}"),

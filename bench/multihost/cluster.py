@@ -17,6 +17,10 @@ from pathlib import Path
 
 from appswitch.model.address import pack
 from appswitch.table.store import Table
+from support.hosts import Host, Hosts
+from support.modes import MYSELF
+from support.program import Program
+from system.service.acting import SOURCES, Actor, start_actor
 
 from ..harness import page
 from ..harness.lab import Lab, need
@@ -30,13 +34,6 @@ from ..host.transactions import parse as parse_transactions
 from ..report import cluster as report
 from . import delay
 
-sys.path.insert(0, str(page.ROOT / "tests"))
-
-from support.hosts import Host, Hosts
-from support.modes import MYSELF
-from support.program import Program
-from system.service.acting import SOURCES, Actor, start_actor
-
 HOSTS = 5
 NATIVE, APPSWITCH = "native", Lab.APPSWITCH
 PAIRS = {NATIVE: (0, 1), Lab.NO_CORE: (2, 3), APPSWITCH: (0, 1)}
@@ -45,7 +42,7 @@ PINNED, UNPINNED = "one core", "unpinned"
 PLACEMENTS: dict[str, int | None] = {PINNED: 0, UNPINNED: None}
 ROLES = {"blocking": 7000, "polling": 7001, "echo": 7002, "iperf": 5001}
 """The port of each kind of server."""
-SIZES = {"8 KiB": 8 << 10, "128 KiB": 128 << 10}
+SIZES = {"128 KiB": 128 << 10}
 _POLL_INTERVAL = 0.0003
 """Seconds between polls of the hosts' service tables."""
 _TIMEOUT = 60.0
@@ -179,7 +176,7 @@ def _await_native(host: Host, port: int) -> None:
 
 
 def between_two(cluster: Cluster) -> None:
-    """Measure connects, exchanges and throughput between two hosts, alternating with native TCP."""
+    """Measure new connections, exchanges and throughput between two hosts, alternating with native TCP."""
     lab = cluster.lab
     count = lab.settings.transactions
     for placement, cpu in PLACEMENTS.items():
@@ -203,7 +200,6 @@ def _measure_round(pair: Pair, placement: str, count: int) -> None:
 
     for role in ("blocking", "polling"):
         timings = parse_transactions(pair.run([*lab.transact, "client", "{}", str(ROLES[role]), *counts]))
-        add("connect", f"{role} server", timings.connect)
         add("transaction", f"{role} server", timings.median)
     lines = pair.run([*lab.transact, "exchange", "{}", str(ROLES["echo"]), *counts]).split()
     add("exchange", "1 byte each way", quantile([int(line) / 1000 for line in lines], 0.5))

@@ -12,14 +12,11 @@ import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from ..harness.paths import ROOT
-from ..harness.switch import command
-
-sys.path.insert(0, str(ROOT / "tests"))
-
 from support.hosts import Host, Hosts
 from system.health.pools import await_states, site, taught
 from system.service.acting import SOURCES, Actor, start_actor
+
+from ..harness.switch import command
 
 _SECONDS, _CLIENTS, _RUNS = 10, 10, 5
 #: A server that handles one request at a time. The first `cold` requests take ten times as long.

@@ -5,19 +5,12 @@ from __future__ import annotations
 import contextlib
 import math
 import random
-import resource
-import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Any
 from unittest import mock
-
-from ..harness.paths import ROOT
-from ..report.scale import MISSED_FOR, SHARES
-
-sys.path.insert(0, str(ROOT / "tests"))
 
 from appswitch.cluster.repair import JOIN_DELAY
 from appswitch.gossip.member import Member, MemberEvent
@@ -26,6 +19,8 @@ from appswitch.gossip.settings import LAN, Timings
 from unit.gossip.formed import KEYS, LABEL, formed, shortcuts
 from unit.gossip.simulator import META, Host, World
 from unit.gossip.tables import Tables, tables
+
+from ..report.scale import MISSED_FOR, SHARES
 
 Figures = dict[str, Any]
 
@@ -261,7 +256,10 @@ def slow(size: int, lag: float, seconds: float, seed: int, paused: bool = False)
 
 
 def load(size: int, services: int, changes: float, seconds: float, seed: int) -> Figures:
-    """Measure each host's traffic and CPU time with many services that change continuously."""
+    """Measure each host's traffic and CPU time with many services that change continuously.
+
+    Changes that are still spreading make checksums differ for a moment, which should not start any `comparisons`.
+    """
     world = World(seed, timings(size))
     world.keep_events = False
     each = max(1, services // size)
@@ -370,10 +368,9 @@ SCENES: dict[str, Callable[..., Figures]] = {
 
 
 def play(name: str, arguments: dict[str, Any]) -> Figures:
-    """Run one scenario in this process, and add its CPU time and the peak of its memory to the figures."""
+    """Run one scenario in this process, and add its CPU time to the figures."""
     random.seed(0)
     started_at = time.process_time()
     with shortcuts():
         figures = SCENES[name](**arguments)
-    peak = 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return figures | {"seconds": time.process_time() - started_at, "memory": peak}
+    return figures | {"seconds": time.process_time() - started_at}

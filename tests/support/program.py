@@ -129,15 +129,15 @@ class Program:
         self.process.kill()
         return self.wait(timeout)
 
-    def stop(self) -> None:
+    def stop(self, grace: float = GRACE) -> None:
         """End it and its children, by force if asking does not help; for the end of a test."""
         if self.process.stdin is not None:
             self.process.stdin.close()
         if self.returncode is None:
-            self._signal_group(signal.SIGTERM)
-            self._signal_group(signal.SIGCONT)
-            self._await_end(GRACE)
-        self._signal_group(signal.SIGKILL)
+            self.signal_group(signal.SIGTERM)
+            self.signal_group(signal.SIGCONT)
+            self._await_end(grace)
+        self.signal_group(signal.SIGKILL)
         self.process.wait(DEADLINE)
 
     def _await_end(self, timeout: float) -> None:
@@ -150,7 +150,8 @@ class Program:
                 self.process.wait(DEADLINE)  # its tracer, if it has one, reaps it first
             os.close(pidfd)
 
-    def _signal_group(self, number: int) -> None:
+    def signal_group(self, number: int) -> None:
+        """Send a signal to the program and its children."""
         # The group may outlive it, and keeps its number. One that ended with it may be a stranger's by now, its leader
         # ended like that of a switch's processes; so is one whose number is a process's again.
         if self.returncode is not None and (not self._group_left or Path(f"/proc/{self.pid}").exists()):
