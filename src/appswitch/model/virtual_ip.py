@@ -4,9 +4,6 @@ A *claim* is a running program's use of a name and an address. Each host assigns
 knows (`assign`). Two hosts that did not know of each other may thus give one address to different users, or to two
 names that hash to it. `settle` resolves that, with the same result on every host. A user ID is assumed to mean the same
 person on all hosts, as in NFS (RFC 5531, appendix A).
-
-After a partition, the user who took a name or address first keeps it. The other user's programs keep running, but
-cannot be reached until they are restarted or the winning programs end.
 """
 
 from __future__ import annotations

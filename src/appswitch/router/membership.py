@@ -32,8 +32,8 @@ DEFAULT_TIMINGS = "lan"
 #: joining the other hosts without the tunnel.
 _SECURE_SEEDS = "secure_seeds"
 _MACHINE_IDS = ("/etc/machine-id", "/sys/class/dmi/id/product_uuid")
+#: The limits on the saved seeds and members, from which a restarted host learns of the others.
 MAX_SEEDS = 16
-#: The limits on the saved members and seeds, from which a restarted host learns of the others.
 MAX_PEERS = 256
 #: Values of `SavedOption.origin`.
 FLAG = "flag"

@@ -2,8 +2,7 @@
 
 With them, other hosts tell whether a connection to this host is meant for a program that has announced its name.
 
-A native server takes precedence: it gets the connections to its port, beginning within about a second of its start. Nor
-is a connection redirected if the policy reserves this host's real address for another owner.
+A native server takes precedence: it gets the connections to its port, beginning within about a second of its start.
 """
 
 from __future__ import annotations

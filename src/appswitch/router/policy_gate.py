@@ -10,8 +10,8 @@ they change, other hosts' rows are checked again, and the mirror omits those tha
 
 On a restart, `up` waits 2 s for a member to answer, and then up to 16 s for the policy.
 
-A first join fails if the policy takes longer. A restarted host that reaches no member uses its stored policy for its
-local and outside connections. `policy apply` there exits with 3, because the other hosts have not got the new policy.
+A first join fails if the policy takes longer. On a restarted host that reaches no member, `policy apply` exits with 3,
+because the other hosts have not got the new policy.
 """
 
 from __future__ import annotations

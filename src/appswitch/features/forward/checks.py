@@ -1,8 +1,4 @@
-"""Checks a forwarder's targets against the rows of `services` and `ps`, and chooses its identity. No I/O.
-
-At its start, the command fails for an unknown name or a denial, and warns of a service that is not up. For that, it
-connects once to an outside target. A part reports both through its health.
-"""
+"""Checks a forwarder's targets against the rows of `services` and `ps`, and chooses its identity. No I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Tells a forwarder's user, and the switch, which of its targets work."""
+"""Tells a forwarder's user, and the switch, which of its targets work.
+
+At its start, `appswitch forward` fails for an unknown name or a denial, and warns of a service that is not up. For
+that, it connects once to an outside target. A part with `outside` reports both through its health.
+"""
 
 from __future__ import annotations
 

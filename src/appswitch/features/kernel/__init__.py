@@ -38,6 +38,7 @@ A program can notice these differences, besides those in the manual:
 - A connect to a failed instance on another host fails within 2.5 seconds if the service has other instances. Clients
   then skip the failed instance for 10 seconds.
 - A client need not wait for gossip to announce a new port below 32768 if the server has its name and generator.
+- Its connections to an address from `instances.NAME` take the fallback if that instance has no hostname.
 - The program shares the host's network sysctls and ephemeral ports. `/proc/self/net` is the host's too, except in the
   program's first process.
 - `appswitch flows` shows no set-up times.

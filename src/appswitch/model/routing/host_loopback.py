@@ -2,10 +2,6 @@
 
 Programs of one virtual IP share a localhost, which is not the machine's. `--host-port` lets them reach ports of the
 machine's. A *copy* is one running application of `appswitch app`. `trap.addresses.machine_ports` gathers the inputs.
-
-With `--host-ports all`, the machine's PostgreSQL could answer a health command such as `pg_isready`, and the part would
-seem ready too early. Such a command is therefore refused at the machine's localhost until its own part listens. Host
-ports that are listed by number are always open to it.
 """
 
 from __future__ import annotations

@@ -80,8 +80,10 @@ class Status(TypedDict):
     counters: dict[str, int]
     cluster: Annotated[dict[str, Any] | None, "Its label and key, and this host's name and address."]
     gateway: Annotated[dict[str, Any] | None, "Its roles, addresses, ports and problems, if this host is one."]
-    gateway_connections: Annotated[dict[str, int], "Open TCP connections of its gateway: ingress, egress."]
-    unserved: Annotated[list[dict[str, Any]], "Programs that have outlived their switch."]
+    gateway_connections: Annotated[dict[str, int], "Open TCP connections of its gateway process: ingress, egress."]
+    unserved: Annotated[
+        list[dict[str, Any]], "Programs of an earlier switch that this one could not adopt, and that have no network."
+    ]
     missing: Annotated[list[dict[str, Any]], "Features that this kernel lacks."]
     fenced: Annotated[list[dict[str, Any]], "Programs that stalled a worker, and now have their own."]
     injected_faults: Annotated[list[FaultDocument], "The faults of `appswitch fault` that are in force."]

@@ -60,19 +60,19 @@ _COUNTER_GROUPS = (
     ),
     (
         "header_rejections",
-        "Incoming connections from other hosts closed because of their header.",
+        "Connections from the network that were closed for lack of a valid header, which proves a client's identity.",
         "reason",
         _counters_by_label("header_", "missing timeout malformed forged misdirected stale replayed"),
     ),
     (
         "datagram_rejections",
-        "Incoming datagrams from other hosts dropped.",
+        "Invalid datagrams from the network that were dropped.",
         "reason",
         _counters_by_label("udp_", "too_long malformed forged stale replayed misdirected"),
     ),
     (
         "gossip_rejections",
-        "Gossip refused.",
+        "Gossip that was refused because it was invalid, or because this host was busy.",
         "reason",
         _counters_by_label("gossip_", "wrong_key unsealed foreign_cluster malformed oversized incompatible busy"),
     ),
@@ -111,8 +111,10 @@ def _switch_metrics(status: Row) -> Iterator[Family]:
     yield _gauge("uptime_seconds", "Time since the switch came up.", status["uptime_s"])
     yield _gauge("workers", "Processes that answer trapped calls.", status["workers"])
     yield _gauge("programs", "Programs under the switch.", status["programs"])
-    yield _gauge("fenced_programs", "Programs that stalled a worker, and now have their own.", len(status["fenced"]))
-    yield _gauge("unserved_programs", "Programs that have outlived their switch.", len(status["unserved"]))
+    help_text = "Programs that stalled a worker, and now have their own so that they delay no others."
+    yield _gauge("fenced_programs", help_text, len(status["fenced"]))
+    help_text = "Programs of an earlier switch that this one could not adopt, and that have no network."
+    yield _gauge("unserved_programs", help_text, len(status["unserved"]))
     yield _gauge("injected_faults_in_force", "Injected faults that have not ended.", len(status["injected_faults"]))
     yield Family("restarts", "counter", "Restarts of the switch's processes.", [Sample({}, status["restarts"])])
 
@@ -162,7 +164,8 @@ def _instances(instances: list[Row]) -> Family:
 
 def _gateway_connections(counts: Mapping[str, int]) -> Family:
     samples = [Sample({"direction": direction}, count) for direction, count in counts.items()]
-    return Family("gateway_connections", "gauge", "Open TCP connections that this host's gateway carries.", samples)
+    help_text = "Open TCP connections whose data this host's gateway process copies."
+    return Family("gateway_connections", "gauge", help_text, samples)
 
 
 def _flow_metrics(totals: list[Row]) -> Iterator[Family]:

@@ -12,8 +12,9 @@ A program can notice these differences:
   those have set `no_new_privs`, and to the children that such threads start later. A privileged thread can restrict
   itself without setting that flag, and its rules then apply to all threads of the process.
 
-A worker that restarts forgets the program's rules. The port of a forgotten rule is denied, although the program's
-ruleset allows it.
+A worker remembers only the program's last 256 rules, and forgets them when it restarts. The port of a forgotten rule is
+denied, although the program's ruleset allows it. A program can have 64 different sets of allowed ports. A process that
+restricts itself to yet another set cannot bind any port, nor connect with TCP.
 """
 
 from __future__ import annotations

@@ -8,7 +8,6 @@ A client takes the fallback from the start in these cases:
 
 - It has `--sandbox`, an allow list, `--egress deny` or `--transport tcp`, or the kernel lacks Landlock.
 - It has bound its socket, shares it with another process, or has set a rare option such as SO_ZEROCOPY.
-- It connects to an address from `instances.NAME` whose instance has no hostname. This holds under every generator.
 """
 
 from __future__ import annotations
