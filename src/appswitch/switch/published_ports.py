@@ -15,8 +15,7 @@ With `--expose 8080:80`, `appswitch ps` warns if the program does not listen on 
 Besides the worker, `lsof` may name a server that shares a published port, or the gateway process, if it has a
 connection there.
 
-Each published port counts as up to two of the descriptors that the switch's user has in flight (unix(7)). With about
-500 ports, that user's processes need a `ulimit -n` above 1024 to pass descriptors to each other.
+Each published port counts as up to two of the descriptors that the switch's user has in flight (unix(7)).
 
 If a user kills a worker to free its port, `appswitch status` says for 10 minutes how to free that port.
 """

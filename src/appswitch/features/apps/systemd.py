@@ -8,9 +8,6 @@ A part's `stop-timeout` becomes its unit's `TimeoutStopSec=`, with 10 s added fo
 An export is refused if one of its units would have the name of an existing unit, such as a package's unit in
 `/usr/lib/systemd`. It replaces only units that were exported from the same app.toml. To avoid a collision, give the
 application another name with `--as`.
-
-Exported units and `app exec` do not remember that a step has finished on another host, so they wait for it at each
-start.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Installs our runc wrapper and its settings in a folder from which a container engine can safely run it as root.
-
-Podman allows `--cgroups=disabled` only with certain runtimes. For that option, the runtime must be installed with
-`--runc crun`, and `containers.conf` needs `runtime_supports_nocgroup = ["crun", "appswitch"]` under `[engine]`.
-"""
+"""Installs our runc wrapper and its settings in a folder from which a container engine can safely run it as root."""
 
 from __future__ import annotations
 

@@ -83,6 +83,7 @@ def entries(service: KubernetesService, slices: Collection[EndpointSlice], node:
                 if not service.node_local or endpoint.node == node
             ]
             ready = {target for target, endpoint in candidates if endpoint.ready}
+            # If a Service has no ready endpoint, those that are terminating but still serve are used.
             usable = ready or {target for target, endpoint in candidates if endpoint.draining}
             if any(endpoint.hinted for _, endpoint in candidates) or (service.node_local and not usable):
                 continue

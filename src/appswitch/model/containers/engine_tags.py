@@ -7,8 +7,6 @@ give it the tag `compose.project`.
 
 If a policy's owners give the tag `compose.project=shop` to the hosts `shop-*`, that project's containers do not start
 on any other host.
-
-A test names such a service as `{ name = "db.shop", tag = "compose.project=shop" }`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Decides which environment variables reach a program in a sandbox. Any other may hold a secret.
 
-A tool that starts sandboxes from untrusted settings should pass their variables and working folder with `--env-prefix`
-and `--workdir`. These take effect only inside the sandbox, so they cannot influence `run` itself.
+The variables of `--env-prefix` take effect only inside the sandbox, so they cannot influence `run` itself.
 """
 
 from __future__ import annotations

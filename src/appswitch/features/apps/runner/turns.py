@@ -1,7 +1,4 @@
-"""Lets one command at a time deploy an application.
-
-The replacement of a copy as a whole, as after a change of its sandbox, is refused while a step runs.
-"""
+"""Lets one command at a time deploy an application."""
 
 from __future__ import annotations
 

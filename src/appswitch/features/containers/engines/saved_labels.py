@@ -4,7 +4,7 @@ Docker may delete an image that a container still uses, as its containerd image 
 Neither a container's labels nor its image can change, so the first answer stays true. It is kept in Docker's folder for
 the container, which only root can write, which survives a reboot, and which is removed with the container.
 
-If its image was deleted before its first start, a labelled container must be created again.
+A labelled container whose image was deleted before the container's first start must be created again.
 """
 
 from __future__ import annotations

@@ -4,9 +4,6 @@ A *plain* container has no appswitch.* label. With *scoped* names, nobody relies
 
 Only the container's own labels count, and not those of a container whose network it joins.
 
-With flat names, a container runs under AppSwitch even without a label if it has `CAP_NET_ADMIN` or `--privileged`, or
-joins the network of such a container or of a pod with a service mesh's rules.
-
 A container that inherits an allow list from the container whose network it joins never runs natively. It runs under
 AppSwitch, or is refused if it has `CAP_NET_ADMIN` or `--privileged`, with which it could get around the list.
 

@@ -3,8 +3,10 @@
 They come from Docker's own record of the container, which the container cannot write. A neighbour with an allow list
 resolves them from the service table (`table/containers/neighbour_names.py`).
 
-That allow list needs no entry for a new name. An alias of `docker network connect --link` does need an entry, and so
-does a name that a Podman container gets while it runs.
+After `docker rename`, the old name resolves too, because a container's identity is fixed when it starts.
+
+A neighbour's allow list needs no entry for a new name. An alias of `docker network connect --link` does need an
+entry, and so does a name that a Podman container gets while it runs.
 """
 
 from __future__ import annotations

@@ -9,8 +9,8 @@ there no link in it is followed.
 `run` refuses a home inside the project, one that contains the project or the real home, and one that overlaps the
 profiles or the switch's state.
 
-No link is made where the home has a file of its own. The home's path should have under 80 bytes, because programs such
-as gpg-agent put sockets there, whose paths are limited to 107.
+A missing home is created with mode 0700. No link is made where the home has a file of its own. The home's path should
+have under 80 bytes, because programs such as gpg-agent put sockets there, whose paths are limited to 107.
 """
 
 from __future__ import annotations

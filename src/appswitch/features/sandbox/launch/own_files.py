@@ -1,6 +1,6 @@
 """Keeps AppSwitch's own files from a sandbox: those of any switch, the profiles, and other sandboxes' homes.
 
-A sandbox could also write its profile if it starts in a repository of dotfiles to which the profile is linked.
+`run` refuses a sandbox that could write its own profile, as in a repository of dotfiles to which the profile is linked.
 """
 
 from __future__ import annotations
