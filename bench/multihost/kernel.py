@@ -3,7 +3,7 @@
 It writes a section of docs/results/benchmarks.md.
 It uses the tests' hosts, so tests/ must be on PYTHONPATH.
 
-The hosts are network namespaces with TIME_WAIT turned off.
+TIME_WAIT is turned off on the hosts.
 """
 
 from __future__ import annotations

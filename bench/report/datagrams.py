@@ -34,15 +34,15 @@ def files(run: Run) -> dict[str, str]:
 ## UDP and DNS
 
 These datagrams leave the host, so they pass through the switch's relay. The networks are those of the
-[busy servers](#busy-servers), and the cluster is not encrypted.
+[busy servers](#busy-servers), and the cluster is not encrypted. Between hosts, the bridges are joined by routes.
 
 {made(run, "make bench WHAT=datagrams")}
 
 {rates(results, "datagrams, kB, round trips or lookups a second")}
 
 The streams imitate QUIC without encryption, and 100,000 of their datagrams a second are 1.1 Gbit/s. HTTP/3 counts the
-kB that ngtcp2 {version} downloads. A round trip under the user's switch takes {round_trip} ms. The switch caches DNS
-answers, so only a *new name* for each lookup makes it forward every query.
+kB that ngtcp2 {version} downloads. A round trip of {EXCHANGE_BYTES} bytes under the user's switch takes {round_trip}
+ms. The switch caches DNS answers, so only a *new name* for each lookup makes it forward every query.
 
 {failures(results)}
 

@@ -54,7 +54,8 @@ def files(run: Run) -> dict[str, str]:
     text = f"""
 ## Under pressure
 
-This section counts failures on a Linux bridge and under AppSwitch. A number is bold if it exceeds the bridge's.
+This section counts failures on a Linux bridge and under AppSwitch. A number is bold if it exceeds the bridge's. Some
+cases need two hosts.
 
 {made(run, "make bench WHAT=pressure", 1)}
 

@@ -48,7 +48,7 @@ WORKLOADS = {
         "Only the switch applies the list.",
     ),
     "udp": ("UDP, new socket each time", "A C program opens a socket, exchanges 100 bytes and closes, one at a time."),
-    "nginx-new": ("nginx, new connections", ""),
+    "nginx-new": ("nginx, new connections", "wrk connects for each request."),
     "nginx-kept": ("nginx, kept connections", ""),
 }
 

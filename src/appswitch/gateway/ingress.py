@@ -10,8 +10,7 @@ An outside client has no name and no tags, even if its address equals a virtual 
 names no TCP client (LOCAL, UNSPEC, UDP or a Unix socket) is skipped, and the balancer counts as the client. A header
 may name a client of either family, so an instance of either keeps the balancer's port open.
 
-If the policy denies a client, or all instances fail, its connection is accepted and then reset. A PROXY header from an
-address outside `--proxy-protocol` is ordinary data.
+A PROXY header from an address outside `--proxy-protocol` is ordinary data.
 """
 
 from __future__ import annotations

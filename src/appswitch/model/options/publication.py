@@ -3,8 +3,7 @@
 An ingress gateway is a host that accepts outside clients for the cluster. A *publication* is a program's request for
 one of its ports. Of those that the gateway allows, the one with the earliest logical timestamp (`stamp`) gets the port.
 
-`--gateway-allow` compares the gateway's own numeric ID for a user with the ID that each program's host reports. If two
-services publish the same port, the first keeps it until its programs exit.
+If two services publish the same port, the first keeps it until its programs exit.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Applies `appswitch fault add --dns-fail` to DNS queries. The relay imports this module when it meets the first.
 
 A hit is a *lookup*, which consists of several queries: one for each address family and search domain, and their
-retries. All of them get the verdict of the first.
+retries. All of them get the verdict of the first, provided that a retry keeps its query's ID.
 
 Other effects, such as `--refuse`, never affect the queries that the switch answers.
 

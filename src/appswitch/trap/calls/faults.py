@@ -18,6 +18,9 @@ connected, whom a new worker does not know.
 
 Under `--hang`, a non-blocking connect() returns at once and stays in progress, so the client's own timeout applies. If
 it has none, the kernel gives up after about two minutes.
+
+Under the kernel generator, connect() succeeds at once despite a fault. A refusal then arrives as a reset, and a hang or
+a delay holds back the first data. A port on which nothing listens is refused as usual.
 """
 
 from __future__ import annotations

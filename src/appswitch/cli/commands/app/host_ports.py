@@ -1,6 +1,8 @@
 """The option `--host-ports` of `appswitch app`, which lets parts reach ports of the machine's own localhost.
 
 A part is one entry of the application file, and a copy is one running instance of that file.
+
+The option adds to the file's `host-ports`, so the parts reach the ports of both.
 """
 
 from __future__ import annotations

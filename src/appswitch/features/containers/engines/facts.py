@@ -19,7 +19,7 @@ class Facts:
     image_labels: Mapping[str, str] | None = None
     #: "pod NAMESPACE/NAME", or "project NAME" if `name` is that of a Compose service.
     owner: str = ""
-    #: The ports that the engine publishes, such as 80/tcp.
+    #: The ports that the engine publishes, such as 80/tcp. `appswitch services` does not list them as published.
     published: Sequence[str] = ()
     #: The ports that the switch must publish instead of the engine, as values of --expose.
     expose: Sequence[str] = ()

@@ -5,8 +5,7 @@ took part, which also drops all former hosts. A *succession* is a statement with
 one and these hosts: [old certificate, new certificate, keys of the hosts, names of those left out, user, host].
 Once a host has followed it, nothing that the old key signs counts there.
 
-A host that answered when `rotate` began, but lost contact before it ended, stays a member. It trusts the old key until
-it reaches any member again.
+A host that answered when `rotate` began, but lost contact before it ended, stays a member.
 """
 
 from __future__ import annotations

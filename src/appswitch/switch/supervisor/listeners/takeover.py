@@ -10,9 +10,8 @@ identity has it, it is shut down.
 If the successor exits while the old program still has the listener, the row moves back. Flows keep the number of the
 program that created the listener.
 
-Either both programs use the kernel generator, or neither does. The listener can be lost if the old program exits while
-the switch is down. While it lies only in systemd's descriptor store, new clients are refused. A passed UDP socket works
-only until the program that created it exits.
+The listener can be lost if the old program exits while the switch is down. While it lies only in systemd's descriptor
+store, new clients are refused.
 """
 
 from __future__ import annotations
