@@ -39,6 +39,15 @@ def test_a_long_list_reaches_the_worker_and_explains_its_denials(internet, clien
     assert "write a.test:443" in host.check(["true"], options=["--egress-allow=https://a.test"], status=125).stderr
 
 
+def test_a_suggested_list_has_an_address_that_was_used_before_its_lookup(internet, client_on):
+    host = internet[0]
+    steps = f"[reach({EVIL!r}), reach('evil.test'), reach('shared.test'), reach({CDN!r})]"
+    assert client_on(host, name="audited", options=["--egress-audit"])(steps) == [OPEN] * 4
+    entries = host.cli("policy", "suggest", "--allow-list", "audited", "-o", "json")["entries"]
+    assert client_on(host, *entries)(steps) == [OPEN] * 4
+    assert f"{CDN}:7" not in entries
+
+
 @pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_a_suggested_policy_has_every_name_and_waits_for_old_members(appswitch_command, public, client_on):
     versions = Versions(appswitch_command, public, "0.2.0")

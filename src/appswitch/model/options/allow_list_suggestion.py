@@ -63,6 +63,8 @@ def suggest(flows: Sequence[Row], denials: Sequence[Row], lookups: Lookups) -> t
     audited = [row for row in denials if is_audited(row)]
     named = {(row["client"], row["destination"]): row["dns_name"] for row in audited}
     used = [entry for row in (*flows, *audited) if row["port"] for entry in _entries(row, lookups, named)]
+    # A name cannot allow a connect that came before its lookup, so that one needs the address as well.
+    used += [entry for row in audited if row["port"] and not row["dns_name"] for entry in _entries(row, {}, {})]
     with_ports = {entry.target for entry in used}
     used += [entry for row in audited if not row["port"] for entry in _name(row) if entry.target not in with_ports]
     blocked = [row for row in denials if not is_audited(row)]
