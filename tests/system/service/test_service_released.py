@@ -68,7 +68,9 @@ class Shop:
         self.server = start(switch, name, tags=tags, options=exposed)
         self.clients = [start(switch, tags=tags), start(switch, tags=tags, ip=f"fd00::{self._port:x}")]
         self._stranger = start(switch, tags=["group=2"])
-        self._patient = start(switch, tags=tags, options=["--trace", "--wait-for", f"late-{name}:80"])
+        # It waits for the whole test, which on a busy machine takes longer than the default timeout.
+        waiting = ["--wait-for", f"late-{name}:80", "--wait-timeout", "600"]
+        self._patient = start(switch, tags=tags, options=["--trace", *waiting])
         # Ended by SIGPIPE, as most programs are; Python's ignore it.
         self.server("import signal; signal.signal(signal.SIGPIPE, signal.SIG_DFL)")
         self.server("web = listen(80); last = listen(81); udp = socket(AF_INET, SOCK_DGRAM); udp.bind(('', 700))")
