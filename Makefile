@@ -170,7 +170,7 @@ test-bare: venv
 test-slow: bpf
 	@$(call pytest,--for-tests,-m 'slow and not extended')
 
-# Further variants and longer scenarios, which do not fit into CI's budget.
+# The costlier slow tests, which do not fit into CI's budget.
 test-extended: bpf
 	@$(call pytest,--for-tests,-m extended)
 

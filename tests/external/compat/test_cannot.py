@@ -8,7 +8,7 @@ import pytest
 from external.compat.cannot import IMPOSSIBLE, IN_KERNEL
 from support.switch import Switch
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 SOURCE = Path(__file__).with_name("src") / "cannot.py"
 

@@ -10,12 +10,11 @@ from external.compat.scene import Scene
 from support import modes
 from support.command import installed_command
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 CALLS = "1000"
 
 
-@pytest.mark.extended
 def test_no_call_of_grpc_is_trapped(tmp_path: Path) -> None:
     """`make compat` tries the other transports."""
     if modes.MYSELF.uid != 0:

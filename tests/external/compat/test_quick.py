@@ -10,7 +10,7 @@ from external.compat.scene import Effort
 from support import modes
 from support.needs import need
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 LESS = Effort(one_after_the_other=10, at_once=5)
 IN_CI = ("nginx", "memcached")

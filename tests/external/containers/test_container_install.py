@@ -96,6 +96,7 @@ def test_only_root_has_containers(switch: Switch, python: str, tmp_path: Path) -
     assert ("is not root's" if switch.mode.switch_owner.uid else "does not know this command line") in said
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 def test_a_switch_without_containers_is_refused(new_switch, appswitch_command, public: Path, tmp_path: Path) -> None:
     switch = new_switch()
@@ -107,6 +108,7 @@ def test_a_switch_without_containers_is_refused(new_switch, appswitch_command, p
     assert subprocess.run([tmp_path / "runtime/appswitch-runc", "create", "id"], capture_output=True).returncode == 1
 
 
+@pytest.mark.extended
 def test_names_are_scoped_in_a_new_installation_and_change_only_by_the_flag(tmp_path: Path) -> None:
     def names(*words: str, folder: str = "runtime") -> tuple[bool, bool]:
         said = container(tmp_path, "install", "docker", *words, runtime=folder).stdout
@@ -121,6 +123,7 @@ def test_names_are_scoped_in_a_new_installation_and_change_only_by_the_flag(tmp_
     assert "scoped or flat" in container(tmp_path, "install", "docker", "--names", "other").stderr
 
 
+@pytest.mark.extended
 def test_an_existing_installation_keeps_its_names_on_the_default_bridge(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(checks, "ENGINES", {"docker": ENGINES["docker"]._replace(file=str(tmp_path / "daemon.json"))})
 
@@ -137,6 +140,7 @@ def test_an_existing_installation_keeps_its_names_on_the_default_bridge(tmp_path
     assert "outside or containers" in container(tmp_path, "install", "docker", "--bridge-names", "x").stderr
 
 
+@pytest.mark.extended
 def test_an_existing_installation_keeps_sharing_its_services_with_a_warning(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(checks, "ENGINES", {"docker": ENGINES["docker"]._replace(file=str(tmp_path / "daemon.json"))})
 

@@ -29,6 +29,7 @@ def test_reached_by_name_from_a_container_and_a_program_and_by_its_published_por
     assert docker.sh("curl -sS http://127.0.0.1:8080/") == "hello"
 
 
+@pytest.mark.extended
 def test_doctor_names_a_container_whose_labels_are_ignored(docker: Machine) -> None:
     docker.sh(f"{RUN} --runtime runc -d --name forgetful {GROUP}=1 {BOX}")
     docker.sh(f"{RUN} --runtime runc -d --name unlabelled {BOX}")
@@ -44,12 +45,14 @@ def test_reaches_a_program_of_the_host(docker: Machine) -> None:
     assert docker.sh("docker exec client wget -qO- http://site/") == "host"
 
 
+@pytest.mark.extended
 def test_another_group_is_refused_and_the_switch_says_why(docker: Machine) -> None:
     assert "Permission denied" in docker.sh(f"{RUN} --rm --name other {GROUP}=2 {BOX} wget -qO- http://web/", 1)
     assert ("other", "web") in [(row["client"], row["service"]) for row in docker.ask("denials")]
     assert "web" in docker.sh("appswitch resolve web:80 --as client")
 
 
+@pytest.mark.extended
 def test_a_container_and_its_execs_get_signal_tracers(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name traced -u 1000 --label appswitch.restart-calls=always {GROUP}=1 {BOX} sleep inf")
     docker.sh("docker exec -d traced sleep inf")
@@ -82,6 +85,7 @@ def test_data_is_not_trapped(docker: Machine) -> None:
     assert docker.ask("status")["counters"]["traps"] - before < 100
 
 
+@pytest.mark.extended
 def test_containers_of_one_name_are_balanced_at_the_address_they_chose(docker: Machine) -> None:
     labels = f"{GROUP}=1,2 -l appswitch.name=pair -l appswitch.ip=10.1.2.3"
     for word in "ab":
@@ -95,12 +99,14 @@ def test_exec_has_the_containers_loopback_and_its_own_user_and_exit_code(docker:
     assert said.split() == ["1000", "hello"]
 
 
+@pytest.mark.extended
 def test_exit_codes(docker: Machine) -> None:
     docker.sh(f"{RUN} --rm {BOX} sh -c 'exit 42'", 42)
     assert "nosuch: executable file not found in $PATH" in docker.sh(f"{RUN} --rm -d {BOX} nosuch", 127)
     assert "/www: permission denied" in docker.sh("docker exec web /www", 126)
 
 
+@pytest.mark.extended
 def test_the_program_is_process_1_and_gets_signals(docker: Machine) -> None:
     docker.sh(f"""{RUN} -d --name ends {BOX} sh -c 'trap "exit 4$$" TERM; httpd -f & wait'""")
     docker.wait_service("ends")
@@ -112,6 +118,7 @@ def test_terminal(docker: Machine, command: str) -> None:
     docker.sh(f"script -qec '{command} test -t 0' /dev/null")
 
 
+@pytest.mark.extended
 def test_pause_restart_and_kill(docker: Machine) -> None:
     get = "docker exec client wget -qO- http://life/"
     docker.sh(f"{RUN} -d --name life {GROUP}=1 {HTTPD}")

@@ -6,7 +6,7 @@ from external.containers.dockerd import PLAIN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 SERVER = f"--runtime appswitch --stop-signal KILL {BOX} sh -c 'echo up >/tmp/index.html; httpd -f -h /tmp'"
 STATES = "docker inspect -f '{{.State.Status}} {{.State.ExitCode}} {{.RestartCount}}' web side once plain"

@@ -7,7 +7,7 @@ from external.containers.dockerd import PLAIN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture(scope="module")

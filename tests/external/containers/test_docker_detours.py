@@ -50,6 +50,7 @@ def enter(docker: Machine, container: str, namespace: str) -> str:
     return "nsenter " + docker.sh(f"docker inspect -f '{option}' {container}")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("tool", "namespace"), [("iptables-nft", "process"), ("iptables-legacy", "engine")])
 def test_rules_that_arrive_later_hold_both_ways_until_they_are_removed(
     docker: Machine, tool: str, namespace: str
@@ -99,6 +100,7 @@ def test_rules_by_owner_hold_for_requests_and_replies(docker: Machine) -> None:
     wait_path(docker, "app", "direct")
 
 
+@pytest.mark.extended
 def test_an_unmanaged_listener_on_the_same_localhost_is_reached_with_and_without_a_delay(docker: Machine) -> None:
     there = enter(docker, "app", "engine")
     docker.sh(f"{there} python3 {PROBE} serve 9 127.0.0.1 &>/dev/null &")
@@ -109,6 +111,7 @@ def test_an_unmanaged_listener_on_the_same_localhost_is_reached_with_and_without
         assert docker.sh(question).split() == ["127.0.0.1"] * 2
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("namespace", ["process", "engine"])
 def test_routes_and_qdiscs_that_arrive_later_hold_until_they_are_removed(docker: Machine, namespace: str) -> None:
     there, web = enter(docker, "app", namespace), address(docker, "web")
@@ -147,6 +150,7 @@ def test_a_deleted_or_replaced_default_route_holds(docker: Machine) -> None:
     assert docker.sh(engines) == before
 
 
+@pytest.mark.extended
 def test_a_proxy_learns_the_original_destination_of_redirected_connections(docker: Machine) -> None:
     options = "--network front --name proxy -l appswitch.expose=15002:15001"
     docker.sh(f"{RUN} -d {options} {BOX} probe original_destination 15001")
@@ -160,6 +164,7 @@ def test_a_proxy_learns_the_original_destination_of_redirected_connections(docke
     assert docker.sh("echo | busybox nc 127.0.0.1 15002") == "EPERM"  # that socket is in the host's namespace
 
 
+@pytest.mark.extended
 def test_a_kill_switch_holds_at_once_with_and_without_keys(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name bridged {SERVE}")
     docker.wait_service("bridged", 2)
@@ -194,6 +199,7 @@ def test_rules_that_cannot_be_copied_stop_tcp(docker: Machine) -> None:
     assert ask(docker, "app", "web")[0] == ask(docker, "web", "app")[0] == "no"
 
 
+@pytest.mark.extended
 def test_a_free_address_of_the_names_range_is_outside_in_both_directions(docker: Machine) -> None:
     (docker.folder / "probe").write_text(docker.sh("docker exec web cat /bin/probe"))
     docker.sh(

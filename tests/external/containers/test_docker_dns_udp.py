@@ -98,12 +98,14 @@ def denying(docker: Machine, client: str, server: str, more: str = "") -> Iterat
         docker.sh("appswitch policy apply none.toml")
 
 
+@pytest.mark.extended
 def test_the_engines_names_are_as_under_runc(docker: Machine) -> None:
     asked = "dig db", "dig db 127.0.0.11 tcp", "look_up db-2", "look_up runc", "dig blog-db", "dig db.blog"
     wanted = [f"{DB},{DB2}", f"{DB},{DB2}", DB2, RUNC, "unknown", "unknown"]
     assert probe(docker, "client", *asked) == probe(docker, "runc", *asked) == wanted
 
 
+@pytest.mark.extended
 def test_the_table_answers_what_the_engine_does_not_know_or_cannot_balance(docker: Machine) -> None:
     docker.sh("appswitch run --name tool --hostname=silent -- ./probe mirror 7 &>/dev/null &")
     tool = docker.wait_service("tool")[0]["vip"]
@@ -112,12 +114,14 @@ def test_the_table_answers_what_the_engine_does_not_know_or_cannot_balance(docke
     assert said == [tool, silent, vip(docker, "api.shop"), vip(docker, "db.shop")]
 
 
+@pytest.mark.extended
 def test_a_containers_name_does_not_hide_that_of_a_slow_outside_server(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name slow -l appswitch.name=slow {BOX}")
     assert probe(docker, "client", "dig slow") == ["192.0.2.7"]
     docker.sh("docker rm -f slow")
 
 
+@pytest.mark.extended
 def test_the_engines_answers_are_reused_for_a_second(docker: Machine) -> None:
     def is_reused() -> bool:
         before = docker.ask("status")["counters"]["dns_cached"]
@@ -142,6 +146,7 @@ def test_a_host_program_uses_short_names_that_are_unambiguous(docker: Machine) -
     assert "use one of db.blog, db.shop" in docker.sh("appswitch logs")
 
 
+@pytest.mark.extended
 def test_a_dns_server_in_a_container(docker: Machine) -> None:
     assert probe(docker, "client", f"dig x.test {DB}") == [CLIENT]
     assert probe(docker, "client", f"dig x.test {GATEWAY}") == ["unknown"]
@@ -171,6 +176,7 @@ def test_a_server_answers_from_the_address_that_was_asked(docker: Machine) -> No
         assert said.partition(":")[2] == f"70 {asked}"
 
 
+@pytest.mark.extended
 def test_a_server_that_connects_its_socket_keeps_its_client(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name single --network shop --ip 10.91.0.20 {BOX} probe mirror_for_one 7 8")
     ask = "timeout 20 ./probe gossip 7000 10.91.0.20 7"
@@ -186,6 +192,7 @@ def test_a_server_that_connects_its_socket_keeps_its_client(docker: Machine) -> 
     docker.sh("docker rm -f single")
 
 
+@pytest.mark.extended
 def test_a_port_is_open_at_the_engines_address_when_bind_returns(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name offers --network shop {BOX} probe offer_ports 7")
     docker.wait_service("offers")
@@ -202,6 +209,7 @@ def test_groups_hold_at_the_engines_address(docker: Machine) -> None:
     assert "right.shop" in docker.sh("appswitch flows | grep denied")
 
 
+@pytest.mark.extended
 def test_a_datagram_over_the_engines_network_is_judged_by_its_senders_identity(docker: Machine) -> None:
     engine = docker.sh("docker inspect -f {{.NetworkSettings.SandboxKey}} client")
     with denying(docker, "client", "api"):
@@ -209,6 +217,7 @@ def test_a_datagram_over_the_engines_network_is_judged_by_its_senders_identity(d
         docker.until("appswitch denials | grep client.shop | grep api.shop")
 
 
+@pytest.mark.extended
 def test_a_cut_ends_a_conversation_at_an_engines_address(docker: Machine) -> None:
     docker.sh(f"docker exec client probe converse {DB2} 7 &>cut.out &")
     docker.until("grep answered cut.out")
@@ -216,6 +225,7 @@ def test_a_cut_ends_a_conversation_at_an_engines_address(docker: Machine) -> Non
         docker.until("grep EHOSTUNREACH cut.out")
 
 
+@pytest.mark.extended
 def test_connect_and_disconnect(docker: Machine, cluster: Hosts) -> None:
     added = "10.92.0.14"
     docker.sh(f"docker network connect --ip {added} blog api")
@@ -232,6 +242,7 @@ def test_connect_and_disconnect(docker: Machine, cluster: Hosts) -> None:
         docker.until(f"tail -1 {name}.out | grep -v answered")
 
 
+@pytest.mark.extended
 def test_an_internal_network_has_its_names_and_neighbours(docker: Machine) -> None:
     docker.sh("docker network create --internal --subnet 10.94.0.0/24 inner")
     docker.sh("docker network connect --ip 10.94.0.2 inner runc")
@@ -239,6 +250,7 @@ def test_an_internal_network_has_its_names_and_neighbours(docker: Machine) -> No
     assert said == "10.94.0.3:70 10.94.0.2"
 
 
+@pytest.mark.extended
 def test_to_and_from_another_host(docker: Machine, cluster: Hosts) -> None:
     other, api = cluster[1], vip(docker, "api.shop")
     other.up("--join", docker.sh("appswitch token 2>/dev/null"))
@@ -250,6 +262,7 @@ def test_to_and_from_another_host(docker: Machine, cluster: Hosts) -> None:
     assert said.split() == ["10.1.1.1:70", api]
 
 
+@pytest.mark.extended
 def test_ping(docker: Machine) -> None:
     assert probe(docker, "client", *(f"ping {host}" for host in ("db-1", "runc", "api", GATEWAY))) == [
         DB,

@@ -7,7 +7,7 @@ from external.containers.dockerd import HTTPD, PLAIN, RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 GROUP = "--label appswitch.tag.group"
 SOURCES = ("api", "database")

@@ -7,7 +7,7 @@ from external.containers.images import BOX
 from external.containers.machine import Machine
 from support.program import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def await_state(docker: Machine, name: str, state: str) -> None:

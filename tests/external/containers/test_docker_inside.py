@@ -39,6 +39,7 @@ def assert_works(code, output):
     assert {"hello", "confined"} <= set(output.splitlines())
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("options", [f"-u www {USER}", ROOT_WITH_SANDBOX], ids=["user", "root"])
 def test_the_first_example_and_a_sandbox_work(inside, options):
     assert_works(*inside(options, EXAMPLE))
@@ -48,6 +49,7 @@ def test_a_devcontainer_has_the_options_that_are_tested():
     assert shlex.join(DEVCONTAINER["runArgs"]) == f"{USER} --security-opt apparmor=unconfined"
 
 
+@pytest.mark.extended
 def test_the_listed_calls_suffice_with_dockers_own_profile(docker, inside):
     container = docker.sh(f"{PLAIN} -d {BOX}")
     profile = json.loads(docker.sh(f"cat /run/containerd/*/moby/{container}/config.json"))["linux"]["seccomp"]
@@ -56,6 +58,7 @@ def test_the_listed_calls_suffice_with_dockers_own_profile(docker, inside):
     assert_works(*inside("-u www --security-opt seccomp=narrow.json", EXAMPLE))
 
 
+@pytest.mark.extended
 def test_the_advice_suffices_for_root_without_any_capability(inside):
     command = "{appswitch} run -- true"
     [options] = re.findall("start this container with `(.*?)`", inside("--cap-drop ALL", command)[1])
@@ -71,6 +74,7 @@ def test_with_capabilities_alone_only_the_sandbox_is_refused(inside):
     assert "--sandbox does not work, because this system refuses pivot_root" in inside(ROOT, DOCTOR)[1]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("user", "call", "options"), [("www", "unshare", USER), ("root", "pidfd_getfd", ROOT)])
 def test_in_a_default_container_errors_name_the_call_and_the_options(inside, user, call, options):
     for command in (EXAMPLE, DOCTOR):

@@ -21,17 +21,20 @@ def docker(machine: Machine) -> Machine:
     return machine
 
 
+@pytest.mark.extended
 def test_the_default_route_follows_the_engines(docker: Machine) -> None:
     assert "default via 172.30.0.1 " in docker.sh("docker exec web ip route")
     docker.sh("docker network connect early web")  # Docker prefers the first name
     docker.until("nsenter -n -t $(docker inspect -f {{.State.Pid}} web) ip route | grep 'default via 172.31.0.1 '")
 
 
+@pytest.mark.extended
 def test_ipv6_is_off_where_the_engine_has_it_off(docker: Machine) -> None:
     look = "ip -6 -o address show lo"
     assert docker.sh(f"docker exec web {look}") == docker.sh(f"{PLAIN} --rm --network front {BOX} {look}")
 
 
+@pytest.mark.extended
 def test_devices_are_as_in_sysfs_and_carry_datagrams_beyond_their_mtu(docker: Machine) -> None:
     options = "--ipv6 --subnet 172.29.0.0/24 --subnet fd00:29::/64 -o com.docker.network.driver.mtu=1400"
     docker.sh(f"docker network create {options} small")
@@ -65,6 +68,7 @@ def test_a_privileged_exec_is_warned(docker: Machine) -> None:
     assert said.startswith("appswitch: warning: this exec may set firewall rules")
 
 
+@pytest.mark.extended
 def test_port_53_of_a_neighbour_is_closed_unless_it_listens(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --network front --name dns {HTTPD} -p 53")
     docker.wait_service("dns")
@@ -73,6 +77,7 @@ def test_port_53_of_a_neighbour_is_closed_unless_it_listens(docker: Machine) -> 
     docker.sh(probe.format("web", "dns") + "; docker rm -f dns")
 
 
+@pytest.mark.extended
 def test_it_serves_after_its_stop_signal(docker: Machine) -> None:
     docker.sh("docker kill -s TERM web")
     assert docker.sh(f"{RUN} --rm --network front {BOX} wget -qO- http://web/") == "hello"

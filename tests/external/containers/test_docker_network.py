@@ -68,6 +68,7 @@ def test_containers_see_each_others_virtual_ips(docker: Machine) -> None:
     assert ask(docker, "client", "echo", 7) == [vip_of_client(docker)] * 2
 
 
+@pytest.mark.extended
 def test_a_plain_container_reaches_an_undeclared_port_while_it_is_served(docker: Machine) -> None:
     address = dockerd.address(docker, "client")
     docker.sh("docker exec -d client probe serve 8; docker exec -d client probe serve 9 127.0.0.1")
@@ -113,6 +114,7 @@ def test_a_policy_holds_at_the_engines_address(docker: Machine) -> None:
     assert "10.5.5.5" not in docker.until("docker logs echo | grep -B9 10.5.5.6")
 
 
+@pytest.mark.extended
 def test_isolated_networks_have_no_egress(docker: Machine, hosts: Hosts) -> None:
     outside = f"probe ask tcp {hosts[0].address} 7007"
     docker.sh(f"{RUN} -d --name none -l appswitch.name=none --network none -p 8080:80 {HTTPD}")
@@ -138,6 +140,7 @@ def test_the_engines_firewall_applies_to_outgoing_traffic(docker: Machine, hosts
         server.stop()
 
 
+@pytest.mark.extended
 def test_dns_goes_to_the_engines_servers_from_the_engines_network(docker: Machine, hosts: Hosts) -> None:
     for address in ("127.0.0.1", hosts[0].address):
         docker.sh(f"./probe resolver {address} &>/dev/null & echo $! >>resolvers")
@@ -153,6 +156,7 @@ def test_dns_goes_to_the_engines_servers_from_the_engines_network(docker: Machin
         docker.sh("kill $(cat resolvers)")
 
 
+@pytest.mark.extended
 def test_low_ports_take_the_capability_where_the_engine_says_so(docker: Machine) -> None:
     for user, wanted in (("0", "bound"), ("1000", "EACCES")):
         rest = f"--rm --sysctl net.ipv4.ip_unprivileged_port_start=1024 --user {user} {BOX} probe low_port"
@@ -163,6 +167,7 @@ def test_sysctls_hold_in_the_programs_namespace(docker: Machine) -> None:
     assert docker.sh(f"{RUN} --rm --sysctl net.core.somaxconn=77 {BOX} cat /proc/sys/net/core/somaxconn") == "77"
 
 
+@pytest.mark.extended
 def test_to_and_from_another_host(docker: Machine, hosts: Hosts) -> None:
     other = hosts[1]
     other.up("--join", docker.sh("appswitch token 2>/dev/null"))
@@ -177,6 +182,7 @@ def pid_of(docker: Machine, role: str) -> int:
     return next((row["pid"] for row in docker.ask("status")["processes"] if row["role"] == role), 0)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("event", ["worker", "supervisor", "upgrade"])
 def test_containers_survive_replacement_of_the_switchs_processes(docker: Machine, hosts: Hosts, event: str) -> None:
     with hosts[1].namespace.call(lambda: socket.create_connection((hosts[0].address, 7007), DEADLINE)) as held:
@@ -194,6 +200,7 @@ def test_containers_survive_replacement_of_the_switchs_processes(docker: Machine
         docker.until(f"./probe ask {protocol} {hosts[0].address} 7007 | grep ^10.77")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("own_port", [0, 5004])
 def test_a_stream_to_a_container_outlasts_the_relay(docker: Machine, hosts: Hosts, own_port: int) -> None:
     name = f"viewer{own_port}"
@@ -215,6 +222,7 @@ def test_a_stream_to_a_container_outlasts_the_relay(docker: Machine, hosts: Host
     docker.sh(f"docker rm -f {name}")
 
 
+@pytest.mark.extended
 def test_containers_outlive_dockerd(docker: Machine) -> None:
     dockerd.stop(docker)
     said = docker.sh("appswitch run --ip 10.2.2.2 -- ./probe ask tcp echo 7")

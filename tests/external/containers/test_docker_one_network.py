@@ -16,7 +16,7 @@ from support import needs
 from support.modes import MYSELF, Person
 from support.released import Versions
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture(scope="module")

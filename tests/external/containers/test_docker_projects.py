@@ -12,7 +12,7 @@ from external.containers.machine import Machine
 from external.containers.probing import PROBE, hosts
 from support.hosts import Hosts
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 __all__ = ["hosts"]
 

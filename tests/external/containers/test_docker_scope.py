@@ -91,6 +91,7 @@ def policy(docker: Machine) -> Iterator[Callable[..., str]]:
     apply_policy(docker, 'default = "group"')
 
 
+@pytest.mark.extended
 def test_members_of_a_network_connect_directly_and_see_their_engines_addresses(docker: Machine) -> None:
     back = docker.sh("docker inspect -f {{.NetworkSettings.Networks.back.IPAddress}} shop-app-1")
     before = docker.ask("status")["counters"]["egress"]
@@ -100,6 +101,7 @@ def test_members_of_a_network_connect_directly_and_see_their_engines_addresses(d
     assert tags(docker, "db.shop") == ["compose.project=shop", "engine.access=internal", "engine.network=back"]
 
 
+@pytest.mark.extended
 def test_an_injected_fault_finds_a_container_by_its_name_at_its_engines_address(docker: Machine) -> None:
     reached = ask(docker, "shop-app-1", "db")
     try:
@@ -115,6 +117,7 @@ def test_an_injected_fault_finds_a_container_by_its_name_at_its_engines_address(
     assert [row["hits"] for row in cleared] == [2, 1, 1]
 
 
+@pytest.mark.extended
 def test_no_name_or_address_leads_to_another_network(docker: Machine) -> None:
     vip = docker.wait_service("db.shop", 2)[0]["vip"]
     docker.sh(f"{RUN} -d --name outsider {BOX}")
@@ -129,6 +132,7 @@ def test_no_name_or_address_leads_to_another_network(docker: Machine) -> None:
         docker.sh("iptables -D DOCKER-USER -j REJECT")
 
 
+@pytest.mark.extended
 def test_a_network_without_communication_between_containers_has_no_shortcut(docker: Machine) -> None:
     docker.sh("docker network create -o com.docker.network.bridge.enable_icc=false quiet")
     docker.sh(f"{RUN} -d --network quiet --name silent {SERVE}; {RUN} -d --network quiet --name mute {BOX}")
@@ -146,6 +150,7 @@ def test_an_internal_network_reaches_no_program_but_programs_reach_it(docker: Ma
     assert docker.sh("appswitch run --ip 10.1.1.1 -- ./probe ask tcp db 7").split()[0] == "10.1.1.1"
 
 
+@pytest.mark.extended
 def test_two_projects_each_have_their_db(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --network blog {service('blog', 'db')} {SERVE}")
     docker.wait_service("db.blog", 2)
@@ -186,6 +191,7 @@ def test_policy_and_groups_hold_under_every_name(docker: Machine, policy: Callab
     assert "allowed" in docker.sh("appswitch policy test app db:7")
 
 
+@pytest.mark.extended
 def test_a_container_that_comes_over_the_engines_network_has_its_identity(
     docker: Machine, policy: Callable[..., str]
 ) -> None:
@@ -205,6 +211,7 @@ def hold(docker: Machine, container: str, host: str) -> None:
     docker.until(f"docker exec {container} grep . /tmp/held")
 
 
+@pytest.mark.extended
 def test_a_cut_judges_connections_to_engines_addresses(docker: Machine, policy: Callable[..., str]) -> None:
     hold(docker, "shop-proxy-1", "app")
     front = docker.sh("docker inspect -f {{.NetworkSettings.Networks.front.IPAddress}} shop-app-1")
@@ -217,6 +224,7 @@ def test_a_cut_judges_connections_to_engines_addresses(docker: Machine, policy: 
     docker.until("docker exec shop-proxy-1 test -e /tmp/ended")
 
 
+@pytest.mark.extended
 def test_disconnect_ends_connections_and_connect_brings_the_network_back(docker: Machine) -> None:
     vip = docker.wait_service("app.shop", 3)[0]["vip"]
     docker.sh(f"{RUN} -d --network front --name guest {BOX}")
@@ -230,6 +238,7 @@ def test_disconnect_ends_connections_and_connect_brings_the_network_back(docker:
     assert address(docker, "guest") in docker.sh("docker exec guest ip -o address")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("names", ["scoped", "flat"])
 def test_replicas_have_their_own_loopback_and_hostname(docker: Machine, hosts: Hosts, names: str) -> None:
     docker.install("docker", f"--wait 80 --names {names}")
@@ -247,12 +256,14 @@ def test_replicas_have_their_own_loopback_and_hostname(docker: Machine, hosts: H
     docker.sh(f"docker rm -f {names}-web-1 {names}-web-2")
 
 
+@pytest.mark.extended
 def test_a_container_of_the_default_bridge_finds_the_aliases_of_a_network_that_it_joins(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name late {BOX}; docker network connect back late")
     wait_until(lambda: "engine.network=back" in tags(docker, "late"), docker.logs)
     assert ask(docker, "late", "store")[1] == address(docker, "shop-db-1")
 
 
+@pytest.mark.extended
 def test_wait_for_holds_a_connect_to_a_service_of_the_project(docker: Machine) -> None:
     waits = "-l appswitch.wait-for=queue -l appswitch.wait-timeout=80"
     docker.sh(f"{RUN} -d --network back {service('shop', 'job')} {waits} {BOX}")
@@ -263,6 +274,7 @@ def test_wait_for_holds_a_connect_to_a_service_of_the_project(docker: Machine) -
     assert [len(docker.until(f"grep . {file}").split()) for file in ("waited", "waited-by-address")] == [2, 2]
 
 
+@pytest.mark.extended
 def test_flat_and_scoped_projects_do_not_get_each_others_names(docker: Machine) -> None:
     docker.install("docker", "--wait 80 --names flat")
     try:
@@ -274,12 +286,14 @@ def test_flat_and_scoped_projects_do_not_get_each_others_names(docker: Machine) 
     assert docker.sh("docker exec old-mail-1 probe look_up app.shop").startswith("100.")
 
 
+@pytest.mark.extended
 def test_an_explicit_address_shares_loopback(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name one -l appswitch.ip=10.3.3.3 {serving('one', '127.0.0.1:80')}")
     docker.wait_service("one")
     assert docker.sh(f"{RUN} --rm -l appswitch.ip=10.3.3.3 {BOX} wget -qO- http://127.0.0.1/") == "one"
 
 
+@pytest.mark.extended
 def test_open_and_link_are_labels(docker: Machine) -> None:
     server = serving("opened", "127.0.0.1:80")
     docker.sh(f"{RUN} -d --network front --name opened -l appswitch.open=8099:80 {server}")
@@ -291,6 +305,7 @@ def test_open_and_link_are_labels(docker: Machine) -> None:
         assert docker.sh(f"{RUN} --rm --network front {labels} {BOX} probe look_up other") == expected
 
 
+@pytest.mark.extended
 def test_the_engines_address_can_be_bound(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --network front --name bound {BOX} sh -c 'exec probe serve 7 $(hostname -i)'")
     docker.wait_service("bound", 2)
@@ -300,6 +315,7 @@ def test_the_engines_address_can_be_bound(docker: Machine) -> None:
     assert ask(docker, "bound", "127.0.0.1") == ["ECONNREFUSED"]
 
 
+@pytest.mark.extended
 def test_containers_that_share_a_network_share_loopback_also_with_native_processes(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name first -l appswitch.tag.group=1 {serving('first', '127.0.0.1:80')}")
     docker.sh(f"{RUN} -d --name second --network container:first {serving('second', '81')}")
@@ -341,6 +357,7 @@ def test_a_firewall_holds_for_every_container_that_shares_it(docker: Machine) ->
     assert "runs natively" in docker.sh(f"{RUN} --rm --network container:walled {BOX} true")
 
 
+@pytest.mark.extended
 def test_one_project_on_two_hosts(docker: Machine, hosts: Hosts) -> None:
     with Machine(hosts[1].namespace.enter()) as far:
         far.up(f"--join {docker.sh('appswitch token 2>/dev/null')} --node-name far")

@@ -128,6 +128,7 @@ def test_the_core_answers_and_follows_a_new_report(node: Node) -> None:
         assert node.machine.calls_in_python() - before < 50
 
 
+@pytest.mark.extended
 def test_an_injected_fault_applies_to_a_service_that_the_core_has_cached(node: Node) -> None:
     node.report("a", "plain")
     assert node.ask() == answers("a", "plain")
@@ -149,6 +150,7 @@ def test_endpoints_on_the_pod_network_get_their_share(node: Node) -> None:
     assert node.transports(80) == {("a.default.pod", "direct"), ("b.default.pod", "routed"), (None, "routed")}
 
 
+@pytest.mark.extended
 def test_a_pod_on_the_pod_network_or_among_the_endpoints_sends_to_the_cluster_ip(node: Node) -> None:
     node.machine.sh("echo \"default = 'allow'\" >open.toml; appswitch policy apply open.toml")
     node.report("client")
@@ -240,6 +242,7 @@ def test_an_allow_list_judges_a_service_by_its_name_with_and_without_the_agent(n
     assert ask("aliased.test", "good.test", forged, container=restarted) == ["EACCES", "[Errno", "EACCES"]
 
 
+@pytest.mark.extended
 def test_a_cut_judges_a_connection_by_its_endpoint(node: Node) -> None:
     services = {f"{SERVICE} {port}": ("echo", [f"{ADDRESS[name]} 7"]) for name, port in (("a", 81), ("b", 82))}
     node.report(selected="b", **services)  # one connection is direct, and one is on the pod network
@@ -263,6 +266,7 @@ def test_a_cut_judges_a_connection_by_its_endpoint(node: Node) -> None:
         node.machine.sh("appswitch policy rollback 0")
 
 
+@pytest.mark.extended
 def test_a_new_agent_replaces_the_previous_agents_report(node: Node) -> None:
     many = {f"10.96.{1 + number // 250}.{number % 250} 80": ("other", ["10.99.0.3 8080"]) for number in range(5000)}
     node.report("a", **many)
@@ -295,6 +299,7 @@ def test_only_root_may_report(node: Node) -> None:
         client.request(RunDir(str(node.machine.run_dir)), ControlRequest(op="kubernetes", on_behalf_of=1000))
 
 
+@pytest.mark.extended
 def test_without_the_agent_the_lease_expires_even_across_an_upgrade_and_tags_stay(node: Node) -> None:
     node.report("a")
     node.stop_agent()

@@ -100,6 +100,7 @@ def pods(request, engines, appswitch_command) -> Iterator[Pods]:
         yield made
 
 
+@pytest.mark.extended
 def test_a_connect_falls_back_to_the_pod_network_and_status_says_so(pods: Pods) -> None:
     assert not pods.near.ask("status")["problems"]
     both = [f"{at} {SERVICE}:81 10.99.0.2" for at in ("spare 10.99.1.3:8081", f"web {SERVER}:8080")]
@@ -116,6 +117,7 @@ def test_a_connect_falls_back_to_the_pod_network_and_status_says_so(pods: Pods) 
         assert pods.ask() == ("web", "egress")
 
 
+@pytest.mark.extended
 def test_a_delayed_connect_falls_back_too(pods: Pods) -> None:
     pods.block_real_port("reject with tcp reset")
     with pods.near.delaying(SERVICE):

@@ -72,6 +72,7 @@ def reached(host, commands, options, server=None, env=None):
     return result.stdout.split(), result.stderr
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(900)
 def test_real_clients_learn_their_list_and_reach_nothing_else(internet, python, go_http):
     host, commands = internet[0], clients(python, go_http)

@@ -19,7 +19,7 @@ from support.ports import quiet_ports
 from support.program import DEADLINE
 from support.switch import Switch
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture

@@ -65,6 +65,7 @@ def test_clients_get_what_the_server_serves(
     assert not wrong
 
 
+@pytest.mark.extended
 def test_nginx_workers_share_the_listener_and_see_the_client(switch: Switch, site: Path) -> None:
     """Prefork: the master listens, its two workers accept; both are told the client's virtual address."""
     master = switch.run(nginx(switch, site), name="web")
@@ -86,6 +87,7 @@ def test_nginx_workers_share_the_listener_and_see_the_client(switch: Switch, sit
         assert {answer.split()[1] for answer in answers} == {"100.64.200.7"}
 
 
+@pytest.mark.extended
 def test_a_client_without_name_or_address_is_seen_as_link_local(switch: Switch, site: Path, python: str) -> None:
     server = switch.run([python, "-u", "-m", "http.server", "80", "--directory", site], name="web")
     switch.wait_service("web", 80)

@@ -20,7 +20,7 @@ from support.sshd import SshServer, write_script
 from support.switch import PATH
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.extended,
     pytest.mark.starts_first,
     pytest.mark.skipif(MYSELF.uid != 0, reason="hosts of a test's own need root"),
 ]

@@ -9,7 +9,7 @@ import pytest
 from support.needs import need
 from support.switch import Switch
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def test_netcat_carries_a_file_and_its_end(switch: Switch, site: Path, digest: str) -> None:

@@ -24,6 +24,7 @@ def screen(picture: str) -> list[str]:
     return [re.sub(r"\d+", "0", text.text or "") for text in texts]
 
 
+@pytest.mark.extended
 def test_the_picture_shows_what_the_first_example_prints(follow: Callable[[list[str]], list[str]]) -> None:
     introduction = (ROOT / "README.md").read_text().partition("\n## ")[0]
     example = [line.partition("#")[0].strip() for line in commands(introduction)]

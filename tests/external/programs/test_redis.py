@@ -9,7 +9,7 @@ import pytest
 from support.needs import need
 from support.switch import Switch
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture
@@ -39,7 +39,6 @@ def test_redis_sees_virtual_addresses(switch: Switch, cache: str) -> None:
         assert facts["addr"].startswith("100.64.200.8:")
 
 
-@pytest.mark.extended
 def test_redis_benchmark_runs_through(switch: Switch, cache: str) -> None:
     command = [
         need("redis-benchmark"),

@@ -17,7 +17,7 @@ from support.released import Command, Versions, use
 from support.switch import Switch
 from system.api.shop import fetch, free_port
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 PLAIN = Mode("plain", MYSELF, MYSELF)
 

@@ -49,7 +49,7 @@ def test_the_policy_version_is_its_number(shop: Shop, id_: str | None, number: i
     assert f"appswitch_policy_version {number}" in metrics.render(found, metrics.PROMETHEUS).splitlines()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_promtool_finds_nothing(text: str) -> None:
     done = subprocess.run([need("promtool"), "check", "metrics"], input=text, capture_output=True, text=True)
     assert (done.returncode, done.stdout + done.stderr) == (0, "")

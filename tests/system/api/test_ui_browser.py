@@ -85,6 +85,7 @@ def test_an_injected_fault_is_announced_and_its_hits_are_drawn(page: Browser, sh
         shop.switch.cli("fault", "clear")
 
 
+@pytest.mark.extended
 def test_a_click_shows_details_and_commands_that_work(page: Browser, shop: Shop) -> None:
     cache, orders, proxy = (shop.actor(name, "group=shop") for name in ("cache", "orders", "proxy"))
     cache("greet(listen(6379), '')")
@@ -136,6 +137,7 @@ def empty_shop(appswitch_command: Command, public: Path, python: str) -> Iterato
         yield made
 
 
+@pytest.mark.extended
 def test_60_programs_are_grouped_by_application_and_prefix(browser: Browser, empty_shop: Shop) -> None:
     switch = empty_shop.switch
     switch.up("--workers", "1")

@@ -12,7 +12,7 @@ from system.app.folders import browse
 
 __all__ = ["folder_on", "own_host"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 #: Seconds. A runner that polls does so at least once in this time.
 POLL_INTERVAL = 3.5
 
@@ -22,7 +22,6 @@ def context_switches(pid):
     return sum(int(line.split()[1]) for line in lines if "ctxt_switches" in line)
 
 
-@pytest.mark.extended
 def test_an_idle_copy_does_not_wake_up_but_notices_a_late_port(folder_on, own_host):
     shop = folder_on(own_host, "idle", "web: SERVE 5000 & read _ <gate; SERVE 5001\n", "Procfile")
     os.mkfifo(shop.path / "gate")
@@ -58,7 +57,6 @@ def test_links_lead_to_the_same_copy_as_in_a_browser(folder_on, own_host):
     assert "front at this port is not running" in error
 
 
-@pytest.mark.extended
 def test_a_daemon_is_not_ended_without_a_word(folder_on, own_host):
     text = """
         db: setsid -f SERVE 5432; until grep -q listening $EVENTS; do sleep 0.05; done

@@ -14,7 +14,7 @@ from support.program import wait_until
 from system.api.browser import Browser
 from system.app.laptop import CHECKOUT, app, browser, copy, laptop, node_modules, processes, worktrees
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 __all__ = ["app", "browser", "laptop"]
 
@@ -81,7 +81,6 @@ def test_two_worktrees_run_side_by_side(laptop: Host, browser: Browser, app: Cal
     wait_until(lambda: laptop.ask("ps") == [], lambda: f"no program: {laptop.cli('ps')}")
 
 
-@pytest.mark.extended
 def test_the_example_opens(laptop: Host, browser: Browser, app: Callable[..., list[str]]) -> None:
     need("redis-server")
     [url] = app("up -d", copy(CHECKOUT / "examples/figure1", laptop.work / "figure1"))

@@ -40,6 +40,7 @@ def folder(folder_on, roots_host):
     return partial(folder_on, roots_host)
 
 
+@pytest.mark.extended
 def test_worktrees_and_their_includes_share_nothing(folder, roots_host):
     shop = folder("shop", SHOP)
     folder("payments", PAYMENTS)
@@ -78,6 +79,7 @@ def test_worktrees_and_their_includes_share_nothing(folder, roots_host):
     assert browse(roots_host, "shop", 5173)[0] == 200
 
 
+@pytest.mark.extended
 def test_two_folders_never_share_a_name(folder, roots_host):
     first, second = (folder(f"{parent}/twin", '[db]\nrun = "SERVE 6379"') for parent in "ab")
     first.app("up", "-d")

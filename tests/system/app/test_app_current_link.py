@@ -9,7 +9,7 @@ from system.app.fixtures import folder_on, own_host
 
 __all__ = ["folder_on", "own_host"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 FILES = {
     "app.toml": 'name = "NAME"\n[web]\nrun = "python3 -m http.server 8000"\n',
     "Procfile": "web: python3 -m http.server $PORT\n",
@@ -38,9 +38,7 @@ def running_release(folder):
     return os.path.basename(os.readlink(f"/proc/{program['pid']}/cwd"))
 
 
-@pytest.mark.parametrize(
-    "options", [pytest.param([], marks=pytest.mark.extended), ["--sandbox"]], ids=["plain", "sandboxed"]
-)
+@pytest.mark.parametrize("options", [[], ["--sandbox"]], ids=["plain", "sandboxed"])
 def test_a_new_release_replaces_the_parts_of_the_same_copy(own_host, folder_on, options):
     shop = site(own_host, folder_on, f"shop{len(options)}")
     shop.app("up", "-d", *options)
@@ -51,7 +49,6 @@ def test_a_new_release_replaces_the_parts_of_the_same_copy(own_host, folder_on, 
     shop.app("run", "--", "test", "-e", "../one/app.toml", status=len(options))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("file", FILES)
 def test_a_copy_of_a_released_version_is_found(own_host, folder_on, appswitch_command, public, file):
     shop = site(own_host, folder_on, file[:3].lower(), file)

@@ -32,6 +32,7 @@ def test_a_restart_rolls_and_fails_no_request(site):
     assert errors != []
 
 
+@pytest.mark.extended
 def test_a_bad_release_halts_and_the_same_command_continues(site):
     shop = site("halts", API)
     shop.app("up", "-d")

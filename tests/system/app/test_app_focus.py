@@ -19,7 +19,7 @@ from system.service.killing import kill
 
 __all__ = ["folder_on"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 SHOP = """
     [web]
@@ -199,7 +199,6 @@ def test_localhost_follows_the_focus(new_laptop):
     assert "fix.shop is not running" in fix.app("focus", status=1).stderr
 
 
-@pytest.mark.extended
 def test_copies_of_a_released_switch_get_the_focus(new_laptop, appswitch_command, public):
     laptop = new_laptop(modes.MODES[1])
     host = laptop.host

@@ -151,6 +151,7 @@ def test_each_user_reaches_their_first_program(host, start):
     assert reaches(host, second, 4005)
 
 
+@pytest.mark.extended
 def test_an_application_and_links_come_first(host, start, folder_on):
     def is_forwarded():
         return any("127.0.0.1:4006" in row["published"] for row in host.services(port=4006))

@@ -71,6 +71,7 @@ def last_flow(host, port):
     return [row for row in host.cli("flows", "-o", "json") if row["port"] == port][-1]
 
 
+@pytest.mark.extended
 def test_a_refusal_names_the_flag_which_then_holds_for_all_worktrees(folder_on, roots_host, machine):
     machine(roots_host, 5432)
     machine(roots_host, 6379, "::1")
@@ -111,6 +112,7 @@ def test_a_refusal_names_the_flag_which_then_holds_for_all_worktrees(folder_on, 
     assert shop.ask("5432") == [REFUSED]
 
 
+@pytest.mark.extended
 def test_a_port_that_the_copy_has_bound_stays_its_own(folder_on, own_host, machine):
     machine(own_host, 5432)
     text = """
@@ -144,6 +146,7 @@ def test_a_port_that_the_copy_has_bound_stays_its_own(folder_on, own_host, machi
     assert mall.ask("5432") == ["machine"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
 def test_a_program_reaches_the_machine_but_not_the_switch(folder_on, own_host, machine, python, generator):
     machine(own_host, 5432)
@@ -163,6 +166,7 @@ def test_a_program_reaches_the_machine_but_not_the_switch(folder_on, own_host, m
     assert "connected to this machine's localhost:5432 before" in warned.stderr
 
 
+@pytest.mark.extended
 def test_host_ports_are_outside_destinations(folder_on, roots_host, machine, python):
     folder_on(roots_host, "empty")  # installs part.py
     machine(roots_host, 5432)
@@ -193,6 +197,7 @@ def test_host_ports_are_outside_destinations(folder_on, roots_host, machine, pyt
     assert "cannot be used with --host-port" in refused.stderr
 
 
+@pytest.mark.extended
 def test_the_machines_database_does_not_pass_a_parts_health_check(folder_on, roots_host, machine):
     machine(roots_host, 5432)
     text = """
@@ -213,6 +218,7 @@ def test_the_machines_database_does_not_pass_a_parts_health_check(folder_on, roo
     assert "warning" not in up.errors()
 
 
+@pytest.mark.extended
 def test_a_released_switch_refuses_them_and_its_upgrade_keeps_bound_ports(appswitch_command, public, machine, python):
     versions = released.Versions(appswitch_command, public, "0.3.0")
     with closing(Hosts(1, versions.released, mode=modes.MODES[0])) as lab:
@@ -247,6 +253,7 @@ def test_a_listener_of_the_kernel_generator_is_not_the_machines(folder_on, roots
     assert {"leads to a program under AppSwitch" in text for text in rules} == {True}
 
 
+@pytest.mark.extended
 def test_no_port_of_a_cluster_member_is_reached(appswitch_command, python):
     need_hooks()
     with closing(Hosts(1, appswitch_command, mode=modes.MODES[0])) as lab:

@@ -128,7 +128,7 @@ def test_listings_name_parts(pair, parts):
         assert "shop/web" in said
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_flows_denials_and_open_connections_name_parts(pair, parts):
     api, db, client = parts["shop/api"], parts["shop/db"], Client(pair[0].run_dir)
     outcome(api, "127.0.0.1", "shop/db"), outcome(db, "127.0.0.1", "shop/web")

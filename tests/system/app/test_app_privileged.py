@@ -36,7 +36,7 @@ def install(prefix: Path) -> str:
     return f"{prefix}/snap/bin:{prefix}/bin:{PATH}"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.same_without_core
 def test_each_place_names_the_cause(own_host, folder_on):
     env = {"PATH": install(own_host.base / "commands"), "APPSWITCH_RESOLVER": "127.0.0.1"}

@@ -13,7 +13,7 @@ from system.app.folders import browse
 
 __all__ = ["folder_on", "roots_host"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture
@@ -83,7 +83,6 @@ def test_a_running_copy_keeps_its_file_and_its_env_files(folder):
     assert shop.app("ps", "--all", "-o", "json").stdout.strip() == "[]"
 
 
-@pytest.mark.extended
 def test_a_fifo_and_a_folder_for_each_copy_in_an_ascii_locale(folder):
     shop = folder("ascii", '[a]\nonce = "echo é$A >>seen"\ndir = "dätä/${APPSWITCH_APP}"')
     os.mkfifo(shop.path / ".env")
@@ -100,7 +99,6 @@ def test_a_fifo_and_a_folder_for_each_copy_in_an_ascii_locale(folder):
 TWO_PARTS = '[one]\nrun = "DEV"\nready = "listen"\ninstances = 2\n[two]\nrun = "DEV"\nready = "listen"\n'
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("file", "text", "ports"),
     [

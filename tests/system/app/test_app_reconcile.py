@@ -16,6 +16,7 @@ __all__ = ["workstation"]
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.extended
 def test_rename_app(workstation):
     shop = workstation.write(workstation.home / "shop")
     (shop / "chosen.env").write_text("CHOSEN=yes\n")

@@ -77,7 +77,7 @@ def test_parts_start_in_order_meet_on_localhost_and_stop_in_reverse(folder, own_
     assert "is not running" in shop.app("down").stderr
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_needs_waits_for_the_health_check_and_a_timeout_says_why(folder, own_host):
     shop = folder(
         "health",
@@ -109,7 +109,7 @@ def test_needs_waits_for_the_health_check_and_a_timeout_says_why(folder, own_hos
     assert "api.1 is unhealthy: HTTP status 503" in shop.app("up", "-d", status=1).stderr
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_ctrl_c_stops_in_reverse_and_output_is_labelled_and_coloured(folder):
     shop = folder(
         "colour",
@@ -144,7 +144,7 @@ def test_ctrl_c_stops_in_reverse_and_output_is_labelled_and_coloured(folder):
     assert "\x1b" not in shop.app("logs").stdout
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_ps_shows_the_link_of_a_part_under_exec(folder):
     shop = folder("byhand", '[web]\nrun = "SERVE 5173"\nopen = 5173\n[db]\nrun = "SERVE 6379"')
     for part in ("web", "db"):
@@ -155,7 +155,7 @@ def test_ps_shows_the_link_of_a_part_under_exec(folder):
     assert "()" not in table
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_failing_part_is_shown_with_its_last_lines_and_the_others_go_on(folder):
     shop = folder(
         "failing",
@@ -188,7 +188,7 @@ def test_a_failing_part_is_shown_with_its_last_lines_and_the_others_go_on(folder
     assert not (shop.path / "ran").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("victim", ["nobody", "runner"])
 def test_down_leaves_no_process(folder, victim):
     shop = folder(f"down-{victim}", CHAIN + DAEMON)
@@ -245,7 +245,7 @@ def test_a_second_ctrl_c_kills_and_a_part_that_exits_takes_its_daemons_along(fol
     assert shop.parts_left() == []
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_stop_signal_reaches_a_server_behind_a_shell_and_ctrl_c_spares_other_parts(folder):
     shop = folder("signal", '[db]\nrun = "bash db.sh; true"\nstop-signal = "SIGINT"\n[other]\nrun = "SERVE 80"')
     shop.write("db.sh", 'trap "echo db stopped >>$EVENTS; exit" INT; trap "" TERM; echo up; read')
@@ -278,7 +278,7 @@ def test_status_is_right_when_it_cannot_be_saved(folder, own_host):
         state.chmod(0o700)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_up_again_restarts_only_what_changed(folder):
     shop = folder("again", CHAIN)
     shop.app("up", "-d", "api")
@@ -297,7 +297,7 @@ def test_up_again_restarts_only_what_changed(folder):
     assert "did you mean db?" in shop.app("down", "bd", status=1).stderr
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_restart_policies_and_appswitch_stop(folder, own_host):
     shop = folder(
         "policies",
@@ -328,7 +328,7 @@ def test_restart_policies_and_appswitch_stop(folder, own_host):
     assert "loop has failed 3 times" in shop.app("up", "-d", status=1).stderr
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_run_starts_the_application_for_as_long_as_its_commands_run(folder):
     shop = folder("lease", '[db]\nrun = "SERVE 6379"')
     shop.write(".env", "SECRET=s3\n")
@@ -368,7 +368,7 @@ def test_a_procfile_works_as_it_is(folder, own_host):
     }
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_procfiles_release_reaches_its_database(folder):
     shop = folder("ledger")
     shop.write("Procfile", "release: ASK 5432 | grep ledger/db\nweb: SERVE 3000\ndb: SERVE 5432\nredis: cat\n")

@@ -13,7 +13,7 @@ from system.hosts.conftest import hosts
 
 __all__ = ["folder_on", "hosts"]
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 REMEMBERED, RUNNING = GetPartHosts(names=["shop"]), GetApp(file="", names=["shop"])
 SHOP = """
     [db]
@@ -96,7 +96,6 @@ def test_ps_reports_an_exclusive_port_that_parts_hold_on_different_hosts(hosts, 
     assert [row["detail"] for row in json.loads(listed.stdout)] == ["another part also holds port 29400"] * 2
 
 
-@pytest.mark.extended
 def test_an_absent_host_keeps_its_singleton(hosts, folder_on):
     lab = cluster(hosts, 3)
     a, b, c = (folder_on(host, "shop", SHOP) for host in lab)
@@ -119,7 +118,6 @@ def test_an_absent_host_keeps_its_singleton(hosts, folder_on):
     assert "db is a singleton" in b.app("exec", "db", status=125).stderr
 
 
-@pytest.mark.extended
 def test_a_lone_host_starts_everything_and_the_set_can_be_forgotten(hosts, folder_on):
     lab = cluster(hosts, 2)
     a, b = (folder_on(host, "shop", SHOP) for host in lab)
@@ -140,7 +138,6 @@ def test_a_lone_host_starts_everything_and_the_set_can_be_forgotten(hosts, folde
     assert "only this host's" not in a.app("up", "-d").stderr
 
 
-@pytest.mark.extended
 @pytest.mark.not_in("user", reason="asks the switch about root's own applications")
 def test_beside_and_after_a_released_version(hosts, folder_on, appswitch_command, public):
     lab = hosts(2)

@@ -9,7 +9,7 @@ import pytest
 from support.program import wait_until
 from system.app.fixtures import folder_on, own_host
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 __all__ = ["folder_on", "own_host"]
 

@@ -88,7 +88,7 @@ SHELLS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("shell", SHELLS)
 def test_tab_in_a_shell(live: Switch, tmp_path: Path, shell: str) -> None:
     flag, set_up = SHELLS[shell]

@@ -77,6 +77,7 @@ def test_each_optional_feature_has_a_fallback(new_switch: NewSwitch, python: str
     assert told(switch)[name] == FEATURES[name].without
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", ORDINARY_MODES[:1], ids=str)
 def test_the_switch_works_without_any_optional_feature(new_switch: NewSwitch, python: str) -> None:
     switch = new_switch(env={features.ENVIRONMENT: ",".join(DISPENSABLE)})
@@ -96,6 +97,7 @@ def files(pid: int) -> set[str]:
     return found
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(not os.access("/dev/net/tun", os.W_OK), reason="this user can have no TUN devices anyway")
 @one_mode
 def test_the_device_is_tun_unless_that_is_disabled(new_switch: NewSwitch) -> None:
@@ -111,6 +113,7 @@ def test_the_device_is_tun_unless_that_is_disabled(new_switch: NewSwitch) -> Non
             wait_until(lambda pid=relay: "/dev/net/tun" in files(pid), lambda: "the program's device")
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("name", NEEDED)
 def test_nothing_starts_without_a_required_feature(new_switch: NewSwitch, name: str) -> None:
@@ -123,6 +126,7 @@ def test_nothing_starts_without_a_required_feature(new_switch: NewSwitch, name: 
     assert not switch.run_dir.exists()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("action", "calls", "words"),
     [
@@ -146,6 +150,7 @@ def test_a_seccomp_profile_that_blocks_required_calls_is_reported(
         assert not switch.run_dir.exists()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", ORDINARY_MODES, ids=str)
 def test_without_user_namespaces_only_roots_programs_run(new_switch: NewSwitch) -> None:
     switch = new_switch(env={features.ENVIRONMENT: features.USER_NAMESPACES})
@@ -158,6 +163,7 @@ def test_without_user_namespaces_only_roots_programs_run(new_switch: NewSwitch) 
     assert switch.run_dir.exists() == (switch.mode.switch_owner.uid == 0)
 
 
+@pytest.mark.extended
 @one_mode
 def test_run_fails_cleanly_without_tun_and_veth(new_switch: NewSwitch) -> None:
     switch = new_switch(env={features.ENVIRONMENT: f"{features.TUN},{features.VETH}"})
@@ -177,6 +183,7 @@ def test_an_unknown_feature_name_is_refused(new_switch: NewSwitch) -> None:
     assert not switch.run_dir.exists()
 
 
+@pytest.mark.extended
 @one_mode
 def test_no_switch_inside_a_program(switch: Switch) -> None:
     command = switch.command_line([])[0]

@@ -45,6 +45,7 @@ def trial(machine: Machine, before: str = "", status: int = 0) -> dict[str, str]
     return row
 
 
+@pytest.mark.extended
 def test_doctor_leaves_nothing_behind(machine: Machine) -> None:
     own_tmp = "mount --bind /tmp /mnt; mount -t tmpfs none /tmp; for d in /mnt/*/; do ln -s $d /tmp; done"
     machine.sh(own_tmp)
@@ -54,6 +55,7 @@ def test_doctor_leaves_nothing_behind(machine: Machine) -> None:
     machine.until("! pgrep -r DRS -f 'as-docto[r]-'")
 
 
+@pytest.mark.extended
 def test_under_a_foreign_listener(machine: Machine) -> None:
     (machine.folder / "listener.py").write_text(LISTENER)
     machine.sh("appswitch up --workers 1")
@@ -78,6 +80,7 @@ def test_a_read_only_proc_sys_stops_no_program(machine: Machine, uid: int) -> No
     assert "/proc/sys is read-only" in machine.sh(f"{user} {APPSWITCH} doctor || true")
 
 
+@pytest.mark.extended
 def test_doctor_explains_a_hidden_proc_sys(machine: Machine) -> None:
     said = machine.sh(f"unshare -m sh -c 'mount -t proc -o subset=pid proc /proc && {APPSWITCH} doctor'")
     assert "/proc/sys is hidden" in said

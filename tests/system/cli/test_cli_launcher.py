@@ -109,7 +109,7 @@ def test_programs_see_the_same(switch: Switch, python: str) -> None:
         assert not re.search("as0@.* state (?!UP)", output)  # a TUN device has no such state
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_users_see_the_same_messages_and_exit_codes(switch: Switch) -> None:
     for name, text in {"plain": 'echo "$0" "$@"; exit 7', "orphan": "#!/none\n", "data": "#!/dev/null\n"}.items():
@@ -130,7 +130,7 @@ def test_users_see_the_same_messages_and_exit_codes(switch: Switch) -> None:
         assert said in outcome[2]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_python_takes_over_after_a_failure_in_the_new_namespaces(switch: Switch) -> None:
     """The launcher has registered the program by then, so it must give the port back."""
@@ -157,7 +157,7 @@ user "$1" "${{show[@]}}"
 """
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.skipif(MYSELF.uid != 0, reason="root's switch needs root")
 def test_it_finds_a_switch_that_is_not_named(appswitch_command: Callable[[Person], Path]) -> None:
     command = appswitch_command(ORDINARY)

@@ -70,6 +70,7 @@ def machine(shared_machine: Machine) -> Machine:
     return shared_machine
 
 
+@pytest.mark.extended
 def test_roots_settings_for_ssh_apply(machine: Machine) -> None:
     machine.write("ssh/tested.d/10.conf", 'Host example\n  User git\n  include = relative "/etc/a b/*" # none\n')
     machine.write("ssh/relative", "Port 2222\n")

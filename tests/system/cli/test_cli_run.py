@@ -123,7 +123,7 @@ def test_a_script_without_a_shebang_runs_in_the_shell(switch: Switch) -> None:
     assert switch.check(["./script", "word"], status=0).stdout == "from the shell: word\n"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @last_mode
 @pytest.mark.parametrize("made_by", ["path", "slash"])
 def test_a_program_that_cannot_be_executed_is_reported(switch: Switch, made_by: str) -> None:
@@ -242,7 +242,7 @@ def test_a_user_not_admitted_to_roots_switch_gets_an_error(new_switch: NewSwitch
     assert "--socket-mode" in done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @user_root
 def test_a_user_prefers_their_own_switch_to_roots(new_switch: NewSwitch, python: str) -> None:
     """`find` as in `run`, with another directory for root's: the machine's own /run/appswitch is not ours to use."""

@@ -178,7 +178,7 @@ def test_the_control_socket_has_the_mode_of_the_file(new_switch: Callable[..., S
     assert os.stat(switch.run_dir / "control.sock").st_mode & 0o7777 == 0o660
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_config_show_refuses_what_up_refuses(new_switch: Callable[..., Switch]) -> None:
     for env, words in (
@@ -194,7 +194,7 @@ def test_config_show_refuses_what_up_refuses(new_switch: Callable[..., Switch]) 
         assert not switch.run_dir.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_a_mistyped_variable_is_reported(new_switch: Callable[..., Switch]) -> None:
     switch = new_switch(env={"APPSWITCH_WORKRES": "2", "APPSWITCH_SERVICE_PORT": "7942", "APPSWITCH_LOG_LEVEL": "info"})

@@ -74,6 +74,7 @@ def inside(group: Path) -> Iterator[None]:
         Path(here.mount + here.path, "cgroup.procs").write_text("0")
 
 
+@pytest.mark.extended
 @as_root
 @only("root")
 def test_the_switch_survives_the_service_that_started_it(new_switch: NewSwitch, service: Path) -> None:
@@ -122,6 +123,7 @@ def test_an_earlier_switchs_cgroup_is_removed_by_the_next(new_switch: NewSwitch,
     wait_until(lambda: not own.exists(), lambda: "the end of the first switch's group")
 
 
+@pytest.mark.extended
 @as_root
 @only("root")
 def test_a_switch_does_not_end_with_the_session_that_it_was_started_in(new_switch: NewSwitch) -> None:
@@ -142,6 +144,7 @@ exec "$@"
 """
 
 
+@pytest.mark.extended
 @as_root
 @only("user-own")
 @pytest.mark.parametrize("works", [True, False])

@@ -30,6 +30,7 @@ def shell(switch: Switch, line: str, **popen: object) -> Program:
     return program
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_list_that_cannot_be_written_is_an_error(switch: Switch) -> None:
     for command in ("services -o json", "version"):
@@ -81,6 +82,7 @@ def test_commands_work_when_their_output_cannot_be_written(new_switch: NewSwitch
     assert not switch.run_dir.exists()
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_switch_without_standard_descriptors_logs_into_no_file(new_switch: NewSwitch) -> None:
     switch = new_switch()
@@ -163,6 +165,7 @@ def bare(switch: Switch, line: str, environ: Mapping[str, str] | None = None) ->
     return program
 
 
+@pytest.mark.extended
 @ordinary_mode
 def test_without_home_and_session_directory(new_switch: NewSwitch) -> None:
     switch = new_switch()
@@ -179,6 +182,7 @@ def test_without_home_and_session_directory(new_switch: NewSwitch) -> None:
         assert program.errors().startswith("appswitch: no switch is up in ")
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(MYSELF.uid != 0, reason="needs a second user")
 @ordinary_mode
 def test_unusable_run_directories_are_refused(new_switch: NewSwitch) -> None:
@@ -226,6 +230,7 @@ def test_a_wrong_request_starts_no_switch(new_switch: NewSwitch) -> None:
     assert not switch.run_dir.exists()
 
 
+@pytest.mark.extended
 @one_mode
 def test_options_behind_the_program_are_noticed(switch: Switch) -> None:
     program = switch.start([switch.command_line([])[0], "run", "web", "--tag", "a=b", "--", "true"], "run", MYSELF)
@@ -233,6 +238,7 @@ def test_options_behind_the_program_are_noticed(switch: Switch) -> None:
     assert program.errors() == "appswitch: web: not found on PATH: options go before the program\n"
 
 
+@pytest.mark.extended
 @one_mode
 def test_habits_from_docker_and_the_shell_get_hints(switch: Switch) -> None:
     for words, status, hint in (

@@ -16,7 +16,7 @@ from support.released import Versions, use
 from support.switch import Switch
 from system.service.loads import cluster_of_one
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
+pytestmark = [pytest.mark.extended, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
 New = Callable[..., Switch]
 Command = Callable[[Person], Path]
 
@@ -92,7 +92,6 @@ def test_a_released_switch(
     assert ("still drained" in said) == (version == "0.2.0")
 
 
-@pytest.mark.extended
 def test_a_unit_restores_flags_but_not_a_variable_that_it_no_longer_sets(new_switch: New) -> None:
     switch, command = new_switch(), str(installed_command())
     words = [command, "up", *cluster_of_one(), "--egress", "deny"]

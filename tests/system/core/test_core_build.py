@@ -13,7 +13,7 @@ import pytest
 from support import modes
 from system.core import fuzz
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 ROOT = Path(__file__).parents[3]
 

@@ -285,6 +285,7 @@ gone.close()
     assert client("os.waitpid(child, 0)[1]") == 0
 
 
+@pytest.mark.extended
 def test_connects_of_unix_sockets(switch, actor_on):
     free, confined = actor_on(switch, ip="10.1.10.1"), actor_on(switch, options=["--egress-allow", "example.org"])
     audited = actor_on(switch, options=["--egress-allow", "example.org", "--egress-audit"])

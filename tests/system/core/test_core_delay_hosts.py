@@ -10,7 +10,7 @@ from support.delay import slow_link
 from support.program import wait_until
 from system.core.counting import TIMES, counted
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 CONNECTS = {
     "blocking": "s = socket(); s.connect((web, 80))",
@@ -57,7 +57,6 @@ def test_python_is_not_entered(pair, client_of, words):
             assert heard == dict.fromkeys(words, (TIMES + 2) // len(words)), how
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("verdict", ["reject with tcp reset", "drop"])
 def test_failover(pair, client_of, verdict):
     """All connects begin before the first failure is known, so that the core begins them."""
@@ -72,7 +71,6 @@ def test_failover(pair, client_of, verdict):
         assert client(f"[{HEAR} for s in socks]") == ["b"] * 3
 
 
-@pytest.mark.extended
 def test_a_waiting_connect_meets_a_timeout_a_signal_and_a_new_worker(pair, client_of):
     client = client_of("waits", "a")
     client("import signal; signal.signal(signal.SIGUSR1, lambda *_: os.close(-1))")

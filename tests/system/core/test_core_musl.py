@@ -16,7 +16,7 @@ from appswitch.linux.process import priority
 from appswitch.linux.process.sink import Sink
 from support.needs import need
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 ROOT = Path(__file__).parents[3]
 #: The names of C functions in `libc.call("NAME", …)`, `call("NAME", …)` and `libc.NAME`.
 FUNCTION = re.compile(r'(?:libc\.|[ (])call\(\s*"(\w+)"|\b(?:libc\.)+(\w+)')
@@ -38,7 +38,6 @@ def test_the_core_builds(compiler: list[str]) -> None:
     subprocess.run([*compiler, *flags, *build_core.SOURCES], check=True)
 
 
-@pytest.mark.extended
 def test_the_launcher_and_the_runtime_build(compiler: list[str]) -> None:
     flags = ["-std=gnu11", "-static", "-Wall", "-Wextra", "-Wconversion", "-Werror", '-DBUILD_ID=""']
     subprocess.run([*compiler, *flags, *ROOT.glob("native/launcher/*.c")], check=True)

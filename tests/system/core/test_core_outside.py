@@ -79,6 +79,7 @@ def flows(host, client, count):
     return host.request(ListFlows(client=client, limit=count))["flows"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("web", "entries"), [(GIT4, []), (GIT6, ["git.test:7"])])
 def test_connects_names_options_and_flows(internet, client_with, web, entries):
     host, client = internet[0], client_with(*entries, name="shapes")
@@ -124,6 +125,7 @@ assert os.path.sameopenfile(other, s.fileno()) and os.get_blocking(other); os.cl
     host.namespace.do("nft", "delete", "table", "inet", "t")
 
 
+@pytest.mark.extended
 def test_waiting_for_an_answer_and_failures(internet, client_with):
     host, client = internet[0], client_with(name="waits")
 
@@ -155,6 +157,7 @@ def test_waiting_for_an_answer_and_failures(internet, client_with):
     wait_until(lambda: last_flow() == [("failed", "Connection timed out")], last_flow)
 
 
+@pytest.mark.extended
 def test_a_grant_lasts_while_the_core_uses_it_and_ends_when_it_is_evicted(internet, client_with):
     host, client = internet[0], client_with("shared.test:7", "*.site.test:8", "*.flood.test:9")
     internet.records["*.flood.test"] = [CDN]
@@ -168,6 +171,7 @@ def test_a_grant_lasts_while_the_core_uses_it_and_ends_when_it_is_evicted(intern
     assert client(f"[tcp({CDN!r}, 7), tcp({CDN!r}, 8)]") == ["EACCES", "ok"]
 
 
+@pytest.mark.extended
 def test_the_hosts_file_and_routes_are_followed_at_once(internet, client_with):
     host, listed, free = internet[0], client_with("filed.test"), client_with()
     host.hosts_file.write_text(f"127.0.0.1 localhost\n{LISTED} filed.test\n")
@@ -213,6 +217,7 @@ def comparisons(host, do, log):
     return log.read_text().count("kcmp(")
 
 
+@pytest.mark.extended
 def test_a_new_epoll_is_found_among_many_descriptors_and_epolls(internet, client_with, tmp_path):
     client = client_with()
     client("held = [os.eventfd(0) for _ in range(400)] + [select.epoll() for _ in range(90)]")

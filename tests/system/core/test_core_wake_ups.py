@@ -9,7 +9,7 @@ import pytest
 from support import modes, needs
 from support.program import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 #: Three processes share one processor. They compute between their calls for as long as the file exists.
 PROGRAM = """

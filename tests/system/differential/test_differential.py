@@ -18,5 +18,6 @@ def test_programs_are_answered_as_natively(lanes: Lanes) -> None:
     check([f"(seed {SEED}) {lanes.shrink(difference)}" for difference in found.values()])
 
 
+@pytest.mark.extended
 def test_previously_found_programs_behave_as_natively(lanes: Lanes) -> None:
     check([str(lanes.shrink(difference)) for program in FOUND.values() for difference in lanes.differences(program)])

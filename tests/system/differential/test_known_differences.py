@@ -14,7 +14,7 @@ from .lanes import REPLAYS, Lanes
 from .player.known import DIFFERENCES, for_lane
 from .programs import Program
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 RESET, ON = "0100000000000000", "01000000"
 SERVER: Program = [[0, "socket", 1, "v4", False], [0, "bind", 1, "own", None], [0, "listen", 1, 4]]

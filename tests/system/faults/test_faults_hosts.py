@@ -26,6 +26,7 @@ def lab(appswitch_command):
         yield internet
 
 
+@pytest.mark.extended
 @pytest.mark.also_secure
 def test_a_service_on_another_host(lab, program_on):
     here, there = lab
@@ -55,6 +56,7 @@ def test_an_offloaded_conversation_meets_a_new_fault(lab, program_on):
     assert (client("round_trip(sock)"), clear(host), client("round_trip(sock)")) == (REFUSED, [1], "ok")
 
 
+@pytest.mark.extended
 def test_the_kernel_generator_leaves_faulted_connects_to_a_worker(lab, program_on):
     need_hooks()
     host = lab[0]
@@ -82,6 +84,7 @@ def test_the_kernel_generator_leaves_faulted_connects_to_a_worker(lab, program_o
     wait_until(lambda: is_direct() and client("attempt('cache', 80)") == "ok", host.describe)
 
 
+@pytest.mark.extended
 def test_an_upgrade_leaves_each_held_connect_with_its_own_fault(lab, program_on):
     need_hooks()
     host = lab[0]
@@ -104,6 +107,7 @@ def test_an_upgrade_leaves_each_held_connect_with_its_own_fault(lab, program_on)
     assert (clear(host), trapped("finish(first)")) == ([2], "ok")
 
 
+@pytest.mark.extended
 def test_a_held_connect_survives_an_upgrade_from_a_release_that_saves_no_holds(
     hosts, program_on, appswitch_command, public
 ):
@@ -119,11 +123,13 @@ def test_a_held_connect_survives_an_upgrade_from_a_release_that_saves_no_holds(
     assert (clear(host), client("finish(sock)")) == ([1], "ok")
 
 
+@pytest.mark.extended
 def test_a_health_command_meets_no_fault_under_the_kernel_generator(lab, program_on):
     need_hooks()
     check_health_command(lab[0], program_on, *KERNEL)
 
 
+@pytest.mark.extended
 def test_connects_to_a_url_that_are_released_together_all_arrive(hosts, program_on, tmp_path):
     [host] = hosts(1)
     lowered = {

@@ -114,7 +114,7 @@ def test_no_hit_is_spent_on_the_ipv6_address_of_an_ipv4_server(host, web, progra
     assert web("[attempt(address, 80) for address in (six, four, four)]") == [REFUSED, REFUSED, "ok"]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_rate_takes_a_share_and_counts_it(host, web):
     web("attempt(DB, 80), lookup('db'), round_trip(conversation(DB, 80))")
     for effect, code, failure in [
@@ -245,7 +245,7 @@ def test_datagrams_are_refused_or_dropped_in_open_conversations_too(host, web):
     assert (clear(host), web("[round_trip(sock) for sock in socks]")) == ([2, 2], ["ok"] * 4)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_failed_lookup_is_one_hit(host, web):
     for name in ("db", "store", "git.test", "wiki"):  # the last is found in the host's search domain
         assert web(f"lookup({name!r}), lookup({name!r})") == ["ok", "ok"]
@@ -275,7 +275,7 @@ def test_cut_closes_only_the_selected_connections(host, web, program_on):
     assert reasons(host, "other")[-1] == ("failed", f"injected fault {fault['id']}: cut")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_part_is_selected_over_localhost_and_other_copies_are_not(host, program_on):
     parts = {}
     for label in ("shop/db", "shop/api", "copy/db", "copy/api"):
@@ -291,7 +291,7 @@ def test_a_part_is_selected_over_localhost_and_other_copies_are_not(host, progra
     assert parts["copy/api"]("attempt('shop', 80)") == REFUSED
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_fault_opens_nothing(host, web, program_on, python):
     listed = program_on(host, "listed", f"--egress-allow={GIT4}:7")
     add(host, GIT4, "delay", delay=0.01)
@@ -347,7 +347,7 @@ def test_invalid_faults_are_refused(host):
         host.request(ClearFaults(ids=[99999]))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_wait_in_the_background_survives_a_crash_and_then_meets_a_fault(host, program_on):
     client = program_on(host, "early", "--wait-for=late", "--wait-in-background", "--egress-allow=none")
     add(host, "late", first=1)
@@ -360,7 +360,7 @@ def test_a_wait_in_the_background_survives_a_crash_and_then_meets_a_fault(host, 
     assert (client("sorted(map(finish, socks))"), clear(host)) == ([REFUSED, "ok"], [1])
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_faults_and_hanging_connects_survive_crashes_and_an_upgrade(host, web, public):
     add(host, "db:80", "hang", first=2)
     add(host, "db:81", first=3)

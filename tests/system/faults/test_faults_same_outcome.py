@@ -15,7 +15,7 @@ from system.faults.injecting import add, clear
 from system.grants.world import EVIL, world
 from system.proxy.network import URL, scripted_proxy
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 OBSERVING = Path(__file__).with_name("observing.py").read_text()
 CONNECTS = 600

@@ -25,6 +25,7 @@ from system.flows.asking import flows, request
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.extended
 def test_flows_and_events_of_all_hosts(hosts, program_on):
     a, b, outside = lab = hosts(3)
     a.up("--node-interface", "eth0", "--node-name", "a", "--gateway", "eth0")

@@ -76,7 +76,7 @@ def test_each_decision_is_one_flow(switch, program_on):
     assert flows(switch, 2, "setup_us", service="db:82")[1][0] >= waited * 1e6
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_following_commands_survive_a_restart(switch, program_on):
     db, web = program_on(switch, "db"), program_on(switch, "web")
     db("greet(listen(80), 'hello')")

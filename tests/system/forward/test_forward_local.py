@@ -66,7 +66,7 @@ def test_the_policy_applies_to_its_tags(internet, forward, actor_on):
     program.wait_output("guarded:7000 is denied")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_mistakes_are_explained(internet, forward, actor_on):
     host = internet[0]
     actor_on(host, "stats")("sock = socket(AF_INET, SOCK_DGRAM); sock.bind(('', 8125)); listener = listen(80)")
@@ -88,7 +88,7 @@ def test_mistakes_are_explained(internet, forward, actor_on):
     assert "it listens on 80, 8125, but not on 8000" in forward(host, "stats:8000").errors()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_clients_beyond_its_descriptors_wait(internet, appswitch_command, actor_on):
     host = internet[0]
     server = actor_on(host, "busy")

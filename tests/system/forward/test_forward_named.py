@@ -32,6 +32,7 @@ def assert_reaches(client, name, port, listener):
     client("sock.close()")
 
 
+@pytest.mark.extended
 def test_its_health_and_its_address_follow_the_target(internet, host, forward, actor_on):
     forward(host, "--name=db", "pg.corp.test:5432", "--egress-allow=pg.corp.test:5432", "--health-interval=1h")
     assert "pg.corp.test:5432: connection refused" in await_state(host, "db", "unhealthy")["state_reason"]
@@ -48,6 +49,7 @@ def test_its_health_and_its_address_follow_the_target(internet, host, forward, a
     await_state(host, "db", "unhealthy")
 
 
+@pytest.mark.extended
 def test_a_working_target_is_probed_only_on_request(internet, host, forward):
     with listen(internet.outside, OLD, 3306) as quiet, listen(internet.outside, OLD, 3307) as probed:
         forward(host, "--name=quiet", f"{OLD}:3306", "--health-interval=0.1")
@@ -73,6 +75,7 @@ def test_a_silent_address_of_the_target_is_skipped(internet, host, forward, acto
         assert_reaches(actor_on(host), "two", 7002, listener)
 
 
+@pytest.mark.extended
 def test_localhost_is_the_machines_even_beside_a_program_of_its_name(hosts, forward, actor_on):
     first, second = cluster = hosts(2, mode=MODES[2])
     cluster.up()
@@ -125,6 +128,7 @@ needs = ["migrate"]
 """
 
 
+@pytest.mark.extended
 def test_a_part_that_listens_only_on_localhost_is_reached(host, app, forward, python):
     app("up", "-d", toml=PRIVATE_PART.format(python=python))
     assert "did you mean 'shop/web'?" in forward(host, "web:8001", fails=True).errors()

@@ -52,6 +52,7 @@ def test_one_login_carries_all_connections_and_leaves_nothing(internet, ssh, for
     )
 
 
+@pytest.mark.extended
 def test_a_lost_link_resets_open_connections_and_new_ones_wait(internet, ssh, forward, actor_on):
     staging, laptop = internet
     server = actor_on(staging, "cache")
@@ -70,7 +71,8 @@ def test_a_lost_link_resets_open_connections_and_new_ones_wait(internet, ssh, fo
         assert server("take(listener)[0].recv(5).decode()") == "early"
 
 
-@pytest.mark.parametrize("fixed_ip", ["", pytest.param('ip = "10.8.8.9"', marks=pytest.mark.extended)])
+@pytest.mark.extended
+@pytest.mark.parametrize("fixed_ip", ["", 'ip = "10.8.8.9"'])
 def test_a_new_login_does_not_wait_for_an_application_that_is_down(internet, ssh, forward, actor_on, python, fixed_ip):
     staging, laptop = internet
     toml = f'name = "shop"\n{fixed_ip}\n[web]\nrun = "{python} -m http.server -b ::1 8000"\nready = 8000'
@@ -91,6 +93,7 @@ def test_a_new_login_does_not_wait_for_an_application_that_is_down(internet, ssh
         staging.cli("app", "down", user=ORDINARY)
 
 
+@pytest.mark.extended
 def test_failures_on_the_other_host_are_explained(internet, ssh, forward, actor_on, appswitch_command, public):
     staging, laptop = internet
 

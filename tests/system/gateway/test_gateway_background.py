@@ -161,7 +161,7 @@ def test_a_cut_ends_a_spliced_connection_only_if_it_is_forbidden(edge, client):
         apply(edge.a, 'default = "group"')
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_an_event_loop_runs_while_a_hundred_connects_wait(edge, client):
     edge.outside.drop(f"tcp dport {ECHO}")
     client("import asyncio; loop = asyncio.new_event_loop()")
@@ -203,7 +203,7 @@ def test_a_socket_can_connect_again_after_a_refusal(client):
     assert client("os.get_blocking(s.fileno()) and echoed(s)")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("how", ["upgrade", "kill"])
 def test_pending_connects_survive_their_worker(edge, client, how):
     edge.outside.drop(f"tcp dport {ECHO}")
@@ -264,7 +264,7 @@ def test_a_users_own_switch_needs_no_privilege(lab, appswitch_command, actor_on,
             assert program("events(s, select.POLLIN) and s.recv(99).decode()") == "10.78.0.1"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_down_ends_a_pending_connect(edge, client):
     """Last, for it takes the client's host down."""
     edge.outside.drop(f"tcp dport {ECHO}")

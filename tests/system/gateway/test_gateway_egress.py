@@ -133,7 +133,7 @@ def test_a_connect_that_signals_interrupt_is_made_once(edge, client):
     assert sum(host.counters()["gateway_out"] for host in (edge.g1, edge.g2)) == before + 1
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_drained_gateway_keeps_its_connections_and_gets_no_new_ones(edge, actor_on):
     program = user_of(edge, actor_on, G2)
     program("held = socket(type=SOCK_DGRAM); held.connect((FAR, 7)); held.settimeout(TIMEOUT)")
@@ -157,7 +157,7 @@ def test_a_drained_gateway_keeps_its_connections_and_gets_no_new_ones(edge, acto
     assert program("[hear(FAR, 7), by_udp(FAR, 7)]") == [G1, G1]  # it does not move back
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("fault", ["hang", "uplink"])
 def test_a_program_leaves_a_failed_gateway_without_an_error(edge, actor_on, fault):
     edge.a.cli("up", "--upgrade")  # the workers forget earlier failures

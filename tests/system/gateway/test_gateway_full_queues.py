@@ -126,6 +126,7 @@ def test_a_new_policy_applies_to_waiting_clients(edge, waiting):
     assert client("greetings(socks)") == {"hello": 2, "ECONNRESET": CROWD - 2}
 
 
+@pytest.mark.extended
 @pytest.mark.not_in("restart", reason="its set-up leaves clients waiting at a port that `down` closes")
 def test_waiting_clients_pass_to_a_successor_that_is_slow_too(edge, waiting, server):
     old, client = waiting("reloaded")
@@ -196,12 +197,14 @@ def test_a_program_may_open_many_connections_to_a_link_before_it_sends(edge, ser
     assert client("greetings(socks)") == {"hello": 20}
 
 
+@pytest.mark.extended
 def test_clients_wait_for_a_server_of_the_kernel_generator(edge, server, crowd):
     need_hooks()
     full = server(edge.a, "hooked", *KERNEL, "--expose", "8007:80")
     assert_served_after_timeouts(full, crowd(edge.a.namespace, ("127.0.0.1", 8007), 2))
 
 
+@pytest.mark.extended
 def test_a_worker_keeps_descriptors_for_other_services(edge, server, program, crowd):
     full = server(edge.a, "opened", "--open", "8008:80")
     other = server(edge.a, "other")

@@ -51,7 +51,7 @@ def test_the_server_sees_the_real_client_by_each_gateway_protocol_and_family(edg
     edge.await_word("ECONNREFUSED", port, kind=SOCK_DGRAM)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_lsof_names_only_the_gateway_process(edge, publish):
     publish(edge.a, "listed", 1446, at="g1")
     edge.await_word("listed", 1446)

@@ -56,9 +56,8 @@ def await_answers(*programs):
     wait_until(lambda: all(all(each(ask)) for each in programs), lambda: str([each(ask) for each in programs]))
 
 
-@pytest.mark.parametrize(
-    "options", [(), pytest.param(("--secure",), marks=pytest.mark.extended)], ids=["plain", "secure"]
-)
+@pytest.mark.extended
+@pytest.mark.parametrize("options", [(), ("--secure",)], ids=["plain", "secure"])
 @pytest.mark.not_in("ipv6", reason="changes the address to which this setting ties the switch")
 def test_kept_sockets_work_after_each_host_has_moved(internet, program_on, actor_on, options):
     start_cluster(internet, *options)
@@ -84,6 +83,7 @@ def test_kept_sockets_work_after_each_host_has_moved(internet, program_on, actor
         assert program(f"bool(socket.create_connection(({address!r}, 8080)).recv(100))")
 
 
+@pytest.mark.extended
 @pytest.mark.not_in("ipv6", reason="changes the address to which this setting ties the switch")
 def test_a_client_that_only_receives_gets_its_streams_after_its_host_has_moved(internet, program_on):
     start_cluster(internet)

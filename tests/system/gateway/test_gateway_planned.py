@@ -13,7 +13,7 @@ from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY
 from system.gateway.traffic import ANSWER, published
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture(scope="module")
@@ -78,7 +78,6 @@ def paused(pid):
         os.close(pidfd)
 
 
-@pytest.mark.extended
 def test_an_upgrade_keeps_a_connection_in_a_worker_that_is_slow_to_exit(edge, start):
     start(edge.a, 441, "a")
     with (
@@ -115,7 +114,6 @@ def test_stop_sends_no_signal_while_the_real_port_accepts(edge, start, actor_on)
         stop.result()
 
 
-@pytest.mark.extended
 def test_a_gateway_unaware_of_a_stop_fails_over(edge, start):
     old = start(edge.a, 443, "old")
     start(edge.a, 443, "new")

@@ -6,7 +6,7 @@ from support import modes, released
 from support.program import wait_until
 from system.gateway.edge import GATEWAY, OUTSIDE4, SERVE, Edge
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.mark.parametrize("old", ["g1", "a"], ids=["old-gateway", "old-client"])

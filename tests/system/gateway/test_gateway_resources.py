@@ -18,7 +18,7 @@ from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY, OUTSIDE4, await_open, echoes
 from system.gateway.ports import real_port
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 LIMIT = 6
 
@@ -80,7 +80,6 @@ def test_the_connect_to_a_destination_ends_with_its_client(edge, dial, give_up):
         assert not is_dialing(edge)
 
 
-@pytest.mark.extended
 def test_a_recovered_destination_is_reached_immediately(edge, dial):
     with edge.server(OUTSIDE4, 10):
         with dropping(edge.outside, "tcp dport 10"):
@@ -88,7 +87,6 @@ def test_a_recovered_destination_is_reached_immediately(edge, dial):
         assert outcome(dial(10, egress.NONBLOCKING)) == 0
 
 
-@pytest.mark.extended
 def test_a_hurried_client_may_half_close_before_the_destination_has_answered(edge, dial):
     with edge.server(OUTSIDE4, 11):
         assert outcome(dial(11, egress.NONBLOCKING)) == 0
@@ -109,7 +107,6 @@ def silent_instance(edge, publish, port):
         yield
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("sent", "port"), [(b"", 443), (b"request", 444)])
 def test_the_connect_to_an_instance_ends_with_its_clients_reset(edge, publish, sent, port):
     with silent_instance(edge, publish, port):
@@ -122,7 +119,6 @@ def test_the_connect_to_an_instance_ends_with_its_clients_reset(edge, publish, s
         assert edge.g1.counters()["passed_over"] == timeouts
 
 
-@pytest.mark.extended
 def test_a_client_may_half_close_before_the_instance_has_answered(edge, publish):
     with silent_instance(edge, publish, 445):
         (sock := edge.connect(445)).sendall(b" request")

@@ -15,7 +15,7 @@ from support import released
 from support.program import wait_until
 from system.gateway.edge import GATEWAY, OUTSIDE4, SERVE, Edge, await_open, echoes
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 
 @pytest.fixture(scope="module")
@@ -69,7 +69,6 @@ def test_no_connection_is_cut_or_refused(edge, publish, event, port):
     wait_until(lambda: not edge.g1.role("former gateway"), lambda: "it to end with its last connection")
 
 
-@pytest.mark.extended
 def test_ports_keep_their_queue_or_their_refusal_when_the_gateway_is_killed(edge, publish):
     publish(edge.a, "queued", 448, bound="0.0.0.0")
     edge.await_word("queued", 448)
@@ -82,7 +81,6 @@ def test_ports_keep_their_queue_or_their_refusal_when_the_gateway_is_killed(edge
     edge.await_word("queued", 448, "fd78::1")
 
 
-@pytest.mark.extended
 def test_open_connections_are_counted_over_former_and_killed_gateways(edge, publish):
     server = publish(edge.a, "counted", 449, options=["--egress", "gateway"])
     edge.await_word("counted", 449)
@@ -135,7 +133,6 @@ def test_upgrade_from_a_released_gateway_and_its_former_one(released_edge, publi
     wait_until(lambda: not host.role("former gateway"), lambda: "both to end with their last connections")
 
 
-@pytest.mark.extended
 def test_a_gateway_that_comes_late_or_dies(edge, publish):
     publish(edge.a, "shop", 445)
     edge.await_word("shop", 445)
@@ -172,7 +169,6 @@ def test_one_of_two_concurrent_claims_wins_on_all_hosts(edge, publish):
     edge.await_word("two", 446)
 
 
-@pytest.mark.extended
 @pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_an_instance_on_a_host_of_the_released_version(edge, publish, actor_on, appswitch_command, public):
     released.use(edge.b, released.Versions(appswitch_command, public).released)

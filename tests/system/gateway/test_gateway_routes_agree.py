@@ -14,7 +14,7 @@ from support.program import wait_until
 from system.gateway.edge import OUTSIDE4, OUTSIDE6, SERVE
 from system.kernel.using import need_hooks
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 SERVICES = {"open": "100.64.7.1", "guarded": "100.64.7.2", "drained": "100.64.7.3"}
 OUTSIDE = [(address, port) for address in (OUTSIDE4, OUTSIDE6) for port in (7, 9)]
@@ -124,7 +124,7 @@ def check(host, client, name, target, protocol):
     return None
 
 
-@pytest.mark.parametrize("generator", ["seccomp", pytest.param("ptrace", marks=pytest.mark.extended), "kernel"])
+@pytest.mark.parametrize("generator", ["seccomp", "ptrace", "kernel"])
 def test_resolve_connect_and_flows_agree(edge, actor_on, generator):
     """The clients outlive the changes of gateways and policy, so a stale cached decision shows too."""
     host, random, options = edge.g2, Random(generator), ["--generator", generator]

@@ -125,6 +125,7 @@ def test_a_burst_outlives_its_sender(edge, peers, scaled):
     assert server(f"len(collect(sockets, {scaled(3000)}))") == scaled(3000)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("path", ["outside", *extended("local", "hosts", "egress", "ingress")])
 def test_a_server_answers_thousands_of_clients(peers, scaled, path):
     client, server = peers(path)
@@ -143,6 +144,7 @@ def test_a_poller_hears_thousands_of_targets(peers, scaled, path):
     assert_all_are_answered(client, server, senders * ports)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("direction", "count", "size"), [("out", 2 * QUEUE_LENGTH, 1), ("out", 1000, 60000), ("in", 20000, 1)]
 )
@@ -168,6 +170,7 @@ def test_what_a_queue_cannot_hold_is_counted(edge, peers, direction, count, size
     assert "a queue of the switch was full" in edge.g1.cli("status")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("host", ["g1", *extended("a")])
 def test_parallel_lookups_at_a_slow_resolver_succeed(edge, program, outsider, scaled, host):
     outsider("serve_dns(1)")

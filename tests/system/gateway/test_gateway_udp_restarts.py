@@ -124,6 +124,7 @@ def from_outside(label, actor, outside, address=OUTSIDE4, **keywords):
     )
 
 
+@pytest.mark.extended
 def test_streams_outlast_upgrades_and_killed_processes(edge, program, outside):
     direct, inner = program(edge.g1, "direct"), program(edge.a)
     media = program(edge.a, "media", options=["--expose=5004:5004/udp", "--at=gateways"])

@@ -14,7 +14,7 @@ from system.gateway.edge import OUTSIDE4
 from system.health.pools import QUICK, await_states, restart
 from system.service.acting import source
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 COUNT = 6
 
@@ -157,7 +157,6 @@ def test_conversations_leave_an_unhealthy_instance_once_a_healthy_one_exists(edg
     assert service.labels() == ["z" * COUNT] * 3
 
 
-@pytest.mark.extended
 def test_conversations_keep_their_instance_over_upgrades(edge, service):
     for label, host in zip("wxy", (edge.a, edge.a, edge.b), strict=True):
         service.add(label, host)
@@ -184,7 +183,6 @@ def test_conversations_keep_their_instance_over_upgrades(edge, service):
     assert service.heard(-1) == before
 
 
-@pytest.mark.extended
 def test_a_server_that_speaks_first_after_an_upgrade(edge, service, actor_on):
     service.add("x", edge.a)
     service.fail("")

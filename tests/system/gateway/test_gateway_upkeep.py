@@ -33,6 +33,7 @@ def edge(lab):
     return lab
 
 
+@pytest.mark.extended
 def test_a_first_datagram_reaches_the_next_instance_if_one_has_closed(edge, publish, actor_on):
     closed = actor_on(edge.a, "game", options=exposed(7100))
     closed("sock = socket(AF_INET, SOCK_DGRAM); sock.bind(('0.0.0.0', 80))")

@@ -40,7 +40,7 @@ def test_policy_and_balancing(actor: Actors) -> None:
     assert stranger(f"outcome({vip!r}, 80)") == "EACCES"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_connects_that_do_not_block_dual_stack_and_udp(actor: Actors) -> None:
     server, client = actor("dual", ip="100.64.9.3"), actor(ip="100.64.9.4")
     server("greet(listen(80, '::', only6=0), 'hi'); six = listen(81, '::', only6=0)")
@@ -57,7 +57,7 @@ def test_connects_that_do_not_block_dual_stack_and_udp(actor: Actors) -> None:
     assert client("udp.recv(9).decode()") == "pong"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_unix_sockets_and_descriptors_are_native(actor: Actors) -> None:
     program = actor("self")
     program(SELF)

@@ -5,7 +5,7 @@ import pytest
 from support.program import wait_until
 from system.service.port_tools import named_inside
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def test_tools_name_the_process_until_its_listener_closes(actor):

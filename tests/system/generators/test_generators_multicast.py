@@ -5,7 +5,7 @@ import pytest
 from system.generators.under import KERNEL
 from system.service.acting import source
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 GROUPS = ("224.0.0.251", "ff02::fb", "ff05::1234")
 

@@ -15,7 +15,7 @@ from support.program import wait_until
 from support.upgrading import install, up
 from system.generators.under import UNDER_LISTENER, Actors, GeneratorSwitch, tracer_of
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 one_mode = pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str)
 under_listener = pytest.mark.parametrize("generator", [UNDER_LISTENER], ids=str)

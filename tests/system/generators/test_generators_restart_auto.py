@@ -41,6 +41,7 @@ def interrupted_call(switch: GeneratorSwitch, pid: int) -> str | None:
     return program["interrupted_call"]
 
 
+@pytest.mark.extended
 def test_a_program_is_traced_once_its_calls_have_failed(shared: GeneratorSwitch, python: str) -> None:
     program = Signalled(shared, python)
 
@@ -55,6 +56,7 @@ def test_a_program_is_traced_once_its_calls_have_failed(shared: GeneratorSwitch,
     assert "its calls are restarted from now on" in shared.cli("logs")
 
 
+@pytest.mark.extended
 def test_a_program_with_sa_restart_is_not_traced(shared: GeneratorSwitch, python: str) -> None:
     program = Signalled(shared, python)
     program.call("set_sa_restart")
@@ -69,6 +71,7 @@ def test_an_interrupted_wait_is_no_failure(shared: GeneratorSwitch, python: str)
     assert interrupted_call(shared, program.pid) is None
 
 
+@pytest.mark.extended
 def test_go_is_not_traced(shared: GeneratorSwitch, go_program: Callable[[Path], Path]) -> None:
     program = shared.run([go_program(SOURCES / "preempted.go")], stdin=subprocess.PIPE)
     assert program.wait_output(r"(\d+) failed")[1] == "0"

@@ -43,6 +43,7 @@ def generator() -> Generator:
     return SECCOMP
 
 
+@pytest.mark.extended
 def test_calls_that_do_not_wait_are_restarted(shared: GeneratorSwitch, python: str) -> None:
     traced = Signalled(shared, python, *ALWAYS)
     assert {call: traced.signal_before_the_answer(call) for call in IMMEDIATE} == IMMEDIATE
@@ -71,12 +72,14 @@ def test_a_connect_stays_interruptible_if_the_tracer_is_slow(shared: GeneratorSw
     assert traced.result() == "EINTR"
 
 
+@pytest.mark.extended
 def test_ignored_signals_neither_fail_a_call_nor_keep_it_waiting(shared: GeneratorSwitch, python: str) -> None:
     traced = Signalled(shared, python, *ALWAYS)
     assert traced.ignored_signals_during("epoll_wait") == "ok"
     assert traced.ignored_signals_during("accept_timed") == "EAGAIN"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("generator", [KERNEL], ids=str)
 def test_the_kernel_generator(switch: GeneratorSwitch, python: str) -> None:
     traced = Signalled(switch, python, *ALWAYS)

@@ -22,7 +22,7 @@ from support.program import wait_until
 from system.health.names import name_of
 from system.health.pools import Start
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.mark.not_in("user", reason="needs root beside another user")
@@ -62,7 +62,6 @@ def test_programs_without_listeners_and_hosts_out_of_reach(hosts: Callable[..., 
     assert f"{far}: it has failed" in one.control("drain", "job", status=1).stderr
 
 
-@pytest.mark.extended
 def test_a_host_that_misses_a_change_of_keys_is_named(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:

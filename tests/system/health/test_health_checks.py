@@ -51,7 +51,7 @@ def test_a_server_that_refuses_its_name_is_asked_for_localhost(shared: Switch, a
     wait_until(lambda: "Host: picky\r\n" in server("site.requests[-1]"), shared.describe)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_tcp_means_that_the_program_accepts(shared: Switch, actor: Start) -> None:
     server = actor("deaf", options=["--health", "tcp:81", *QUICK])
     server("greet(listen(80), 'a')")
@@ -85,7 +85,7 @@ def test_a_check_command_has_the_programs_rights_and_ends_with_it(shared: Switch
     wait_until(lambda: all(row["name"] != "same" for row in shared.ask("ps")), shared.describe)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_command_reaches_its_own_instance_and_has_a_time_limit(shared: Switch, actor: Start) -> None:
     options = ["--health", "cmd:test -e hang && sleep 1000; curl -fs http://127.0.0.1/", *QUICK]
     one, _ = (site(actor("own", options=options), label) for label in "ab")
@@ -99,7 +99,7 @@ def test_a_command_reaches_its_own_instance_and_has_a_time_limit(shared: Switch,
     await_states(shared, "own", "unhealthy", "up")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_daemon_is_checked_and_stopped(shared: Switch) -> None:
     options = ["--health", "cmd:test ! -e ill", *QUICK]
     shared.check(["busybox", "httpd"], name="daemon", options=options, status=0)
@@ -111,7 +111,7 @@ def test_a_daemon_is_checked_and_stopped(shared: Switch) -> None:
         assert "ended" in shared.cli("stop", "daemon")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_an_instance_that_does_not_accept_is_asked_last(switch: Switch, own_actor: Start) -> None:
     switch.cli("down")
     switch.up("--workers", "3")  # the hanging one's worker has nothing to do
@@ -139,7 +139,7 @@ def test_a_slow_instance_gets_no_more_than_the_others_have_open(shared: Switch, 
     assert client("labels('slow', 6)") == "bbbbbb"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_states_and_checks_survive_restarts_of_the_switchs_processes(switch: Switch, own_actor: Start) -> None:
     checked = site(own_actor("web", options=["--health", "cmd:test -e well", *QUICK]), "a")
     drained, client = site(own_actor("web"), "b"), taught(own_actor())

@@ -5,7 +5,7 @@ import pytest
 from support.program import wait_until
 from system.health.pools import await_states, site, taught
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 CHECK = ["--health=http:80:/", "--health-interval=0.5", "--health-failures=2", "--health-successes=1"]
 
@@ -20,9 +20,9 @@ def await_checks(server, count):
     [
         (0, []),
         (1, []),
-        pytest.param(0, ["--transport=tcp"], marks=pytest.mark.extended),
-        pytest.param(0, ["--generator=kernel"], marks=pytest.mark.extended),
-        pytest.param(1, ["--generator=kernel"], marks=pytest.mark.extended),
+        (0, ["--transport=tcp"]),
+        (0, ["--generator=kernel"]),
+        (1, ["--generator=kernel"]),
         pytest.param(
             0,
             ["--generator=ptrace", "--user=64123:64123"],

@@ -44,7 +44,7 @@ def test_drained_instances_get_nothing_new_and_keep_what_is_open(shared: Switch,
     assert {from_outside(port) for _ in range(4)} == {"b"}
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("keep_alive", [False, True])
 def test_a_rolling_replacement_loses_no_request(shared: Switch, actor: Start, keep_alive: bool) -> None:
     name, how = f"rolling-{keep_alive}".lower(), f"pause=0.2, graceful={keep_alive}"
@@ -57,7 +57,7 @@ def test_a_rolling_replacement_loses_no_request(shared: Switch, actor: Start, ke
     assert set(client("load.stop()")) == set("abcn")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_stop_reports_what_remains_and_undrain_restores_it(shared: Switch, actor: Start) -> None:
     site(actor("stubborn"), "a")("signal.signal(signal.SIGTERM, signal.SIG_IGN)")
     assert "has not exited" in shared.control("stop", "stubborn", "--drain=0", "--timeout=0", status=1).stderr
@@ -92,7 +92,7 @@ def test_no_process_of_the_switchs_own_namespace_is_stopped() -> None:
     assert child.returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_mistakes_get_a_one_line_error(shared: Switch) -> None:
     for words, status, said in (
         ("stop", 2, "`appswitch down` stops the switch"),

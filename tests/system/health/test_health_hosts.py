@@ -21,6 +21,7 @@ def await_both(host: Host, name: str, *states: str) -> None:
         await_states(host, name, *states, port=port)
 
 
+@pytest.mark.extended
 @pytest.mark.also_secure
 def test_unhealthy_instances_are_skipped_on_all_hosts(pair: Hosts, actor_on: Start) -> None:
     options = ["--health", "http", "--balance", "spread", *QUICK]
@@ -33,6 +34,7 @@ def test_unhealthy_instances_are_skipped_on_all_hosts(pair: Hosts, actor_on: Sta
             assert heard(client, "web") == (labels, labels)
 
 
+@pytest.mark.extended
 def test_a_host_is_drained_and_a_name_stopped_from_elsewhere(pair: Hosts, actor_on: Start) -> None:
     one, two = pair
     far, client = site(actor_on(two, "shop"), "2"), taught(actor_on(one))

@@ -9,7 +9,7 @@ from support.hosts import real_address
 from support.program import DEADLINE, wait_until
 from system.health.pools import await_states, restart
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name != "user-root"], ids=str)

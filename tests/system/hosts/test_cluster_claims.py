@@ -147,6 +147,7 @@ def test_killing_the_router_drops_no_row_and_no_connection(hosts: Make, actor_on
     assert actor_on(one)("hear('late', 80)") == "meanwhile"
 
 
+@pytest.mark.extended
 def test_a_terminated_switch_leaves_the_cluster_immediately(hosts: Make, actor_on: Start) -> None:
     """SIGTERM, and the LAN's slow timings: it is not taken for dead after a while, it says so."""
     one, two = hosts(2)

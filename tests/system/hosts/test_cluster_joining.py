@@ -94,6 +94,7 @@ def test_a_token_is_enough_to_join(hosts: Make, mode: Mode) -> None:
     await_members([one, two, three])
 
 
+@pytest.mark.extended
 def test_a_switch_rejoins_after_down_but_not_after_leave(hosts: Make) -> None:
     one, two = lab = hosts(2)
     cluster(lab)
@@ -161,6 +162,7 @@ def test_up_reports_why_a_join_failed(hosts: Make) -> None:
     two.control("join", tokens.encode(good), "--timings", "local", status=0)
 
 
+@pytest.mark.extended
 @pytest.mark.not_in("secure", reason="checks how an unencrypted cluster admits and refuses hosts")
 def test_a_name_belongs_to_one_host(hosts: Make) -> None:
     one, two, three = hosts(3)
@@ -226,6 +228,7 @@ def test_the_token_does_not_stay_on_the_command_line(hosts: Make) -> None:
         assert token not in line
 
 
+@pytest.mark.extended
 def test_a_router_that_is_killed_comes_back_and_cuts_nothing(hosts: Make) -> None:
     one, two = lab = hosts(2)
     cluster(lab)

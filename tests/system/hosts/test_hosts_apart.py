@@ -10,12 +10,11 @@ from support.hosts import GOSSIP, PATIENCE, Hosts
 from support.program import wait_until
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 Start = Callable[..., Actor]
 
 
-@pytest.mark.extended
 def test_a_host_without_its_router(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up()

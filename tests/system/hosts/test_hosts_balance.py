@@ -7,7 +7,7 @@ import pytest
 from support.hosts import Host, Hosts, real_address
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 Start = Callable[..., Actor]
 

@@ -16,6 +16,7 @@ def test_unknown_names_are_kept_and_malformed_ones_ignored():
     assert capabilities.of_host(["policy", "future", {}, 1]) == {"policy", "future"}
 
 
+@pytest.mark.extended
 @pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_a_cluster_of_all_versions(hosts, appswitch_command, public):
     here, current, second, first = lab = hosts(4)

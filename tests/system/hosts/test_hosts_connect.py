@@ -224,7 +224,7 @@ def test_loopback_reaches_the_other_hosts_of_a_virtual_ip(a: Host, b: Host, acto
         assert client("outcome('10.3.3.3', 80)") == "ECONNREFUSED"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_this_host_s_instances_come_first_unless_spread(a: Host, b: Host, actor_on: Start) -> None:
     for method, expected in (("round-robin", {"near"}), ("random", {"near"}), ("spread", {"near", "far"})):
         name = f"many-{method}"

@@ -127,6 +127,7 @@ def test_without_fast_open(ab: Hosts, actor_on: Start, side: str, way: str) -> N
     assert client(f"reach('{way}', vip, 81)") == "ECONNREFUSED"
 
 
+@pytest.mark.extended
 def test_a_network_that_drops_syns_with_data_is_detected(ab: Hosts, actor_on: Start, way: str) -> None:
     a, b = ab
     serve(b, actor_on)
@@ -152,6 +153,7 @@ def test_a_network_that_drops_syns_with_data_is_detected(ab: Hosts, actor_on: St
     assert counters(b)["arrived"] - before[1] == connects
 
 
+@pytest.mark.extended
 def test_one_lost_syn_is_not_taken_for_a_network_that_drops_syn_data(ab: Hosts, actor_on: Start) -> None:
     a, b = ab
     serve(b, actor_on)
@@ -165,6 +167,7 @@ def test_one_lost_syn_is_not_taken_for_a_network_that_drops_syn_data(ab: Hosts, 
     assert counters(a)["early_data_lost"] == before
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("asks", [True, False])
 def test_without_fast_open_a_connect_does_not_wait(ab: Hosts, actor_on: Start, asks: bool) -> None:
     a, b = ab
@@ -311,6 +314,7 @@ def gone_client(ab: Hosts, actor_on: Start, vip: str) -> Actor:
     return client_on(ab[0], actor_on)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("how", list(GONE), ids=lambda how: how.replace(" ", "-"))
 def test_an_instance_that_is_gone_is_passed_over(ab: Hosts, gone_client: Actor, vip: str, how: str, way: str) -> None:
     a, b = ab

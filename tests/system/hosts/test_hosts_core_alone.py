@@ -53,6 +53,7 @@ def test_figure_1_runs_on_three_hosts(hosts) -> None:
     assert "Permission denied" in get("/database")
 
 
+@pytest.mark.extended
 def test_what_needs_a_feature_is_refused(hosts) -> None:
     [host] = hosts(1)
     up_without_features(host)

@@ -14,7 +14,7 @@ from system.kernel.using import KERNEL, need_hooks
 from system.service.acting import source
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.extended,
     pytest.mark.not_in("user", reason="root needs CAP_SYS_RESOURCE to lower the limits of a user's processes"),
 ]
 
@@ -139,7 +139,6 @@ def test_connections_wait_for_the_gateway_process(host, actor_on):
     assert client.end() == "hello"
 
 
-@pytest.mark.extended
 def test_the_compiler_learns_of_a_listener(host, actor_on):
     need_hooks()
     db = actor_on(host, "db", options=KERNEL)
@@ -152,7 +151,6 @@ def test_the_compiler_learns_of_a_listener(host, actor_on):
     wait_until(lambda: not problem_kinds(host), host.describe)
 
 
-@pytest.mark.extended
 def test_a_gateway_opens_a_port_that_its_router_has_learned_of(hosts, actor_on):
     one, two = lab = hosts(2)
     lab.up("--gateway", "eth0")
@@ -166,7 +164,7 @@ def test_a_gateway_opens_a_port_that_its_router_has_learned_of(hosts, actor_on):
     ("role", "options"),
     [
         ("router", ()),
-        pytest.param("router", ("--secure",), marks=pytest.mark.extended),
+        ("router", ("--secure",)),
         *(
             pytest.param(role, (), marks=[pytest.mark.extended, pytest.mark.not_in("secure", reason=TUNNEL_STAYS)])
             for role in ("worker-0", "relay", "gateway", "supervisor")

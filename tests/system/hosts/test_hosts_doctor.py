@@ -11,7 +11,7 @@ from support.hosts import Host, Hosts
 from support.launcher import with_compiled_parts
 from support.modes import MYSELF
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def doctor(host: Host, before: str = ":", **env: str) -> dict[str, str]:
@@ -49,7 +49,6 @@ def test_faults_of_a_host(hosts: Callable[..., Hosts]) -> None:
     assert found == {}
 
 
-@pytest.mark.extended
 @with_compiled_parts
 @pytest.mark.not_in("user", reason="runs `doctor` as root")
 def test_faults_of_a_cluster(pair: Hosts, python: str) -> None:

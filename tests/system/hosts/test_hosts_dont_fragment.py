@@ -56,6 +56,7 @@ def new_server(internet, pattern):
     return address
 
 
+@pytest.mark.extended
 def test_only_sockets_that_forbid_fragments_learn_the_mtu(internet, sender):
     for pattern, setting in [
         (V4, DO4),

@@ -9,7 +9,7 @@ import pytest
 from support import modes
 from support.needs import need
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 
 def test_figure_1(capsys: pytest.CaptureFixture[str]) -> None:

@@ -15,7 +15,7 @@ from support.program import DEADLINE, wait_until
 from system.hosts.by_hand import Caller, fate, row_of, up
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.extended,
     pytest.mark.not_in("secure", "owners", "restart", reason="has no router, and copies the rows itself"),
 ]
 

@@ -9,7 +9,7 @@ from support.program import wait_until
 from system.hosts.clusters import cluster
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def test_a_hostname_is_known_on_all_hosts(hosts: Callable[..., Hosts], actor_on: Callable[..., Actor]) -> None:

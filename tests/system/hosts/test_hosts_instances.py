@@ -30,6 +30,7 @@ def dig(host, *words):
     return sorted(host.check([need("dig"), "+short", *words]).stdout.splitlines())
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["seccomp", "kernel", "ipv6"])
 def test_a_hostname_leads_to_its_instance(pair, actor_on, kernel_on, kind):
     start = kernel_on if kind == "kernel" else actor_on
@@ -62,6 +63,7 @@ def test_a_hostname_leads_to_its_instance(pair, actor_on, kernel_on, kind):
     assert len(seen) == 1
 
 
+@pytest.mark.extended
 def test_a_shared_hostname_is_balanced_among_its_programs(pair, actor_on):
     for host, hostname, text in ((pair[0], "blue", "a"), (pair[1], "blue", "b"), (pair[0], "green", "c")):
         instance(actor_on, host, "shared", hostname, text)
@@ -72,6 +74,7 @@ def test_a_shared_hostname_is_balanced_among_its_programs(pair, actor_on):
     assert len(dig(pair[0], "instances.blue")) == 2
 
 
+@pytest.mark.extended
 def test_dns_lists_the_instances(pair, actor_on):
     one, two = pair
     named = instance(actor_on, one, "listed", "first")

@@ -68,7 +68,7 @@ def test_a_host_that_dies_is_noticed_and_may_come_back(hosts: Callable[..., Host
     three.wait_service("here", 80)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.not_in("secure", reason="has a user's own switch")
 def test_an_ordinary_user_s_cluster(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2, mode=MODES[1])
@@ -106,7 +106,7 @@ def test_a_stranger_is_refused_and_counted(
     assert list(states(one)) == [one.address]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_gossip_between_members_is_encrypted(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     # Everything that reaches the first host, as on the wire.
@@ -145,7 +145,7 @@ def test_joined_hosts_compare_digests_instead_of_full_states(hosts: Callable[...
     assert counted("gossip_stream_failed") == counted("gossip_malformed") == 0
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.not_in("secure", reason="sends to the gossip port, which a secure cluster has only inside its tunnel")
 def test_noise_at_the_gossip_s_port_does_no_harm(hosts: Callable[..., Hosts]) -> None:
     one, two = lab = hosts(2)

@@ -11,7 +11,7 @@ from support.hosts import Hosts
 from support.needs import need
 from system.service.acting import start_actor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def test_a_program_reaches_its_hosts_neighbours(hosts: Callable[..., Hosts], actor_file: Path, python: str) -> None:

@@ -60,6 +60,7 @@ def test_a_port_is_reached_as_soon_as_it_listens(pair, actor_on, bound, target):
     assert connect_before_the_row(pair[1], server, f"greet(listen(81, '{bound}'), 'new')", client, connect) == "new"
 
 
+@pytest.mark.extended
 def test_a_port_is_reached_as_soon_as_it_listens_again(pair, actor_on):
     server, client = spread(actor_on, pair, "again")
     client("greet(listen(79), 'client')")
@@ -81,6 +82,7 @@ def test_a_port_is_reached_as_soon_as_it_listens_again(pair, actor_on):
         server("take(old)[0].close()")
 
 
+@pytest.mark.extended
 def test_a_new_port_comes_before_a_host_port(pair, actor_on):
     server, client = spread(actor_on, pair, "ports", options=["--host-port=81", "--host-port=82"])
     host = pair[1]
@@ -105,6 +107,7 @@ def test_a_closed_port_is_refused_while_a_host_is_silent(pair, actor_on):
         pair[0].namespace.pass_all()
 
 
+@pytest.mark.extended
 @pytest.mark.not_in("user", reason="the kernel generator needs root")
 def test_a_hosts_address_leads_to_the_application_unless_a_native_server_has_the_port(hosts, actor_on, kernel_on):
     one, two = lab = hosts(2)
@@ -136,6 +139,7 @@ def test_a_hosts_address_leads_to_the_application_unless_a_native_server_has_the
         await_value(each, at_host, "ECONNREFUSED")
 
 
+@pytest.mark.extended
 def test_the_kernel_generator_reaches_new_ports(pair, kernel_on):
     server, client = spread(kernel_on, pair, "hooked")
     client("greet(listen(79), 'client')")

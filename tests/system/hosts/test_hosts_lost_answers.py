@@ -6,7 +6,7 @@ import pytest
 
 from system.service.acting import source
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def test_a_restart_gets_the_first_result(hosts, actor_on, c_program):

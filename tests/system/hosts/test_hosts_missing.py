@@ -9,7 +9,7 @@ from support.hosts import PATIENCE
 from support.program import wait_until
 from support.released import Versions, use
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 #: A sitecustomize.py with which gossip forgets a host after a second in place of a day.
 SHORT_DAY = """
@@ -41,7 +41,6 @@ def power_off(host):
     shutil.rmtree(host.run_dir)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("family", "options"), [(6, ()), (4, ("--secure",))], ids=["ipv6", "secure"])
 def test_a_partition_heals_after_gossip_has_forgotten_the_other_side(hosts, short_day, family, options):
     one, two = lab = hosts(2, env=short_day, family=family)
@@ -82,7 +81,6 @@ def test_all_members_forget_a_host_that_is_removed_or_leaves(hosts, short_day):
     await_missing(one)
 
 
-@pytest.mark.extended
 @pytest.mark.not_in("secure", reason="checks how an unencrypted cluster removes and finds members")
 def test_a_removal_reaches_a_returning_host_although_its_author_has_gone(hosts, short_day):
     one, two, three, four = lab = hosts(4, env=short_day)
@@ -99,7 +97,6 @@ def test_a_removal_reaches_a_returning_host_although_its_author_has_gone(hosts, 
     wait_until(lambda: "h4" not in three.ask("status")["cluster"]["missing"], three.describe)
 
 
-@pytest.mark.extended
 @pytest.mark.not_in("secure", reason="needs an admin while the founder is down")
 def test_a_host_finds_a_released_member_although_all_its_seeds_stay_off(hosts, appswitch_command, public):
     """The released version has also written the saved membership."""
@@ -119,7 +116,6 @@ def test_a_host_finds_a_released_member_although_all_its_seeds_stay_off(hosts, a
     assert [row["name"] for row in two.members()] == ["h2", "h3"]
 
 
-@pytest.mark.extended
 @pytest.mark.not_in("secure", reason="checks how an unencrypted cluster removes and finds members")
 def test_a_removal_during_a_partition_makes_the_other_side_drop_no_neighbour(hosts):
     one, two, three = lab = hosts(3)
@@ -134,7 +130,6 @@ def test_a_removal_during_a_partition_makes_the_other_side_drop_no_neighbour(hos
     assert ") left" not in two.describe() + three.describe()
 
 
-@pytest.mark.extended
 @pytest.mark.not_in("ipv6", reason="exchanges IPv4 addresses")
 def test_secure_hosts_merge_after_they_have_taken_each_others_addresses(hosts):
     lab = hosts(3, family=4)

@@ -8,7 +8,7 @@ from support.hosts import PATIENCE, Host, Hosts, network_address
 from support.program import wait_until
 from system.service.acting import Actor
 
-pytestmark = [pytest.mark.slow, pytest.mark.not_in("ipv6", reason="changes IPv4 addresses")]
+pytestmark = [pytest.mark.extended, pytest.mark.not_in("ipv6", reason="changes IPv4 addresses")]
 
 Start = Callable[..., Actor]
 
@@ -62,7 +62,6 @@ def moved(host: Host, name: str, number: int) -> None:
     )
 
 
-@pytest.mark.extended
 def test_a_host_gets_another_address(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up()

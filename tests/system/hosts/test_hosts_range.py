@@ -11,7 +11,7 @@ import pytest
 from support.hosts import Host, Hosts
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 Start = Callable[..., Actor]
 USUAL, OTHER = ipaddress.ip_network("100.64.0.0/10"), ipaddress.ip_network("198.18.0.0/15")
@@ -98,7 +98,6 @@ def test_a_new_cluster_takes_another_range_and_all_hosts_have_it(hosts: Callable
             two.up()
 
 
-@pytest.mark.extended
 def test_an_existing_cluster_keeps_its_range_and_host_addresses_work(
     hosts: Callable[..., Hosts], udp_on: Start
 ) -> None:

@@ -12,7 +12,7 @@ from appswitch.cluster import token as tokens
 from support.hosts import Host, Hosts
 from support.program import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 Make = Callable[..., Hosts]
 NODE = ("--node-interface", "eth0")
@@ -47,7 +47,6 @@ def failing_writes(host: Host) -> Iterator[None]:
     obstacle.rmdir()
 
 
-@pytest.mark.extended
 @pytest.mark.not_in("secure", reason="checks how an unencrypted cluster removes and finds members")
 def test_a_cluster_restarts_without_its_founder_and_with_an_outdated_token(hosts: Make) -> None:
     one, two, three = lab = hosts(3)
@@ -109,7 +108,6 @@ def test_options_and_the_drain_survive_until_they_are_turned_off(hosts: Make, py
     assert set(saved(host)["options"]) == {"egress", "metrics"}
 
 
-@pytest.mark.extended
 def test_a_failed_save_is_not_reported_as_success(hosts: Make) -> None:
     one, two = lab = hosts(2)
     one.up(*NODE)

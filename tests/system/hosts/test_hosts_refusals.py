@@ -143,6 +143,7 @@ def test_a_listener_at_another_address_does_not_prevent_a_lease(pair, udp_on):
     app.await_lease()
 
 
+@pytest.mark.extended
 def test_a_connected_socket_prevents_a_lease_for_its_port_alone(pair, udp_on):
     app = Application(pair, udp_on, "udp")
     app.server("other = udp(8126); s = udp(8125); s.connect(('127.0.0.1', 9))")

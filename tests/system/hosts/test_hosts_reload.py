@@ -90,6 +90,7 @@ class Service:
         wait_until(lambda: len(host.services(self.name)) == count, lambda: str(host.services(self.name)))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("new_run", [False, True], ids=["same_program", "new_run"])
 @pytest.mark.parametrize("generator", GENERATORS)
 def test_stale_clients_reach_the_new_listener(lab, actor_on, generator, new_run):
@@ -110,6 +111,7 @@ def test_stale_clients_reach_the_new_listener(lab, actor_on, generator, new_run)
         assert [hear() for hear in clients] == ["new"] * len(clients)
 
 
+@pytest.mark.extended
 @pytest.mark.not_in("user", reason="the kernel generator needs root")
 def test_clients_of_this_host_reach_the_new_listener_before_the_switch_notices(lab, actor_on):
     """Under the other generators, they find the old listener closed by themselves."""
@@ -164,6 +166,7 @@ def test_policy_is_decided_for_the_new_listener(lab, actor_on, generator):
         apply(lab[1], "default = 'group'\n")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("generator", ["seccomp", pytest.param("kernel", marks=[DIRECT_PATH, pytest.mark.also_secure])])
 def test_the_old_port_refuses_once_no_listener_is_left(lab, actor_on, generator):
     """Only a refusal makes a client try another host."""
@@ -192,6 +195,7 @@ def test_an_adopted_listener_of_the_kernel_generator_passes_its_clients_on(lab, 
         assert greeting() == "new"
 
 
+@pytest.mark.extended
 @DIRECT_PATH
 def test_a_closed_listener_of_the_kernel_generator_refuses_at_once(lab, actor_on):
     web = Service(lab, actor_on, "kernel")
@@ -202,6 +206,7 @@ def test_a_closed_listener_of_the_kernel_generator_refuses_at_once(lab, actor_on
         assert hear() == "ECONNREFUSED"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("generator", ["seccomp", "kernel"])
 def test_a_new_worker_takes_over(lab, actor_on, generator):
     web, host = Service(lab, actor_on, generator), lab[1]
@@ -218,6 +223,7 @@ def test_a_new_worker_takes_over(lab, actor_on, generator):
         assert [hear() for hear in clients] == ["new", "new"]
 
 
+@pytest.mark.extended
 def test_the_kernel_generator_in_a_narrow_port_range(hosts, actor_on):
     """Lingering ports give way to new listeners, and to a socket that listens at its own port again."""
     need_hooks()
@@ -256,6 +262,7 @@ def test_hooks_of_a_released_version(hosts, actor_on, appswitch_command, public)
     assert server("[outcome('web', 80) for _ in range(9)]") == ["new"] * 9
 
 
+@pytest.mark.extended
 @pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_a_released_client_and_a_narrow_port_range(hosts, actor_on, appswitch_command, public):
     """Lingering ports give way to new listeners."""

@@ -82,6 +82,7 @@ def test_a_process_that_maps_the_runtime_of_dotnet_keeps_tcp(pair, actor_on, sid
     assert transports == {"unix" if side == "neither" and pair[0].mode.has_unix_pairs else "tcp"}
 
 
+@pytest.mark.extended
 def test_a_node_that_joins_a_starting_seed_is_refused(pair, actor_on):
     seed = actor_on(pair[0], "ring", options=["--hostname=ring-1"])
     nodes = [actor_on(host, "ring", options=[f"--hostname=ring-{number}"]) for number, host in enumerate(pair, 2)]
@@ -98,6 +99,7 @@ def test_a_node_that_joins_a_starting_seed_is_refused(pair, actor_on):
         wait_until(lambda node=node: node("outcome('ring-1', 7946)") == "seed", lambda: "the seed")
 
 
+@pytest.mark.extended
 def test_a_bound_hostname_is_read_back(hosts, actor_on):
     [host] = hosts(1)
     host.up("--workers", "1")
@@ -146,6 +148,7 @@ def test_flows_names_hostname_for_a_client_that_is_led_to_itself(pair, actor_on)
     assert hinted == [(client("gethostbyname('executor')"), 7077)]
 
 
+@pytest.mark.extended
 def test_a_server_sees_each_open_connection_from_another_port(hosts, actor_on):
     near, far = lab = hosts(2)
     lab.up("--workers", "1")

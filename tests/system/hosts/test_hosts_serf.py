@@ -44,7 +44,7 @@ def name_of(host: Host) -> str:
     return str(next(row["name"] for row in host.members() if row["own"]))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.not_in("ipv6", reason="gives Serf IPv4 addresses; another test has IPv6")
 def test_agents_and_switches_see_each_other_live_die_and_leave(
     serf: Serf, hosts: Callable[..., Hosts], actor_on: Start
@@ -217,7 +217,7 @@ def test_serf_keys_changes_the_key_on_switches_too(serf: Serf, hosts: Callable[.
     assert one.counters()["serf_wrong_key"] == 0
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @plain
 @pytest.mark.not_in("restart", reason="has no --serf-join, so a new switch does not find Serf's agents")
 def test_serf_messages_do_not_affect_the_cluster(serf: Serf, hosts: Callable[..., Hosts], actor_on: Start) -> None:

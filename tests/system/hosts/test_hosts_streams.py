@@ -80,6 +80,7 @@ def test_a_connection_is_the_program_s_own_socket(pair: Hosts, actor_on: Start) 
     assert heard == server("hashlib.sha256(sent).hexdigest()")
 
 
+@pytest.mark.extended
 def test_many_connections_and_both_directions(pair: Hosts, actor_on: Start) -> None:
     one, two = pair
     for here, there in ((one, two), (two, one)):
@@ -213,6 +214,7 @@ def test_a_network_that_drops_syns_with_data(served: tuple[Host, Host, Actor, Ac
     assert one.counters()["early_data_lost"] == 1
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("side", [0, 1], ids=["client's", "server's"])
 def test_a_host_without_fast_open(served: tuple[Host, Host, Actor, Actor], side: int) -> None:
     _, _, server, client = served
@@ -266,6 +268,7 @@ def test_a_host_whose_clock_is_an_hour_off(hosts: Callable[..., Hosts], actor_on
     assert 3500 < (second - first).total_seconds() < 3700
 
 
+@pytest.mark.extended
 def test_real_programs_across_hosts(pair: Hosts, public: Path) -> None:
     one, two = pair
     site = public / "site-across-hosts"
@@ -286,6 +289,7 @@ def test_real_programs_across_hosts(pair: Hosts, public: Path) -> None:
         shutil.rmtree(site)
 
 
+@pytest.mark.extended
 def test_a_web_server_with_workers_in_epoll(pair: Hosts) -> None:
     one, two = pair
     config = "daemon off; pid nginx.pid; error_log stderr; worker_processes 2; events {} http { access_log off; "

@@ -10,7 +10,7 @@ from support.hosts import GOSSIP, Hosts, network_address, real_address
 from support.program import wait_until
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 Start = Callable[..., Actor]
 
@@ -69,7 +69,6 @@ def test_changes_of_which_every_packet_was_lost_are_repaired(five: Hosts, actor_
     five.await_same_tables(lambda rows: ports(rows, "web") == [80, 82])
 
 
-@pytest.mark.extended
 def test_a_network_that_loses_a_third_of_all_packets(five: Hosts, actor_on: Start) -> None:
     servers = [actor_on(host, f"at-{host.number}") for host in five]
     for host in five:
@@ -84,7 +83,6 @@ def test_a_network_that_loses_a_third_of_all_packets(five: Hosts, actor_on: Star
     assert all(row["state"] != "left" for row in five[0].members())
 
 
-@pytest.mark.extended
 def test_a_router_that_is_killed_comes_back_with_everything(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up()

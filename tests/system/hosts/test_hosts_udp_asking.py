@@ -74,6 +74,7 @@ def test_datagrams_sent_during_a_lookup_arrive_intact_and_in_order(pair: Hosts, 
             assert here.counters()["udp_unanswered"] > lost, heard
 
 
+@pytest.mark.extended
 def test_a_port_is_reached_before_its_row_has_come(pair: Hosts, udp_on: Start) -> None:
     """Told over TCP at once, as iperf 3's: the connection is faster than the table."""
     here, there = pair
@@ -128,6 +129,7 @@ def test_the_remote_host_checks_the_policy(pair: Hosts, udp_on: Start) -> None:
     }
 
 
+@pytest.mark.extended
 def test_a_datagram_goes_to_the_host_that_has_the_port(trio: Hosts, udp_on: Start) -> None:
     here, *others = trio
     servers = [udp_on(host, "ask-spread") for host in (here, *others)]
@@ -184,6 +186,7 @@ def test_a_host_that_does_not_answer_is_skipped_until_it_does(pair: Hosts, udp_o
     wait_until(lambda: client("outcome_of(lambda: talk(c, b'?'))") == "?", lambda: "an answer")
 
 
+@pytest.mark.extended
 def test_a_reply_reaches_the_instance_that_asked_while_the_server_talks_to_another(pair, udp_on) -> None:
     one, two = pair
     called, asking, server = udp_on(one, "twins"), udp_on(one, "twins"), udp_on(two, "caller")

@@ -80,6 +80,7 @@ def exchange(client: Actor, server: Actor, address: str) -> int:
     return source_port
 
 
+@pytest.mark.extended
 @PLACEMENTS
 @pytest.mark.parametrize("network", ["10.42.1.", "2001:db8:42::"], ids=["v4", "v6"])
 def test_the_first_datagram_arrives_with_native_addresses(application, far: int, network: str) -> None:
@@ -135,6 +136,7 @@ def test_a_source_port_that_the_server_has_too_gets_its_reply(application, far: 
     assert exchange(client, server, "127.0.0.1") != 7000
 
 
+@pytest.mark.extended
 def test_no_datagram_is_lost_when_a_port_moves(application) -> None:
     client, near, far, other_far = application(0, 0, 1, 1)
     client("c = udp(); c.connect(('127.0.0.1', 514))")
@@ -189,6 +191,7 @@ def test_each_name_has_its_own_loopback(application) -> None:
     assert exchange(*first, "127.0.0.1") == 7000
 
 
+@pytest.mark.extended
 def test_flows_and_denials_show_the_datagrams(cluster: Hosts, application, udp_on: Start) -> None:
     here, there = cluster
     client, server = application(0, 1, tags=["group=a"])
@@ -238,6 +241,7 @@ def test_routing_rules_stand_in_for_nftables(hosts, udp_on: Start) -> None:
     assert "load the modules nft_socket" in (lab[0].run_dir / "switch.log").read_text()
 
 
+@pytest.mark.extended
 def test_a_hostname_leads_to_its_instance_as_soon_as_that_has_the_port(cluster: Hosts, udp_on: Start) -> None:
     instances = [udp_on(cluster[index % 2], "web", options=[f"--hostname=web-{index}"]) for index in range(4)]
     client = udp_on(cluster[0], "browser")

@@ -7,7 +7,7 @@ import pytest
 from support.needs import RELEASES
 from support.released import Versions, as_parameters, use
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 _DROP_FRAGMENTS = """
 table inet wall {
@@ -39,8 +39,8 @@ def assert_echoed(lab, udp_on, sizes, *, filtering=None):
     ("family", "options", "longest"),
     [
         (4, (), 1472),
-        pytest.param(6, (), 1452, marks=pytest.mark.extended),
-        pytest.param(4, ("--secure",), 1472, marks=pytest.mark.extended, id="secure"),
+        (6, (), 1452),
+        pytest.param(4, ("--secure",), 1472, id="secure"),
     ],
 )
 def test_datagrams_pass_where_fragments_are_dropped(hosts, udp_on, family, options, longest):
@@ -50,7 +50,6 @@ def test_datagrams_pass_where_fragments_are_dropped(hosts, udp_on, family, optio
     assert_echoed(lab, udp_on, range(1100, longest + 1))
 
 
-@pytest.mark.extended
 def test_a_narrow_link_behind_a_router_is_discovered(hosts, udp_on):
     first, second, router = lab = hosts(3, family=4)
     router.namespace.sysctl("net/ipv4/ip_forward", 1)
@@ -64,7 +63,6 @@ def test_a_narrow_link_behind_a_router_is_discovered(hosts, udp_on):
     assert_echoed(lab, udp_on, range(1200, 1373))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("version", as_parameters(RELEASES))
 def test_a_released_host_receives_the_parts(hosts, udp_on, appswitch_command, public, version):
     _, old = lab = hosts(2)

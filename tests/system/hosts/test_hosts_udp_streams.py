@@ -45,7 +45,8 @@ def assert_streams_in_core(client, hosts):
         assert host.counters()["core_datagrams"] - before[host] > LENGTH  # so in both directions
 
 
-@pytest.mark.parametrize("without", ["udp-core", pytest.param("udp-batches", marks=pytest.mark.extended)])
+@pytest.mark.extended
+@pytest.mark.parametrize("without", ["udp-core", "udp-batches"])
 def test_a_stream_arrives_without_a_fast_path(hosts, udp_on, without):
     lab = hosts(2, env={"APPSWITCH_WITHOUT": without})
     lab.up()

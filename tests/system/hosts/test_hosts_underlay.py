@@ -10,7 +10,7 @@ from support.modes import MODES, Person
 from support.program import wait_until
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 Start = Callable[..., Actor]
 
@@ -33,7 +33,6 @@ def test_hosts_that_have_ipv6_alone(hosts: Callable[..., Hosts], actor_on: Start
     assert client("hear('fd99::1', 80)") == "six"
 
 
-@pytest.mark.extended
 def test_ipv6_programs_over_ipv4(pair: Hosts, actor_on: Start) -> None:
     one, two = pair
     server, client = actor_on(two, ip="fd99::3"), actor_on(one, ip="fd99::4")
@@ -46,7 +45,6 @@ def test_ipv6_programs_over_ipv4(pair: Hosts, actor_on: Start) -> None:
     assert own[0] == "fd99::4"
 
 
-@pytest.mark.extended
 def test_hosts_with_several_interfaces(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2, networks=2)
     one.up("--node-interface", "eth1")
@@ -63,7 +61,6 @@ def test_hosts_with_several_interfaces(hosts: Callable[..., Hosts], actor_on: St
     assert client("hear('web', 80)") == "other way"
 
 
-@pytest.mark.extended
 @pytest.mark.security
 def test_a_name_of_two_owners_on_two_hosts(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     mine, theirs = Person(64123, 64123), Person(64124, 64124)

@@ -13,7 +13,7 @@ from support.released import Versions, as_parameters, use
 from support.upgrading import OURS, install, up
 from system.service.acting import Actor
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 Start = Callable[..., Actor]
 
@@ -63,7 +63,6 @@ def test_no_connection_of_another_host_is_refused(hosts: Callable[..., Hosts], a
     assert here.services("web")[0]["address"] == before["address"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("version", as_parameters(["0.2.0", "0.3.0"]))
 def test_the_real_ports_of_a_released_version_stay_open(hosts, actor_on, appswitch_command, public, version) -> None:
     [host] = hosts(1)

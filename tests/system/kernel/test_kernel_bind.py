@@ -63,12 +63,14 @@ def pair(appswitch_command):
         yield lab
 
 
+@pytest.mark.extended
 def test_ports_conflict_as_natively(pair, kernel_on):
     program = kernel_on(pair[0])
     command = [program("sys.executable"), "-c", _CONFLICTS]
     assert program(f"subprocess.check_output({command}, text=True)") == pair[0].namespace.do(*command)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("file", ["binding.py", "listed.py"])
 def test_scenes_are_as_natively(pair, kernel_on, file):
     program = kernel_on(pair[0])
@@ -86,6 +88,7 @@ def test_the_addresses_of_a_closed_connection_are_free(pair, kernel_on):
         program("web.close(); web = listen(80)")
 
 
+@pytest.mark.extended
 def test_a_port_is_reserved_until_the_last_descriptor_is_closed(pair, kernel_on):
     host, again = pair[0], "socket().bind(('', 4000))"
     program = kernel_on(host, "web")
@@ -106,6 +109,7 @@ def test_a_port_is_reserved_until_the_last_descriptor_is_closed(pair, kernel_on)
     assert (program.errno(again), program.errno("listen(80)")) == (None, None)
 
 
+@pytest.mark.extended
 def test_an_ephemeral_port_is_not_a_reserved_one(pair, kernel_on):
     program = kernel_on(pair[0])
     program("socks = {port: socket() for port in range(40000, 40500)}; [socks[n].bind(('', n)) for n in socks]")
@@ -113,6 +117,7 @@ def test_an_ephemeral_port_is_not_a_reserved_one(pair, kernel_on):
     assert not program("[port for _ in range(300) if (port := ephemeral()) in socks]")
 
 
+@pytest.mark.extended
 def test_the_bound_address_is_the_source(pair, kernel_on, udp_on):
     one, two = pair
     client = kernel_on(one, "me", ip="10.9.0.1")
@@ -140,6 +145,7 @@ def test_an_address_of_another_identity_is_never_the_source(pair, kernel_on):
     assert program("sock.connect(('10.9.0.1', 80)) or take(web)[1][0]") == "10.9.0.1"
 
 
+@pytest.mark.extended
 def test_one_bound_port_connects_to_several_servers(pair, kernel_on, udp_on):
     client = kernel_on(pair[0], ip="10.9.1.9")
     client("own = listen(20, reuse=SO_REUSEPORT); socks = []")
@@ -190,6 +196,7 @@ def test_the_link_local_address_has_the_scope_of_loopback(pair, kernel_on):
     assert program("datagrams.recvfrom(1)[1] == at(82)")
 
 
+@pytest.mark.extended
 def test_a_socket_that_has_reported_its_scope_reaches_other_hosts(pair, kernel_on):
     client, server = kernel_on(pair[0], ip="10.9.2.1"), kernel_on(pair[1], "far", ip="10.9.2.2")
     server("web = listen(81); probed = listen(80, backlog=512)")

@@ -7,7 +7,7 @@ import pytest
 
 from support.program import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def test_a_program_ends_before_its_parent_has_reaped_it(hosts, kernel_on):

@@ -75,6 +75,7 @@ def test_results_equal_those_of_the_fallback(host_without, kernel_on, python):
     assert run_scenes(host_without(""), len(DIRECT_SCENES), ["--generator", "ptrace"]) == expected
 
 
+@pytest.mark.extended
 def test_full_queues_deferred_accepts_and_closed_listeners(host, kernel_on, actor_on):
     server = kernel_on(host, "web")
     user = modes.MODES[2].program_owner

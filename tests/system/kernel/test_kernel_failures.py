@@ -21,6 +21,7 @@ def everything_works(server, kernel_client, other_client):
     server("new.close()")
 
 
+@pytest.mark.extended
 def test_programs_survive_the_switchs_processes(hosts, kernel_on, udp_on):
     [host] = hosts(1)
     host.up("--workers", "1")

@@ -64,6 +64,7 @@ class HookedGroup:
         os.rmdir(self.path)
 
 
+@pytest.mark.extended
 def test_an_exclusive_hook_is_named(host):
     with closing(HookedGroup(host, _CONNECT4, 1, 0)) as group:
         status, error = group.run(*KERNEL)
@@ -79,6 +80,7 @@ def test_a_shared_hook_is_no_obstacle(host):
         assert group.run(*KERNEL) == (0, "")
 
 
+@pytest.mark.extended
 def test_a_hook_that_refuses_bind_is_named(host):
     with closing(HookedGroup(host, _BIND4, 0, loader.ALLOW_MULTI)) as group:
         doctor = group.doctor()

@@ -16,7 +16,7 @@ from support.released import Versions, use
 from system.gateway.edge import GATEWAY, OUTSIDE4, Edge
 from system.kernel.using import await_flow, await_transport, need_hooks, real_port, transport, with_checksum
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 _SYN, _RESET, _ACK = 2, 4, 16
 _MATCHES_OPTION = "tcp flags syn tcp option 253 exists"
@@ -173,7 +173,6 @@ def test_a_port_that_was_just_announced(pair, kernel_on):
     wait_until(reaches, lambda: "an answer of the other host in time")
 
 
-@pytest.mark.extended
 def test_a_full_port_range(hosts, kernel_on):
     [host] = hosts(1)
     host.up("--node-interface", "eth0", "--port-range", "40000-40005")
@@ -183,7 +182,6 @@ def test_a_full_port_range(hosts, kernel_on):
     assert "--port-range is full" in host.cli("logs")
 
 
-@pytest.mark.extended
 def test_a_silent_backend_fails_once(pair, kernel_on):
     one, two = pair
     server, client = kernel_on(two, "web", ip="10.9.0.1"), kernel_on(one)
@@ -213,7 +211,6 @@ def test_a_backend_that_refuses_fails_once(pair, kernel_on, verdict):
         two.namespace.pass_all()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("generator", ["kernel", "default"])
 def test_an_abandoned_connect_is_no_failure_of_the_backend(pair, kernel_on, udp_on, generator):
     one, two = pair
@@ -233,7 +230,6 @@ def test_an_abandoned_connect_is_no_failure_of_the_backend(pair, kernel_on, udp_
         assert sorted(client("[outcome('10.9.0.1', 80) for _ in range(4)]")) == [*"aabb"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
 def test_released_hosts(hosts, kernel_on, udp_on, appswitch_command, public, version):
     old, new = lab = hosts(2)

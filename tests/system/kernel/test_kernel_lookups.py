@@ -111,6 +111,7 @@ def resolvers(request, host, resolvers_on):
     return resolvers_on(host, "--generator", request.param)
 
 
+@pytest.mark.extended
 def test_answers_stay_the_same_and_follow_each_change(host, resolvers):
     server = start_server(host, FIRST)
     start_server(host, SIX, "six")
@@ -130,6 +131,7 @@ def test_answers_stay_the_same_and_follow_each_change(host, resolvers):
     assert answers(resolvers, "db") == {FAILED}
 
 
+@pytest.mark.extended
 def test_no_answer_outlives_a_crash_or_an_upgrade(host, resolvers):
     def crash(role):
         os.kill(before := host.role(role), signal.SIGKILL)
@@ -173,6 +175,7 @@ def test_a_hosts_cache_serves_each_resolver_across_an_upgrade(host, resolvers_on
     wait_until(lambda: answers(resolvers, "db") == {FAILED}, host.describe)
 
 
+@pytest.mark.extended
 def test_the_name_of_another_hosts_program_goes_with_it(hosts, asker_on):
     here, there = lab = hosts(2)
     lab.up()
@@ -245,6 +248,7 @@ def test_a_search_that_ends_in_the_kernel_is_no_failed_lookup(host, asker_on):
     assert len(flows(host)) == 1
 
 
+@pytest.mark.extended
 def test_the_core_creates_a_resolvers_socket(host, kernel_on):
     program = kernel_on(host, ip=FIRST, options=["--user", "nobody"])
     before = host.counters()["core_calls"]

@@ -40,6 +40,7 @@ def host(appswitch_command):
         yield lab[0]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("options", [[], ["--user", "64123:64123"]], ids=["root", "user"])
 def test_only_the_programs_own_interfaces_are_listed(host, kernel_on, options):
     program = kernel_on(host, options=options)
@@ -60,6 +61,7 @@ def test_a_sandbox_can_still_mount_its_own_proc_and_sys(host, kernel_on):
     assert program("[line for line in open('/proc/mounts') if '/sys/fs/cgroup' in line.replace(' /sys', '')]") == []
 
 
+@pytest.mark.extended
 def test_connections_are_listed_with_their_virtual_addresses(host, kernel_on):
     program, other = kernel_on(host, "me", options=["--user", "64123:64123"]), kernel_on(host)
     program(_READER)

@@ -51,6 +51,7 @@ def host(lab):
     return lab[0]
 
 
+@pytest.mark.extended
 def test_connections_cost_no_trap(host, kernel_on):
     server, client = kernel_on(host, "web", ip="10.9.0.1"), kernel_on(host, ip="10.9.0.2")
     server("web = listen(80, backlog=512)")
@@ -68,6 +69,7 @@ def test_connections_cost_no_trap(host, kernel_on):
     wait_until(lambda: sum(row["transport"] == "kernel" for row in flows(host)) == 51, lambda: str(flows(host)))
 
 
+@pytest.mark.extended
 def test_a_listener_is_reached_at_once_and_refused_once_closed(host, kernel_on, udp_on):
     client = kernel_on(host)
     for server in (kernel_on(host, "k", ip="10.9.0.3"), udp_on(host, "s", ip="10.9.0.4")):
@@ -157,6 +159,7 @@ def test_the_fallback_prefers_a_full_queue_to_a_stalled_instance(host, kernel_on
     busy("[take(pool)[0].close() for _ in range(4)]")
 
 
+@pytest.mark.extended
 def test_other_generators_and_published_ports(lab, host, kernel_on, udp_on):
     published = ["--expose", "8080:80"]
     to_kernel = "kernel" if landlock.is_available(landlock.NETWORK_ABI) else "fallback"
@@ -208,6 +211,7 @@ def start_stop(host):
     return host.start([*host.command_line([])[:1], "stop", "web"], "stop", host.mode.switch_owner)
 
 
+@pytest.mark.extended
 def test_weights_health_drain_and_stop(host, kernel_on):
     client = kernel_on(host)
     flag = host.work / "sick"
@@ -243,6 +247,7 @@ def test_weights_health_drain_and_stop(host, kernel_on):
     wait_until(lambda: not any(group.exists() for group in groups), lambda: f"{groups} to be removed")
 
 
+@pytest.mark.extended
 def test_stop_waits_for_a_connection(host, kernel_on):
     server, client = kernel_on(host, "web", options=["--health", "tcp"]), kernel_on(host)
     server("web = listen(80); Accepting(web)")
@@ -255,6 +260,7 @@ def test_stop_waits_for_a_connection(host, kernel_on):
     assert (server.program.wait(), stop.wait()) == (-15, 0)
 
 
+@pytest.mark.extended
 def test_a_tag_applies_immediately_and_cut_ends_connections(host, kernel_on, udp_on):
     servers = {name: make(host, name) for name, make in (("k", kernel_on), ("s", udp_on))}
     clients = [kernel_on(host, "one"), udp_on(host, "two")]
@@ -283,6 +289,7 @@ def test_a_tag_applies_immediately_and_cut_ends_connections(host, kernel_on, udp
         apply(host, "default = 'group'\n")
 
 
+@pytest.mark.extended
 def test_a_program_that_loses_its_name_is_cut_off_but_reaches_itself(host, kernel_on, udp_on):
     server, loser = udp_on(host, "s"), kernel_on(host, "loser")
     server("web = listen(80)")
@@ -298,6 +305,7 @@ def test_a_program_that_loses_its_name_is_cut_off_but_reaches_itself(host, kerne
         apply(host, "default = 'group'\n")
 
 
+@pytest.mark.extended
 def test_cut_lists_the_queued_requests_that_it_cannot_discard(host, kernel_on, udp_on):
     kernel_on(host, "k")("web = listen(80)")
     direct, allowed, indirect = (

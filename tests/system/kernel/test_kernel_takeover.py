@@ -15,7 +15,7 @@ from system.kernel.using import KERNEL, group_of, need_hooks
 from system.service.acting import Actor
 from system.service.passing import await_owner, end, hand, number_of, resources
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 GENERATORS = ["seccomp", "ptrace", "kernel"]
 #: Like the actor's `Calling`, with a pause that leaves the processor to others.
@@ -115,7 +115,6 @@ read, write = os.pipe(); thread = threading.Thread(target=serve, args=[read], da
 SLACK = 12
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("generator", ["seccomp", "kernel"])
 def test_a_handover_survives_restarts_and_reaches_gateways(pair, actor_on, generator):
     one, two = pair
@@ -139,7 +138,6 @@ def test_a_handover_survives_restarts_and_reaches_gateways(pair, actor_on, gener
     assert echo(one.namespace, two.addresses[1], 8443) == b"hello"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("generator", ["seccomp", "kernel"])
 def test_a_listener_returns_from_a_descriptor_store(pair, actor_on, actor_file, python, generator):
     one, two = pair
@@ -168,7 +166,6 @@ def test_a_listener_returns_from_a_descriptor_store(pair, actor_on, actor_file, 
     assert "cannot reach the supervisor" not in one.cli("logs")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("generator", ["seccomp", "kernel"])
 def test_an_orphan_returns_to_a_worker_that_had_passed_it_on(pair, actor_on, actor_file, python, generator):
     """That worker still has a record of the listener, from before its port for other hosts was closed."""

@@ -5,7 +5,7 @@ import pytest
 from support.released import Versions, use
 from system.kernel.using import need_hooks, transport
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def test_old_programs_keep_working_and_new_ones_get_new_hooks(hosts, kernel_on, appswitch_command, public):

@@ -472,6 +472,7 @@ def _segmented() -> None:
         sock.sendto(b"x" * 2500, ("8.8.8.8", 53))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("own", [V4, V6])
 def test_a_packet_written_right_after_setup_arrives(case: Case, own: str, child: Inside, folder: str) -> None:

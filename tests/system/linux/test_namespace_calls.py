@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 FIRST_CALLS = ("unshare", "mount")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("as_user", [True, False])
 @pytest.mark.parametrize("action", ["errno", "kill"])
 def test_exactly_the_refused_calls_are_found(action, as_user):

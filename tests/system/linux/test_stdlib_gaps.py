@@ -124,6 +124,7 @@ def test_filled_constants_have_the_values_of_this_build() -> None:
         assert {name: getattr(module, name) for name in constants} == constants
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 def test_the_switch_works_without_the_newer_names(new_switch: Callable[..., Switch], tmp_path, python: str) -> None:
     (tmp_path / "sitecustomize.py").write_text(REMOVE_FILLED)

@@ -6,7 +6,7 @@ import pytest
 
 from system.mixed import history
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def test_a_tag_a_list_and_a_cut_hold_across_a_restart(cluster):

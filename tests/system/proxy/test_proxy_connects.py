@@ -87,7 +87,7 @@ def test_a_proxy_may_have_a_short_name_or_ipv6_or_be_on_localhost(proxy, client_
     assert proxy.targets() == ["a.far:7", f"[{GIT6}]:8"]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_failures_of_the_proxy_show_in_flows(internet, proxy, client_with):
     host = internet[0]
     client = client_with(BY_PROXY, allow("*.far"), name="failing")
@@ -106,7 +106,7 @@ def test_failures_of_the_proxy_show_in_flows(internet, proxy, client_with):
         assert reason in flows(host, "lost")["four.test"]["rule"]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_no_proxy_goes_directly_and_widens_nothing(internet, proxy, client_with):
     entries = allow("four.test", "shared.test", "a.far", "proxy.test", "203.0.113.0/24")
     variables = {"https_proxy": URL, "npm_config_proxy": URL, "TRUST_PROXY": "1"}
@@ -134,7 +134,7 @@ def test_a_resolver_that_stays_silent_delays_only_the_first_lookup(internet, pro
         internet.outside.pass_all()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_an_audit_learns_the_names_behind_the_proxy(internet, proxy, client_with):
     client = client_with(BY_PROXY, "--egress-audit", name="audited")
     assert client("[tunnel('a.far', 443), tunnel('four.test'), tunnel('nobody')]") == ["proxy", "proxy", "unknown"]
@@ -195,7 +195,7 @@ def test_no_other_connect_takes_a_pending_tunnel(internet, proxy, client_with, d
     assert len(proxy.targets()) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_slow_proxy_holds_up_nothing_and_restarts_change_nothing(internet, proxy, client_with):
     host = internet[0]
     client = client_with(BY_PROXY, allow("*.far", "four.test"))

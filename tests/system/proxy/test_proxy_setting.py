@@ -35,6 +35,7 @@ def internet(appswitch_command):
         yield made
 
 
+@pytest.mark.extended
 def test_the_setting_applies_to_programs_with_a_list(internet, proxy, client_with, appswitch_command):
     host = internet[0]
     variables = {"HTTPS_PROXY": URL}
@@ -55,6 +56,7 @@ def test_the_setting_applies_to_programs_with_a_list(internet, proxy, client_wit
         assert (program.wait(), program.output()[: len(start)]) == (0, start)
 
 
+@pytest.mark.extended
 def test_parts_of_an_application_use_the_setting(internet, proxy):
     host = internet[0]
     user = host.mode.program_owner

@@ -19,6 +19,7 @@ def connect(internet, name, environment, options, *urls):
     return internet[0].check(command, name=name, options=options, env=environment).stderr
 
 
+@pytest.mark.extended
 def test_a_list_with_the_proxy_gets_a_warning(internet):
     def warning(environment, *options):
         return internet[0].check(["true"], options=options, env=environment, status=0).stderr

@@ -300,6 +300,7 @@ def test_a_device_that_vanishes(
     assert data(exchange(web.socket(), "192.0.2.1", "web")) == ["100.64.1.2"]
 
 
+@pytest.mark.extended
 def test_no_resolver_answers(new_relay: Callable[..., Any], any_inhabitant: Callable[..., Any], until: Until) -> None:
     with socket.socket(V4, socket.SOCK_DGRAM) as silent:
         silent.bind(("127.0.0.1", 0))
@@ -330,6 +331,7 @@ def test_no_resolver_answers(new_relay: Callable[..., Any], any_inhabitant: Call
         assert_idle(relay, until)
 
 
+@pytest.mark.extended
 def test_a_successor_takes_over(
     new_relay: Callable[..., Any], new_inhabitant: Callable[..., Any], kind: str, upstream: Any
 ) -> None:

@@ -263,7 +263,7 @@ WHOLE = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=1000, deadline=None)
 @given(
     st.sampled_from(WHOLE),

@@ -26,7 +26,7 @@ from system.scaling import large_server
 from system.scaling.meter import Meter, Work, counting_environment, has_grown
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.extended,
     pytest.mark.same_without_core,
     pytest.mark.skipif(os.geteuid() != 0, reason="the epoll reader needs root"),
     pytest.mark.parametrize("mode", [modes.MODES[0]], ids=str),
@@ -141,7 +141,6 @@ def test_with_the_reader_size_costs_nothing_and_no_change_is_lost(
     assert large.switch.ask("status")["counters"]["faults"] == 0
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("without", ["epoll-reader", "epoll-reader,core"], ids=["core", "python"])
 def test_without_the_reader_local_connects_stay_cheap_and_status_names_the_rest(
     start: Callable[[str], LargeServer], without: str
@@ -167,7 +166,7 @@ def test_without_the_reader_local_connects_stay_cheap_and_status_names_the_rest(
 
 @pytest.mark.parametrize(
     "without",
-    ["", "epoll-probe", *(pytest.param(names, marks=pytest.mark.extended) for names in ("core", "core,epoll-probe"))],
+    ["", "epoll-probe", "core", "core,epoll-probe"],
 )
 def test_the_probe_saves_the_search_of_a_large_epoll_and_changes_no_result(
     start: Callable[[str], LargeServer], without: str
@@ -193,7 +192,6 @@ def test_the_probe_saves_the_search_of_a_large_epoll_and_changes_no_result(
     assert large.switch.ask("status")["counters"]["faults"] == 0
 
 
-@pytest.mark.extended
 def test_status_names_what_stays_slow_with_the_reader(start: Callable[[str], LargeServer]) -> None:
     large = start("")
     large("grow")

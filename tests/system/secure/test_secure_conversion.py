@@ -36,6 +36,7 @@ def request(host, action, **fields):
     switch_client.request(switch_client.RunDir(str(host.run_dir)), ControlRequest(op="trust", action=action, **fields))
 
 
+@pytest.mark.extended
 def test_no_connection_is_lost(appswitch_command, udp_on, kernel_on):
     using.need_wireguard()
     with closing(Edge(appswitch_command)) as edge, edge.server(OUTSIDE4, 80):

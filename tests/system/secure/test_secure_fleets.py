@@ -16,7 +16,7 @@ from support.program import wait_until
 from system.secure import using
 from system.secure.using import join, refusal
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 ABSENCE = 8
 
@@ -66,7 +66,6 @@ def test_ephemeral_hosts_are_removed_only_by_an_admin_in_contact(hosts, udp_on):
     assert "run `appswitch leave`" in refusal(three, "up", "--join", token)
 
 
-@pytest.mark.extended
 def test_concurrent_removals_a_long_history_and_a_restored_admin(hosts):
     admin, two, other = hosts(3)
     using.found(admin)

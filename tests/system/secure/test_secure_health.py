@@ -18,7 +18,7 @@ from system.secure import using
 from system.secure.breakable import STATE_DISK, Member, ask_api
 from system.secure.using import refusal
 
-pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
+pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
 
 def probe(host):
@@ -51,7 +51,6 @@ def test_a_broken_process_is_named(hosts, udp_on):
         assert any(cause in problem for problem in host.ask("status")["problems"])
 
 
-@pytest.mark.extended
 def test_a_router_that_cannot_start_is_a_problem_everywhere(hosts):
     admin, host = lab = hosts(2)
     using.secure(lab)
@@ -85,7 +84,6 @@ def test_a_router_that_cannot_start_is_a_problem_everywhere(hosts):
     assert probe(host) == (monitor.UP, "", ())
 
 
-@pytest.mark.extended
 def test_a_member_serves_without_its_disk(hosts, udp_on):
     member = Member(hosts, udp_on)
     admin, host = member.admin, member.host

@@ -8,7 +8,7 @@ from system.secure import using
 from system.secure.tunnels import await_tunnel, measuring_every, transfers
 from system.secure.using import TUNNEL_PORT, client, server
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def test_small_probes_find_a_black_hole_and_a_stalled_connection_lowers_the_mtu(hosts, udp_on, tmp_path):
@@ -37,7 +37,6 @@ def test_small_probes_find_a_black_hole_and_a_stalled_connection_lowers_the_mtu(
     await_tunnel(one, two, state="down", fault="mtu")
 
 
-@pytest.mark.extended
 def test_both_hosts_find_a_black_hole_in_one_direction(hosts, tmp_path):
     """The keepalives of `two` still arrive, and so do their tiny answers."""
     one, two = lab = hosts(2, env=measuring_every(2, tmp_path))

@@ -93,6 +93,7 @@ def clock(folder, years):
     return {"LD_PRELOAD": shim}
 
 
+@pytest.mark.extended
 def test_hosts_with_wrong_clocks(hosts, udp_on, tmp_path):
     future, past = clock(tmp_path, 30), clock(tmp_path, -50)
     admin, member = lab = hosts(2)

@@ -24,6 +24,7 @@ from system.secure.using import LEAN, TUNNEL_PORT, await_reached, client, device
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.extended
 def test_enforce_refuses_a_firewall_that_rejects_the_ports_of_services(hosts):
     using.need_wireguard()
     admin, walled = lab = hosts(2, family=6)
@@ -38,6 +39,7 @@ def test_enforce_refuses_a_firewall_that_rejects_the_ports_of_services(hosts):
     assert "The cluster is secure" in admin.cli("trust", "enforce")
 
 
+@pytest.mark.extended
 def test_a_tunnel_comes_up_although_its_handshakes_cross(hosts):
     using.need_wireguard()
     admin, other = lab = hosts(2)

@@ -11,7 +11,7 @@ from support.internet import RESOLVER, Internet
 from support.modes import Person
 from system.service.acting import start_actor
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 FOUR, SIX = "192.0.2.7", "2001:db8::7"
 FIRST = "getaddrinfo('site.example', 443)[0][4][0]"

@@ -102,7 +102,7 @@ def test_adopted_programs_get_the_new_settings_and_keep_policy_and_drain(switch:
     assert client(nobody) == "EHOSTUNREACH"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("adoptable", [True, False])
 def test_a_server_handles_signals_and_the_standby_exits_with_it(
@@ -123,7 +123,7 @@ def test_a_server_handles_signals_and_the_standby_exits_with_it(
     assert not list(switch.work.iterdir())
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_only_a_switch_that_commits_takes_the_programs(switch: Switch, own_actor: Start) -> None:
     program = own_actor("web")
@@ -147,7 +147,7 @@ def test_only_a_switch_that_commits_takes_the_programs(switch: Switch, own_actor
 
 
 @one_mode
-@pytest.mark.slow
+@pytest.mark.extended
 def test_options_of_unconnected_sockets_survive(switch: Switch, own_actor: Start) -> None:
     server, client = own_actor("web"), own_actor()
     server("web = socket(); web.setsockopt(IPPROTO_TCP, TCP_KEEPIDLE, 66); web.bind(('', 80))")
@@ -162,7 +162,7 @@ def test_options_of_unconnected_sockets_survive(switch: Switch, own_actor: Start
 
 
 @one_mode
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_udp_server_in_the_ephemeral_range_keeps_its_row(switch: Switch, own_actor: Start) -> None:
     server = own_actor("vpn")
     for name, port in (("kept", 51820), ("closed", 51821)):
@@ -175,7 +175,7 @@ def test_a_udp_server_in_the_ephemeral_range_keeps_its_row(switch: Switch, own_a
 
 
 @one_mode
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_down_whose_command_has_given_up_is_not_carried_out_later(switch: Switch) -> None:
     [supervisor] = [row["pid"] for row in switch.ask("status")["processes"] if row["role"] == "supervisor"]
     with stopped(supervisor), socket.socket(socket.AF_UNIX) as sock:

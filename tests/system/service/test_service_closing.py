@@ -8,7 +8,7 @@ import pytest
 from system.service.acting import source, start_actor
 from system.service.killing import kill, status
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def run_before_the_switch(switch, actor, other):
@@ -49,7 +49,6 @@ def test_no_copy_outlives_a_call(new_switch, actor_file, python, generator, tran
         assert program("calls_with_survivors(('127.0.0.1', 81))") == []
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
 def test_a_childs_listener_lives_as_long_as_its_parents_socket(new_switch, actor_file, python, generator):
     switch = new_switch()

@@ -17,7 +17,7 @@ from support.switch import pids_with_environment
 from system.app.folders import Folder
 from system.generators.under import tracer_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str, indirect=True)]
+pytestmark = [pytest.mark.extended, pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str, indirect=True)]
 
 
 def processes_named(switch, name):

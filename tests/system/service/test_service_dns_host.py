@@ -16,7 +16,7 @@ from support.program import Program, wait_until
 from system.service.acting import SOURCES, start_actor
 from system.service.lookups import addresses
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 VIP, DOTTED = "10.20.50.1", "10.20.50.2"
 STUB, SIX = "127.0.0.53", "::1"  # where systemd-resolved listens, and an address of the other family

@@ -121,7 +121,7 @@ def test_a_service_of_the_host_is_reached_directly(shared: Switch, actor: Start,
     assert host.peers == [host.address]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_by_v4_mapped_addresses_too(actor: Start, host4: HostServer) -> None:
     client = actor()
     client(f"s = call('::ffff:{host4.address}', {host4.port}, AF_INET6)")
@@ -173,7 +173,7 @@ def test_every_way_to_connect(actor: Start, host4: HostServer, way: str) -> None
     assert client("read_all(s)") == "bye"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_the_next_worker_reports_the_result_of_a_connect(switch: Switch, own_actor: Start, host4: HostServer) -> None:
     client = own_actor()
     with socket.create_server((host4.address, 0), backlog=0) as full, socket.socket() as closed:

@@ -27,6 +27,7 @@ def start(actor):
     return start
 
 
+@pytest.mark.extended
 def test_conflicts_are_those_of_the_kernel(start, python):
     ways = product(("listen", "bound", "udp"), ["0.0.0.0"], (None, "SO_REUSEADDR", "SO_REUSEPORT"))
     pairs = list(product(ways, repeat=2))
@@ -63,6 +64,7 @@ def test_a_socket_takes_the_lock_after_probing_the_port(start):
     assert second("hold(80, 'bound')") == TAKEN
 
 
+@pytest.mark.extended
 def test_exactly_one_wins_each_race(start):
     rivals = [start(EXCLUSIVE) for _ in range(3)]
     for rival in rivals:

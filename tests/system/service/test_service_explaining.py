@@ -24,7 +24,7 @@ def resolve(switch: Switch, *words: str) -> tuple[int, dict[str, Any]]:
     return done.returncode, json.loads(done.stdout)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_resolve_agrees_with_connect(switch: Switch, own_actor: Start) -> None:
     clients = {
@@ -53,7 +53,7 @@ def test_resolve_agrees_with_connect(switch: Switch, own_actor: Start) -> None:
     assert (status, found["ports"][0]["decision"], client("outcome('127.0.0.1', 83)")) == (0, "allowed", "in")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_instances_in_their_order_and_how_they_are_reached(switch: Switch, own_actor: Start) -> None:
     for options in (["--balance", "random"], ["--transport", "tcp"]):
@@ -76,7 +76,7 @@ def test_instances_in_their_order_and_how_they_are_reached(switch: Switch, own_a
     assert table.count("\n\n") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_invalid_or_unknown_targets_get_a_helpful_error(switch: Switch, own_actor: Start) -> None:
     own_actor("grocer")("l = listen(80)")

@@ -85,7 +85,7 @@ def test_the_accepted_socket_itself_comes_to_the_program(shared: Switch, actor: 
     until_free(port)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_polling_server_sleeps_until_a_client_connects(shared: Switch, actor: Start, port: int) -> None:
     server = actor("poller", options=["--expose", f"127.0.0.1:{port}:80"])
     server("l = listen(80); l.setblocking(False)")
@@ -186,7 +186,7 @@ def test_a_full_queue_is_the_kernel_s_to_fill(shared: Switch, actor: Start, port
         client.close()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_an_unavailable_port_is_reported_at_the_start(switch: Switch, own_actor: Start, port: int) -> None:
     def wanted(text: str) -> tuple[str, str]:

@@ -55,6 +55,7 @@ def follow_advice(switch, label, port):
     assert advice not in switch.ask("status")["warnings"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("option", ["--expose={0}:{0}", "--open={0}", "--forward"])
 def test_killing_a_ports_processes_harms_no_program(switch, own_actor, port, option):
     server, other, client = own_actor("web", options=[option.format(port)]), own_actor("other"), own_actor()
@@ -72,6 +73,7 @@ def test_killing_a_ports_processes_harms_no_program(switch, own_actor, port, opt
     follow_advice(switch, "web", port)
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("is_opened", [True, False], ids=["opened", "focused"])
 def test_the_advice_frees_the_port_of_an_application(switch, python, port, is_opened):
@@ -108,6 +110,7 @@ def test_an_upgrade_protects_the_ports_of_a_release(mode, appswitch_command, pub
             follow_advice(switch, "web", port)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
 def test_without_landlock_a_program_finds_neither_supervisor_nor_keeper(mode, appswitch_command, actor_file, python):
     without = ",".join(filter(None, ["landlock", os.environ.get("APPSWITCH_WITHOUT")]))
@@ -122,6 +125,7 @@ def test_without_landlock_a_program_finds_neither_supervisor_nor_keeper(mode, ap
             server("listener.close(); listener = listen(3000)")
 
 
+@pytest.mark.extended
 def test_a_closed_listener_disappears_without_another_call(actor):
     server = actor("closing")
     server("listener = listen(3000)")
@@ -147,6 +151,7 @@ def test_only_a_port_that_the_program_has_named_costs_a_descriptor(actor):
     assert named_inside(server, server("free")) == [{server.pid}] * 2
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_listener_that_was_handed_over_leaves_its_port_free(switch, own_actor):
     old, new = own_actor("web"), own_actor("web")
@@ -159,6 +164,7 @@ def test_a_listener_that_was_handed_over_leaves_its_port_free(switch, own_actor)
     assert old.errno("listen(3000)") is None
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_listener_whose_worker_died_before_removing_it_leaves_its_port_free(new_switch, actor_file, python):
     switch = new_switch()

@@ -64,7 +64,7 @@ def test_both_sides_see_consistent_addresses(
     assert server("c.recv(5).decode()") == client("s.recv(5).decode()") == "hello"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_interfaces_show_the_virtual_address_and_nothing_of_the_host(actor: Start) -> None:
     for vip, family in (("10.20.30.50", "AF_INET"), ("2001:db8::50", "AF_INET6")):
         program = actor(ip=vip)
@@ -200,7 +200,7 @@ def test_peers_of_different_families_see_consistent_addresses(actor: Start) -> N
     assert tell_the_same(four, six)[0] == ["10.20.30.64", 80]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_port_0_gives_ports_that_no_other_program_of_the_address_has(actor: Start) -> None:
     # So many that they would meet, were they drawn blindly from the same 28,232 (in 29 of 30 runs).
     count = 80
@@ -283,7 +283,7 @@ def two_switches(new_switch: Callable[..., Switch]) -> list[Switch]:
     return switches
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_names_mean_the_same_address_everywhere_also_when_they_collide(
     two_switches: list[Switch], actor_file: Path, python: str
 ) -> None:

@@ -97,7 +97,7 @@ def test_a_port_without_an_own_server_is_refused_unless_a_link_is_meant(actor: S
     assert closing.errno(f"l.close(); call('127.0.0.1', {port})") == "ECONNREFUSED"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_delayed_connect_still_leads_to_the_host_of_its_url(shared: Switch, actor: Start, port: int) -> None:
     own = site(actor, "slow", port)
     site(actor, "other", port)
@@ -132,7 +132,7 @@ def test_other_protocols_reach_the_own_server_once_each(shared: Switch, actor: S
     assert counter(shared, "spliced") == spliced + 1  # later connects are not held
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-root"], ids=str)
 def test_the_caller_is_judged_as_itself(switch: Switch, own_actor: Start, port: int, tmp_path: Path) -> None:
     switch.up()

@@ -200,7 +200,7 @@ def cells(line: str, starts: list[int]) -> list[str]:
     return [line[start:end].rstrip() for start, end in zip(starts, [*starts[1:], None], strict=True)]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_columns_align(shared: Switch, scene: dict[str, Actor]) -> None:
     for command, header in HEADERS.items():
         text: Any = shared.cli(*command)
@@ -237,7 +237,7 @@ def test_a_port_is_free_again_at_once_whatever_is_asked_meanwhile(shared: Switch
     enough.unlink()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_listener_is_listed_with_its_process_and_command(shared: Switch, actor: Start) -> None:
     """The host's own tools see a Unix socket, or nothing: for UDP, and for what a child has taken over, too."""
     public = next(port for port in quiet_ports() if not shared.cli("ps", "--port", str(port), "-o", "json"))
@@ -269,13 +269,13 @@ def test_a_listener_is_listed_with_its_process_and_command(shared: Switch, actor
     server("os.kill(child, 9); os.waitpid(child, 0)")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_an_invalid_port_is_refused(shared: Switch) -> None:
     assert "from 1 to 65535" in shared.control("ps", "--port", "0", status=2).stderr
     assert "mutually exclusive" in shared.control("ps", "--port", "80", "--connections", status=2).stderr
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_program_is_listed_with_a_process_that_lives(shared: Switch) -> None:
     """Its first one may end before the others: a daemon's does."""
     program = shared.run(["sh", "-c", "sleep 600 & echo $!"], name="forked")

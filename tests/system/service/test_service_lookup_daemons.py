@@ -110,6 +110,7 @@ def test_queries_go_to_systemd_resolved_if_the_hosts_programs_ask_that(host: Wor
         program.send_signal(9)
 
 
+@pytest.mark.extended
 def test_doctor_names_the_source_that_programs_lose(host: Workstation) -> None:
     findings = json.loads(host.control("doctor", "-o", "json").stdout)
     texts = [finding["text"] for finding in findings if finding["check"] == "resolver"]

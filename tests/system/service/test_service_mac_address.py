@@ -18,7 +18,7 @@ def test_the_address_is_local_and_stable_and_differs_by_name(shared):
     assert mac(shared) == mac(shared)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_it_differs_by_switch_and_survives_its_restart(switch, new_switch):
     other = new_switch()
     other.up()

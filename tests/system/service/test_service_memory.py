@@ -14,7 +14,7 @@ from system.service.loads import roles, status
 
 Start = Callable[..., Actor]
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
+pytestmark = [pytest.mark.extended, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
 
 #: Workers whose control group is a folder of the test's, and which soon look what has been closed.
 OURS = """
@@ -53,7 +53,6 @@ def test_without_memory_connects_are_refused_and_one_line_says_so(switch: Switch
     assert "memory is low (5 of 100 MiB left): new connections are refused" in line
 
 
-@pytest.mark.extended
 def test_a_worker_is_replaced_to_free_the_memory_of_closed_connections(switch: Switch, own_actor: Start) -> None:
     server, client, parked = own_actor("web"), own_actor(), own_actor("parked")
     parked("l = listen(80)")

@@ -18,7 +18,7 @@ from system.kernel.conftest import actor_file, actor_on, hosts, kernel_on, udp_o
 from system.secure import using
 from system.service.loads import cluster_of_one, roles, status
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 __all__ = ["actor_file", "actor_on", "folder_on", "hosts", "kernel_on", "udp_on"]
 
@@ -109,7 +109,6 @@ def test_keeper_does_not_load_a_replaced_library(new_switch, up, installation):
     assert_unaffected(switch)
 
 
-@pytest.mark.extended
 @one_mode
 def test_var_tmp_may_be_full(new_switch, up, installation):
     needs.need("unshare")
@@ -122,7 +121,6 @@ def test_var_tmp_may_be_full(new_switch, up, installation):
     assert_unaffected(switch)
 
 
-@pytest.mark.extended
 @one_mode
 def test_without_room_for_a_snapshot_a_lost_module_is_a_problem(new_switch, up, installation):
     (installation.packages / "h11/large.py").write_bytes(b"")
@@ -138,7 +136,6 @@ def test_without_room_for_a_snapshot_a_lost_module_is_a_problem(new_switch, up, 
     forget_tracebacks(switch)
 
 
-@pytest.mark.extended
 @one_mode
 def test_an_overwritten_extension_is_a_problem(new_switch, up, installation):
     switch = up(new_switch())
@@ -153,7 +150,6 @@ def test_an_overwritten_extension_is_a_problem(new_switch, up, installation):
     forget_tracebacks(switch)
 
 
-@pytest.mark.extended
 def test_gateway_and_kernel_generator(hosts, up, installation, kernel_on):
     [host] = hosts(1)
     up(host, "--node-interface", "eth0", "--gateway", "eth0")
@@ -165,7 +161,6 @@ def test_gateway_and_kernel_generator(hosts, up, installation, kernel_on):
     assert_unaffected(host)
 
 
-@pytest.mark.extended
 def test_secure_member(hosts, installation, appswitch_command, tmp_path):
     [host] = hosts(1)
     use(host, installation.command)
@@ -207,7 +202,6 @@ def test_runner_restarts_its_parts(new_switch, installation, appswitch_command, 
     shop.app("down")
 
 
-@pytest.mark.extended
 @unprivileged
 def test_a_moved_installation_serves_the_api_and_restarts_parts(
     new_switch, up, installation, appswitch_command, folder_on
@@ -228,7 +222,6 @@ def test_a_moved_installation_serves_the_api_and_restarts_parts(
     shop.app("down")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("mode", "options"), [(modes.possible()[0], []), (modes.MODES[1], ["--sandbox"])], ids=["plain", "sandboxed"]
 )
@@ -245,7 +238,6 @@ def test_a_crashed_part_restarts_after_a_move(switch, installation, appswitch_co
     assert shop.runner() == runner
 
 
-@pytest.mark.extended
 @one_mode
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root's runner has this fault")
 @pytest.mark.parametrize(

@@ -77,7 +77,7 @@ def test_programs_do_not_notice_the_death_of_a_switch_process(switch: Switch, ow
     assert server("events(six, select.POLLIN, 0)") == 0
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_an_older_epoll_follows_a_socket_that_connects(switch: Switch, own_actor: Start) -> None:
     """nginx registers a socket before it connects to an upstream."""
     own_actor("web")("greet(listen(80), 'hello')")
@@ -172,7 +172,7 @@ def test_workers_end_while_many_connect(switch: Switch, own_actor: Start, ending
         assert set(wrong) <= {0}
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_dns_works_again_when_the_relay_was_killed(switch: Switch, own_actor: Start) -> None:
     server, client = own_actor("web"), own_actor()
     server("greet(listen(80), 'web')")
@@ -189,7 +189,7 @@ def test_dns_works_again_when_the_relay_was_killed(switch: Switch, own_actor: St
     assert own_actor("later")("hear('web.appswitch', 80)") == "web"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 def test_a_stalled_supervisor_blocks_no_program(switch: Switch, own_actor: Start) -> None:
     """Workers tell it of each listener: here of more than the line to it has room for."""

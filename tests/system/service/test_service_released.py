@@ -145,12 +145,13 @@ def _call_of(pid: int) -> str:
     return Path(f"/proc/{pid}/syscall").read_text().split()[0]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("mode", "versions", "workers"),
     # With several workers, 0.2.0 itself loses the addresses of open connections under load.
     [
         *((mode, "0.1.0", "2") for mode in modes.possible()[:2]),
-        pytest.param(modes.possible()[0], "0.2.0", "1", marks=pytest.mark.extended),
+        (modes.possible()[0], "0.2.0", "1"),
     ],
     indirect=["versions"],
     ids=str,
@@ -199,6 +200,7 @@ def documents(switch: Switch, commands: dict[str, Any]) -> dict[str, set[str]]:
     return found
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str)
 def test_commands_of_one_version_and_a_switch_of_the_other(
     new_switch: Callable[..., Switch], versions: Versions, start: Callable[..., Actor]

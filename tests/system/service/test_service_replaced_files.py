@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
 VIP, OTHER = "10.20.50.1", "10.20.50.2"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", modes.possible(), ids=str)
 def test_files_that_the_host_replaces(
     mode: Mode, appswitch_command: Callable[[Person], Path], actor_file: Path, python: str
@@ -66,6 +67,7 @@ def _equals(found: Callable[[], object], wanted: object) -> bool:
     return found() == wanted
 
 
+@pytest.mark.extended
 def test_resolvers_that_start_again_are_not_asked_past_the_switch(
     appswitch_command: Callable[[Person], Path], actor_file: Path, python: str
 ) -> None:

@@ -9,7 +9,7 @@ from appswitch.linux.arch import NR
 from support.program import wait_until
 from system.service.killing import kill, status
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 _OPTIONS = """
 import socket as S
@@ -88,7 +88,6 @@ def test_connections_keep_their_options_while_the_switch_is_down(switch, pair):
     assert client("differences(s, COMMON)") == []
 
 
-@pytest.mark.extended
 def test_connects_keep_waiting_for_room_during_an_upgrade(switch, pair):
     server, client = pair
     server("l = listen(80, backlog=0)")
@@ -108,7 +107,6 @@ def test_connects_keep_waiting_for_room_during_an_upgrade(switch, pair):
     assert client("differences(s, COMMON)") == []
 
 
-@pytest.mark.extended
 def test_a_timeout_does_not_restart_with_the_worker(switch, own_actor):
     server, worker = own_actor("timed"), status(switch)[0]["worker-0"]
     server("l = listen(80); l.settimeout(None); l.setsockopt(SOL_SOCKET, SO_RCVTIMEO, struct.pack('qq', 3, 0))")

@@ -24,6 +24,7 @@ def switch(new_switch):
     return made
 
 
+@pytest.mark.extended
 def test_the_successor_gets_the_queue_the_rows_and_the_ports(switch, own_actor, port):
     expose = ["--expose", f"127.0.0.1:{port}:80"]
     old = own_actor("web", tags=["version=1"], options=expose)
@@ -51,6 +52,7 @@ def test_the_successor_gets_the_queue_the_rows_and_the_ports(switch, own_actor, 
     wait_until(lambda: not os.listdir(switch.run_dir / "l"), lambda: "the removal of the listeners' files")
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_healthy_successor_takes_over_at_once_and_gives_back_if_it_fails(switch, own_actor):
     old = own_actor("web")
@@ -66,6 +68,7 @@ def test_a_healthy_successor_takes_over_at_once_and_gives_back_if_it_fails(switc
     assert own_actor()("hear('web', 80)") == "old"
 
 
+@pytest.mark.extended
 @one_mode
 def test_stopping_the_old_program_does_not_drain_its_successor(switch, own_actor):
     old, new = own_actor("web"), own_actor("web")
@@ -102,6 +105,7 @@ def test_a_successor_that_is_not_dumpable_is_found_after_an_upgrade(switch, own_
     await_owner(switch, new)
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_listener_in_flight_waits_for_its_receiver(switch, own_actor):
     old, new, client = own_actor("web"), own_actor("web"), own_actor()

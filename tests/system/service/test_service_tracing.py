@@ -85,7 +85,7 @@ def test_a_clients_connects_are_traced(switch: Switch, own_actor: Start) -> None
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_calls_that_wait_are_shown_when_they_return(switch: Switch, own_actor: Start) -> None:
     trace = Trace(switch, "server")
@@ -123,7 +123,7 @@ def test_calls_that_wait_are_shown_when_they_return(switch: Switch, own_actor: S
     assert {line.split()[1] for line in trace.path.read_text().splitlines()} == {str(server.pid)}
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_a_slow_or_closed_reader_blocks_nothing(
     switch: Switch, own_actor: Start, actor_file: Path, python: str
@@ -155,7 +155,7 @@ def test_a_slow_or_closed_reader_blocks_nothing(
         noisy.close()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @one_mode
 def test_unusable_trace_destinations(switch: Switch) -> None:
     curl = need("curl")

@@ -9,7 +9,7 @@ from support.program import wait_until
 from support.switch import Switch
 from system.service.acting import Actor
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
+pytestmark = [pytest.mark.extended, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
 
 Start = Callable[..., Actor]
 KILLS = "import signal; signal.signal(signal.SIGPIPE, signal.SIG_DFL)"
@@ -67,7 +67,6 @@ def test_a_server_that_may_pass_connections_on_has_tcp(switch: Switch, own_actor
     assert transport(switch, client, "web") == "tcp"
 
 
-@pytest.mark.extended
 def test_connections_over_tcp_are_forgotten_when_they_are_closed(switch: Switch, own_actor: Start) -> None:
     """Not a minute later, with the kernel's own memory of them (TIME_WAIT)."""
     server, client = own_actor("web"), own_actor(options=["--transport", "tcp"])

@@ -60,7 +60,7 @@ def test_both_see_virtual_addresses(udp_actor: Start, server_ip: str, client_ip:
         assert client("[a.decode(), *who[:2]]") == ["answer", server_ip, 4000]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_either_side_may_send_first_and_another_socket_may_answer(udp_actor: Start) -> None:
     one, two = udp_actor("udp-one"), udp_actor("udp-two")
     one("s = udp(4000)")
@@ -223,7 +223,7 @@ def test_broadcast_is_unreachable(udp_actor: Start) -> None:
     assert client.errno("s.sendto(b'x', ('255.255.255.255', 4000))") == "ENETUNREACH"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_flood_leaves_others_their_turns(udp_actor: Start) -> None:
     udp_actor("udp-sink")("s = udp(4000)")
     udp_actor("udp-quiet-server")("echo(udp(4000))")

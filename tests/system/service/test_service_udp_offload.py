@@ -123,7 +123,7 @@ def test_established_conversations_bypass_the_relay(
     assert kinds == [[server("if_nametoindex('as0')"), port]] * 30
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_replies_from_another_port_bypass_the_relay_too(scene: Scene) -> None:
     server, client = scene.actor("server"), scene.actor()
     server("s = udp(69)")
@@ -133,7 +133,7 @@ def test_replies_from_another_port_bypass_the_relay_too(scene: Scene) -> None:
     assert scene.count("offloaded") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_conversations_within_a_virtual_ip_stay_with_the_relay(scene: Scene) -> None:
     one, two = scene.actor(ip="10.31.2.1"), scene.actor(ip="10.31.2.1")
     one("echo(udp(4000))")
@@ -150,7 +150,7 @@ def test_conversations_within_a_virtual_ip_stay_with_the_relay(scene: Scene) -> 
     assert scene.count("offloaded") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_without_offload_the_relay_sees_everything(new_scene: Callable[..., Scene]) -> None:
     """The negative control of the others."""
     scene = new_scene(features.UDP_OFFLOAD)
@@ -167,7 +167,7 @@ def test_without_offload_the_relay_sees_everything(new_scene: Callable[..., Scen
     assert row["without"] == features.FEATURES[features.UDP_OFFLOAD].without
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_big_sends_arrive(scene: Scene) -> None:
     """UDP_SEGMENT, in both directions, and long datagrams among short ones, in order."""
     server, client = scene.actor("server"), scene.actor("client")
@@ -195,7 +195,7 @@ def test_big_sends_arrive(scene: Scene) -> None:
     assert scene.count("datagrams") == before
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_tun_device_from_before_an_upgrade_reaches_a_tap_device(
     new_switch: Callable[..., Switch], appswitch_command: Any, public: Path, actor_file: Path, python: str
 ) -> None:
@@ -229,7 +229,7 @@ def _none_seen(scene: Scene, client: Actor, server: Actor) -> bool:
     return scene.count("datagrams") == before
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_datagrams_stay_in_order_when_the_kernel_takes_over(scene: Scene) -> None:
     server, client = scene.actor("server"), scene.actor("client")
     server("s = udp(4000); s.setsockopt(SOL_SOCKET, 33, 1 << 23)")  # SO_RCVBUFFORCE
@@ -250,7 +250,7 @@ def test_datagrams_stay_in_order_when_the_kernel_takes_over(scene: Scene) -> Non
     assert server("came") == list(range(1, last + 1))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_each_conversation_keeps_its_instance_until_that_goes(scene: Scene) -> None:
     servers = {str(number): scene.actor("many") for number in range(3)}
     for number, server in servers.items():
@@ -306,7 +306,7 @@ def test_policy_applies_to_a_later_program_with_the_same_ports(scene: Scene) -> 
     assert friend("outcome_of(lambda: talk(c, b'?'))") == "EHOSTUNREACH"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_closed_socket_is_reported_to_the_sender(scene: Scene) -> None:
     server, client = scene.actor(ip="10.31.4.1"), scene.actor(ip="10.31.4.2")
     server("s = udp(4000); echo(s)")
@@ -347,7 +347,7 @@ def test_a_forged_source_is_detected(scene: Scene) -> None:
     assert liar("any(talk(c, b'lie') == 'believed' for _ in range(60))")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_restarted_relay_takes_over_the_conversations(scene: Scene) -> None:
     server, client = scene.actor("server"), scene.actor("client")
     server("s = udp(4000); echo(s)")
@@ -363,7 +363,7 @@ def test_a_restarted_relay_takes_over_the_conversations(scene: Scene) -> None:
     assert client("[name for _, name in if_nameindex()]").count("as1") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_devices_end_with_their_program(scene: Scene) -> None:
     """Nothing of the way past the relay stays: neither a device, nor a descriptor."""
 

@@ -43,6 +43,7 @@ def rules(actor: Actor) -> str:
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("ip", ["10.41.1.1", "2001:db8:41::1"], ids=["v4", "v6"])
 def test_loopback_and_the_virtual_ip_reach_the_others(udp_actor: Start, ip: str) -> None:
     server, client = udp_actor(ip=ip), udp_actor(ip=ip)
@@ -154,6 +155,7 @@ def test_batches(actor: Start, sending: str, taking: str) -> None:
     assert (found[0][1], found[-1][2]) == ("A", "z")
 
 
+@pytest.mark.extended
 def test_loopback_survives_deaths_of_the_switchs_processes(switch: Switch, own_actor: Start) -> None:
     server, client = (equip(own_actor(ip="10.41.8.1")) for _ in range(2))
     server("s = server(4800, '::')")
@@ -167,6 +169,7 @@ def test_loopback_survives_deaths_of_the_switchs_processes(switch: Switch, own_a
     assert client("ask('127.0.0.1', 4802)") == "?!"
 
 
+@pytest.mark.extended
 def test_a_programs_own_sockets_need_no_relay(switch: Switch, own_actor: Start) -> None:
     program, _ = (equip(own_actor(ip="10.41.9.1")) for _ in range(2))
     pid = roles(switch)["relay"]
@@ -179,6 +182,7 @@ def test_a_programs_own_sockets_need_no_relay(switch: Switch, own_actor: Start) 
         os.kill(pid, signal.SIGCONT)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
 def test_a_program_starts_even_if_the_relay_hangs(switch: Switch, own_actor: Start) -> None:
     first = equip(own_actor(ip="10.41.10.1"))

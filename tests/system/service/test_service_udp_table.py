@@ -18,7 +18,7 @@ from support.switch import PATH
 from system.service.acting import Actor, source
 from system.service.udp import HELP
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 Start = Callable[..., Actor]
 Steps = list[tuple[str, str]]

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.starts_first
 _HERE = modes.possible()[:2]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", _HERE, ids=str)
 def test_programs_do_not_notice(new_switch: Callable[..., Switch], python: str, public: Path) -> None:
     switch = new_switch()
@@ -46,7 +46,7 @@ def test_programs_do_not_notice(new_switch: Callable[..., Switch], python: str, 
         loads.finish()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", _HERE[:1], ids=str)
 def test_a_version_that_does_not_work_leaves_the_switch_as_it_is(switch: Switch, python: str, public: Path) -> None:
     with closing(Loads(switch, python, public)) as loads:

@@ -14,6 +14,7 @@ def rules(switch, client):
     return [row["rule"] for row in switch.cli("flows", "--from", client, "-o", "json")]
 
 
+@pytest.mark.extended
 def test_after_five_seconds_it_says_what_wait_would_and_keeps_waiting(shared, actor):
     server = actor("ledger")
     server("l = listen(80)")

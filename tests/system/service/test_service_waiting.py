@@ -300,7 +300,7 @@ def test_a_program_may_be_killed_while_it_waits(shared: Switch, actor: Start) ->
     assert shared.cli("status", "-o", "json")["counters"]["faults"] == 0
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_invalid_options_get_an_error_message(shared: Switch) -> None:
     for words, said in (
         (("--wait-for", "db:0"), "--wait-for takes NAME or NAME:PORT"),

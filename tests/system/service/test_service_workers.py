@@ -13,7 +13,7 @@ from system.service.acting import Actor
 
 Start = Callable[..., Actor]
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str, indirect=True)]
+pytestmark = [pytest.mark.extended, pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str, indirect=True)]
 
 TCP = ["--transport", "tcp"]
 #: The address by SO_PEERNAME.
@@ -39,7 +39,6 @@ def close(switch: Switch, actor: Actor) -> None:
     wait_until(lambda: all(row["pid"] != actor.pid for row in switch.ask("ps")), lambda: "the end of the program")
 
 
-@pytest.mark.extended
 def test_a_sweep_keeps_the_peers_of_open_connections(switch: Switch, own_actor: Start) -> None:
     server = own_actor("web")
     server("listener = listen(80); held = []")
@@ -94,7 +93,6 @@ def test_a_connection_keeps_its_peer_when_the_program_that_passed_it_on_exits(sw
     assert new("kept.getpeername()[0]") == "10.9.0.2"
 
 
-@pytest.mark.extended
 def test_least_connections_counts_those_of_other_workers(own_actor: Start) -> None:
     busy = own_actor("web", options=["--balance", "least-connections", *TCP])
     busy("listener = listen(80); held = [(call('web', 80), take(listener)) for _ in range(8)]; greet(listener, 'busy')")

@@ -53,6 +53,7 @@ FRAMES = st.one_of(
 )
 
 
+@pytest.mark.extended
 @given(FRAMES, st.integers(1, 30))
 def test_any_bytes_in_any_pieces_make_a_message_or_none(frame: bytes, size: int) -> None:
     left, right = socket.socketpair()
@@ -84,6 +85,7 @@ main()
 """
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_programs_descriptors_are_refused_when_one_thing_is_wrong(switch: Switch) -> None:
     def refusal(fds: list[int], /, **changes: Any) -> str:
@@ -197,6 +199,7 @@ def test_the_switch_survives_any_request(switch: Switch) -> None:
     assert "Traceback" not in (switch.run_dir / "switch.log").read_text()
 
 
+@pytest.mark.extended
 @one_mode
 def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
     required = {
@@ -239,6 +242,7 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
     assert b"(`stop` needs a program)" in replies["drain"]
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_malformed_request_gets_an_error(switch: Switch) -> None:
     caller = Caller(switch)
@@ -262,6 +266,7 @@ def test_a_malformed_request_gets_an_error(switch: Switch) -> None:
         assert f"more than {wire.FDS_LIMIT} descriptors" in wire.receive(sock)["error"]
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_half_closed_client_gets_its_answer(switch: Switch) -> None:
     [supervisor] = [each["pid"] for each in switch.ask("status")["processes"] if each["role"] == "supervisor"]
@@ -273,6 +278,7 @@ def test_a_half_closed_client_gets_its_answer(switch: Switch) -> None:
             assert wire.receive(sock)
 
 
+@pytest.mark.extended
 @one_mode
 def test_slow_silent_or_closed_clients_block_no_others(switch: Switch) -> None:
     caller = Caller(switch)
@@ -305,6 +311,7 @@ def only(switch: Switch, pid: int) -> list[dict[str, Any]]:
     return rows if {row["pid"] for row in rows} == {pid} else []
 
 
+@pytest.mark.extended
 @one_mode
 def test_arguments_may_be_any_bytes_and_any_number(switch: Switch) -> None:
     script = "import sys; print(len(sys.argv), sys.argv[1].encode(errors='surrogateescape'))"
@@ -318,6 +325,7 @@ def test_arguments_may_be_any_bytes_and_any_number(switch: Switch) -> None:
     program.stop()
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_request_that_is_too_long_is_not_even_sent(switch: Switch) -> None:
     options = [word for _ in range(12) for word in ("--tag", "t=" + "v" * 100_000)]
@@ -325,6 +333,7 @@ def test_a_request_that_is_too_long_is_not_even_sent(switch: Switch) -> None:
     assert refused.stderr == ("appswitch: the request is too large: use fewer, or shorter, names and tags\n")
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_full_queue_is_waited_for(switch: Switch) -> None:
     """The kernel holds 128 connections that the switch has not taken yet."""

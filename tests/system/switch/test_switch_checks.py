@@ -16,7 +16,7 @@ from support.program import wait_until
 from support.switch import Switch
 from system.switch.lifecycle import NewSwitch, asked_directly, connect, ends, one_mode
 
-pytestmark = [pytest.mark.slow, one_mode]
+pytestmark = [pytest.mark.extended, one_mode]
 
 _FORK_FAILS_ONCE = """
 import errno, os
@@ -65,7 +65,6 @@ def test_clients_are_accepted_again_after_a_lack_of_descriptors(switch: Switch) 
     assert asked_directly(switch)["supervisor"] == supervisor
 
 
-@pytest.mark.extended
 def test_down_kills_a_worker_that_does_not_end(switch: Switch) -> None:
     worker = asked_directly(switch)["worker-0"]
     os.kill(worker, signal.SIGSTOP)
@@ -83,7 +82,6 @@ def test_a_keeper_comes_after_a_fork_has_failed(new_switch: NewSwitch) -> None:
     wait_until(lambda: asked_directly(switch).get("keeper", keeper) != keeper, lambda: "another keeper")
 
 
-@pytest.mark.extended
 def test_a_late_worker_lives_on_when_it_moves_or_is_idle(new_switch: NewSwitch) -> None:
     """Its alarm runs out, as on a machine that stood still. It is seen in one call, in another, and then at rest."""
     switch = new_switch()

@@ -12,7 +12,7 @@ from support.needs import need
 from support.program import Program
 from support.switch import PATH
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.mark.skipif(MYSELF.uid != 0, reason="only root can mount a disk of its own")

@@ -46,6 +46,7 @@ def check_modes(switch: Switch) -> None:
     assert {name: (switch.run_dir / name).stat().st_mode & 0o777 for name in expected} == expected
 
 
+@pytest.mark.extended
 def test_up_twice_is_one_switch_and_down_leaves_nothing(new_switch: NewSwitch) -> None:
     switch = new_switch()
     first = switch.control("up", *switch.mode.up_options, status=0).stdout
@@ -75,6 +76,7 @@ def test_up_twice_is_one_switch_and_down_leaves_nothing(new_switch: NewSwitch) -
     assert not switch.run_dir.exists()
 
 
+@pytest.mark.extended
 @one_mode
 def test_without_a_switch_every_command_says_so(new_switch: NewSwitch) -> None:
     switch = new_switch()
@@ -85,6 +87,7 @@ def test_without_a_switch_every_command_says_so(new_switch: NewSwitch) -> None:
     assert not switch.run_dir.exists()
 
 
+@pytest.mark.extended
 @only("user-own")
 def test_down_is_refused_while_programs_run(switch: Switch) -> None:
     program = switch.run(["sleep", "60"], name="sleeper")
@@ -108,6 +111,7 @@ def test_only_its_user_and_root_may_take_it_down(switch: Switch) -> None:
     assert roles(switch)
 
 
+@pytest.mark.extended
 @only("user-own")
 def test_a_program_is_known_until_its_last_process_ends(switch: Switch, python: str) -> None:
     """A daemon's first process ends at once; the identity lives on with its child, and is free after that."""
@@ -123,6 +127,7 @@ def test_a_program_is_known_until_its_last_process_ends(switch: Switch, python: 
     wait_until(lambda: programs(switch) == [], lambda: "the end of the identity")
 
 
+@pytest.mark.extended
 @only("user-root")
 def test_a_name_belongs_to_one_user_while_its_program_runs(switch: Switch) -> None:
     stranger = Person(ORDINARY.uid + 1, ORDINARY.gid + 1)
@@ -137,6 +142,7 @@ def test_a_name_belongs_to_one_user_while_its_program_runs(switch: Switch) -> No
     switch.check(["true"], name="mine", user=stranger, status=0, cwd="/")
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(MYSELF.uid != 0, reason="needs a second user")
 @only("user-own")
 def test_an_ordinary_users_switch_serves_nobody_else(switch: Switch) -> None:
@@ -147,6 +153,7 @@ def test_an_ordinary_users_switch_serves_nobody_else(switch: Switch) -> None:
         assert "cannot serve a program of user 0" in wire.receive(sock)["error"]
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_dead_switch_is_noticed_and_replaced(switch: Switch) -> None:
     before = roles(switch)
@@ -158,6 +165,7 @@ def test_a_dead_switch_is_noticed_and_replaced(switch: Switch) -> None:
     assert (switch.run_dir / "switch.log.old").exists()
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("role", ["supervisor", "keeper"])
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
@@ -168,6 +176,7 @@ def test_a_signal_takes_it_down_in_order(switch: Switch, number: int, role: str)
     assert not switch.run_dir.exists()
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_supervisor_that_dies_on_its_way_down_does_not_come_up_again(switch: Switch) -> None:
     now = roles(switch)
@@ -192,6 +201,7 @@ def test_a_keeper_that_does_not_answer_is_replaced(switch: Switch, python: str) 
     assert "the keeper timed out: it did not reply" in (switch.run_dir / "switch.log").read_text()
 
 
+@pytest.mark.extended
 @one_mode
 def test_in_the_foreground_it_logs_to_standard_error_and_ctrl_c_ends_it(new_switch: NewSwitch) -> None:
     switch = new_switch()
@@ -231,6 +241,7 @@ except TimeoutError:
 """
 
 
+@pytest.mark.extended
 def test_workers_and_relay_are_started_again_and_programs_go_on(switch: Switch, python: str) -> None:
     """Names are answered, services reached and connections kept as if nothing had happened."""
     server = switch.run([python, "-c", SERVER], name="web")
@@ -255,6 +266,7 @@ def test_workers_and_relay_are_started_again_and_programs_go_on(switch: Switch, 
     wait_until(lambda: programs(switch) == ["web"], lambda: "the end of the client")
 
 
+@pytest.mark.extended
 @only("user-own")
 def test_denials_show_client_destination_and_rule(switch: Switch, python: str) -> None:
     server = switch.run([python, "-c", SERVER], name="web", tags=["group=1"])
@@ -298,6 +310,7 @@ def test_a_worker_that_keeps_dying_is_not_started_in_a_spin(switch: Switch) -> N
     switch.check(["true"], status=0)
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_removed_run_directory_ends_the_switch(switch: Switch) -> None:
     before = roles(switch)
@@ -306,6 +319,7 @@ def test_a_removed_run_directory_ends_the_switch(switch: Switch) -> None:
     assert not switch.run_dir.exists()
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_removed_run_directory_leaves_programs_their_switch(switch: Switch, python: str) -> None:
     before = roles(switch)
@@ -323,6 +337,7 @@ def test_a_removed_run_directory_leaves_programs_their_switch(switch: Switch, py
     assert not switch.run_dir.exists()
 
 
+@pytest.mark.extended
 @one_mode
 def test_idle_it_never_wakes_up(switch: Switch) -> None:
     program = switch.run(["sleep", "60"], name="idle")
@@ -343,6 +358,7 @@ def test_idle_it_never_wakes_up(switch: Switch) -> None:
     assert program.returncode is None
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_slow_client_blocks_no_others(switch: Switch) -> None:
     with connect(switch) as slow, connect(switch) as silent:
@@ -367,6 +383,7 @@ NONSENSE = (
 )
 
 
+@pytest.mark.extended
 @one_mode
 def test_garbage_gets_an_error_or_a_closed_connection(switch: Switch) -> None:
     before = roles(switch)
@@ -382,6 +399,7 @@ def test_garbage_gets_an_error_or_a_closed_connection(switch: Switch) -> None:
     assert "Traceback" not in (switch.run_dir / "switch.log").read_text()
 
 
+@pytest.mark.extended
 @one_mode
 def test_invalid_program_descriptors_are_refused_and_closed(switch: Switch) -> None:
     supervisor = roles(switch)["supervisor"]
@@ -401,6 +419,7 @@ def test_invalid_program_descriptors_are_refused_and_closed(switch: Switch) -> N
     wait_until(lambda: len(list(fd_directory.iterdir())) <= before, lambda: "the descriptors to be closed")
 
 
+@pytest.mark.extended
 @one_mode
 def test_an_identity_that_no_program_takes_is_free_again(switch: Switch) -> None:
     with connect(switch) as sock:
@@ -418,6 +437,7 @@ def test_an_identity_that_no_program_takes_is_free_again(switch: Switch) -> None
     wait_until(free, lambda: "the name to be free")
 
 
+@pytest.mark.extended
 @only("user-own")
 def test_lists_are_stable_json_and_plain_columns(switch: Switch, python: str) -> None:
     server = "import socket, time\ns = socket.create_server(('', 80))\nprint('ready', flush=True)\ntime.sleep(60)"
@@ -453,6 +473,7 @@ def test_lists_are_stable_json_and_plain_columns(switch: Switch, python: str) ->
     assert switch.cli("ps", "--connections", "-o", "json") == []
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_closed_listener_is_no_service(switch: Switch, python: str) -> None:
     server = (
@@ -468,6 +489,7 @@ def test_a_closed_listener_is_no_service(switch: Switch, python: str) -> None:
     assert switch.services("web") == []
 
 
+@pytest.mark.extended
 @only("user-own")
 def test_connections_are_shown_from_both_sides_while_they_last(switch: Switch, python: str) -> None:
     server = (
@@ -499,6 +521,7 @@ def test_connections_are_shown_from_both_sides_while_they_last(switch: Switch, p
     assert sides() == {}
 
 
+@pytest.mark.extended
 @one_mode
 def test_range_workers_and_log_level_are_chosen_at_up(new_switch: NewSwitch) -> None:
     switch = new_switch()
@@ -511,6 +534,7 @@ def test_range_workers_and_log_level_are_chosen_at_up(new_switch: NewSwitch) -> 
     assert program.returncode is None
 
 
+@pytest.mark.extended
 @one_mode
 def test_options_of_up_that_make_no_sense_are_refused(new_switch: NewSwitch) -> None:
     switch = new_switch()

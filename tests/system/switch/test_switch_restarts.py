@@ -98,6 +98,7 @@ def test_repeated_kills_are_reported_and_do_not_stop_the_switch(switch: Switch, 
     assert problem.startswith(f"the {role} keeps exiting (the last one was killed by signal 9")
 
 
+@pytest.mark.extended
 def test_supervisor_crash_loop_stops_the_switch_and_keeps_the_programs(
     faulty: Switch, python: str, tmp_path: Path
 ) -> None:
@@ -151,6 +152,7 @@ def test_keeper_crash_loop_is_reported_and_retried(faulty: Switch, python: str, 
     wait_until(lambda: "keeper" in roles(faulty), faulty.describe)
 
 
+@pytest.mark.extended
 def test_restart_survives_a_replaced_or_removed_installation(new_switch: NewSwitch, python: str, public: Path) -> None:
     switch, place = new_switch(), install(public / "replaced", "91")
     assert up(switch, place).returncode == 0
@@ -188,6 +190,7 @@ def test_upgrade_waits_for_a_keeper_that_is_starting(faulty: Switch, tmp_path: P
     assert status(faulty)["restarts"] == 1
 
 
+@pytest.mark.extended
 def test_disabled_features_stay_disabled_after_a_restart(new_switch: NewSwitch) -> None:
     switch = new_switch(env={"APPSWITCH_WITHOUT": "core"})
     switch.up()
@@ -233,6 +236,7 @@ startup._supervise = supervise
 """
 
 
+@pytest.mark.extended
 def test_a_supervisor_starts_although_the_installation_has_changed(new_switch: NewSwitch, tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(VANISHING)
     switch = new_switch(env={"PYTHONPATH": str(tmp_path)})
@@ -241,6 +245,7 @@ def test_a_supervisor_starts_although_the_installation_has_changed(new_switch: N
     assert not status(switch)["problems"]
 
 
+@pytest.mark.extended
 def test_a_switch_starts_cleanly_although_its_command_is_interrupted(new_switch: NewSwitch, tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(INTERRUPTED)
     switch = new_switch(env={"PYTHONPATH": str(tmp_path)})

@@ -66,6 +66,7 @@ def kill_all(switch: Switch) -> None:
         os.close(pidfd)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-own"], ids=str, indirect=True)
 def test_the_next_switch_names_surviving_programs(switch: Switch, python: str) -> None:
     server = "import socket, time; s = socket.create_server(('', 80)); print('ready', flush=True); time.sleep(60)"

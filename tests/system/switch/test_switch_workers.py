@@ -100,7 +100,7 @@ def test_workers_come_and_go_with_programs(start, actor_on):
     await_workers(switch, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_worker_stays_until_it_has_delivered_the_connections_of_its_last_program(start, actor_on):
     switch = start(cpus=3)
     server = actor_on(switch, "web")
@@ -118,7 +118,7 @@ def test_a_worker_stays_until_it_has_delivered_the_connections_of_its_last_progr
     await_workers(switch, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_client_avoids_its_server_beside_a_sleeper(start, actor_on):
     switch = start()
     server = actor_on(switch, "web")
@@ -138,7 +138,7 @@ def test_a_client_avoids_the_server_in_its_command_line(start, actor_on):
         assert worker_of_process(switch, client.pid) == worker
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("without", ["", "launcher"])
 def test_a_client_avoids_the_server_in_its_variables(start, actor_on, without):
     switch = start()

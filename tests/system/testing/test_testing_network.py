@@ -54,7 +54,7 @@ def test_the_options_are_those_of_run() -> None:
     assert {"--" + key.replace("_", "-") for key in RunOptions.__annotations__} == flags
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_start_returns_when_the_program_listens(network: Network) -> None:
     server = network.start([*SERVER, "6379", "hello", "0.3"], name="DB", ready=6379, tag=["tier=data"])
     assert [(row["name"], row["tags"]) for row in Client(network.run_dir).services()] == [("db", ["tier=data"])]
@@ -158,7 +158,7 @@ def test_the_end_of_a_scope_stops_its_daemons_only(network: Network) -> None:
     assert kept.poll() is None
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_an_address_leads_from_outside_to_an_application(network: Network, tmp_path: Path) -> None:
     (tmp_path / "app.toml").write_text(f"name = 'shop'\n[api]\nrun = {[*SERVER, '80', 'api']}\nready = 80\n")
     app = network.up(tmp_path)
@@ -174,7 +174,7 @@ def test_an_address_leads_from_outside_to_an_application(network: Network, tmp_p
         sock.recv(1)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_caller_outside_is_told_of_a_busy_port(network: Network, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
@@ -236,7 +236,7 @@ def test_an_error_says_why_the_switch_cannot_start(monkeypatch: pytest.MonkeyPat
         pass
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", [mode for mode in possible() if mode == MODES[1]], ids=str, indirect=True)
 def test_nothing_stays_after_the_owner_is_killed(new_switch: Callable[..., Switch], appswitch_command) -> None:
     need("busybox")

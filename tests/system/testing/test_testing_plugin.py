@@ -64,6 +64,7 @@ def project(tmp_path: Path) -> Iterator[Project]:
     wait_until(lambda: not pids_with_environment(f"PROJECT={tmp_path}"), lambda: "all processes of the run to end")
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root's tests have an address of their own for the outside")
 def test_each_worker_has_a_closed_network_and_reports_explain_failures(project: Project) -> None:
     shutil.copy(SOURCES / "inner_suite.py", project.path / "test_inner.py")
@@ -94,6 +95,7 @@ def test_other_plugins_may_serve_the_workers_and_fork(project: Project) -> None:
         assert " 2 passed in " in project.run("-p", "xdist", "-n", "1", "--appswitch", status=0)
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root's tests have an address of their own for the outside")
 def test_an_application_needs_no_port_of_the_machine(project: Project) -> None:
     shutil.copy(SOURCES / "inner_busy_ports_suite.py", project.path / "test_inner.py")
@@ -136,6 +138,7 @@ def test_ctrl_c_interrupts_a_program(project: Project) -> None:
     assert program.wait() == pytest.ExitCode.INTERRUPTED, str(program)
 
 
+@pytest.mark.extended
 def test_unused_it_imports_and_starts_nothing(project: Project) -> None:
     (project.path / "test_it.py").write_text(
         "import os, sys\n"
@@ -199,6 +202,7 @@ def start_editor(project: Project, test: str) -> Program:
     return project.execute([sys.executable, str(SOURCES / "editor_runner.py"), "--flavor=mint", "-s", "-W", "error"])
 
 
+@pytest.mark.extended
 def test_an_editors_runner_runs_once_and_its_test_is_inside(project: Project) -> None:
     runner = start_editor(project, "test_private")
     assert runner.wait(300) == 0, str(runner)
@@ -232,6 +236,7 @@ def adopt(project: Project) -> None:
     (project.path / "pytest.ini").write_text("[pytest]\naddopts = -p appswitch --appswitch --strict-markers -rs\n")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("cause", ["--no-appswitch", "PYTEST_NO_APPSWITCH"])
 def test_turned_off_it_skips_the_fixtures_tests_and_says_so(project: Project, cause: str) -> None:
     adopt(project)
@@ -243,6 +248,7 @@ def test_turned_off_it_skips_the_fixtures_tests_and_says_so(project: Project, ca
     assert f"appswitch: turned off by {cause}" in output
 
 
+@pytest.mark.extended
 def test_another_system_is_told_in_one_sentence_and_can_turn_it_off(project: Project) -> None:
     adopt(project)
     project.environment["PYTEST_NO_APPSWITCH"] = "false"
@@ -290,6 +296,7 @@ def test_settings_take_numbers_and_comments(project: Project, name: str, text: s
     assert " 1 passed in " in project.run(status=0)
 
 
+@pytest.mark.extended
 def test_reports_name_the_cause_and_have_only_the_tests_own_output(project: Project) -> None:
     shutil.copy(SOURCES / "inner_causes_suite.py", project.path / "test_inner.py")
     output = project.run("--appswitch", "--tb=short", status=1)

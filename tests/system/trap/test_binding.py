@@ -48,7 +48,7 @@ def test_connections_to_itself_are_listed(
 
 
 @pytest.mark.parametrize("options", [DEFAULT, UNIX, PTRACE])
-@pytest.mark.slow
+@pytest.mark.extended
 def test_bound_clients_are_as_natively(shared: Switch, compare: Callable[..., None], options: tuple[str, ...]) -> None:
     compare(shared, "binding.py", options=options)
 

@@ -25,6 +25,7 @@ def test_a_sandbox_reaches_itself_alone(switch: Switch, compare: Callable[..., N
         compare(switch, "sandbox.py", options=("--transport", transport))
 
 
+@pytest.mark.extended
 @pytest.mark.same_without_core
 def test_sysfs_lists_the_programs_interfaces_and_a_sandbox_can_mount_its_own(switch: Switch) -> None:
     script = """
@@ -60,6 +61,7 @@ waiting.join()
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 def test_a_waiting_call_in_a_sandbox_survives_the_worker(switch: Switch, python: str, scenes: Path) -> None:
     program = switch.run([python, "-c", WAITS], cwd=scenes, stdin=subprocess.PIPE)

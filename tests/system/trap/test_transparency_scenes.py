@@ -60,7 +60,7 @@ def test_scenes_over_tcp_are_as_natively(switch: Switch, compare: Callable[..., 
     assert counters(switch)["unix"] == 0
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_connections_to_oneself_wait_for_room_by_default(switch: Switch, compare: Callable[..., None]) -> None:
     for file in ("connecting.py", "interrupted.py") if switch.mode.has_unix_pairs else ():
         compare(switch, file, *OVER_TCP)
@@ -86,7 +86,7 @@ DIFFERENCES = {
 """What docs/reference/differences.md owns up to. Who cures one moves its scene to the others."""
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_known_differences_are_those_and_no_others(
     switch: Switch, native: Callable[..., dict[str, object]], play: Callable[..., dict[str, object]]
 ) -> None:

@@ -93,7 +93,7 @@ def start_server(switch: Switch, python: str, text: str) -> Program:
     return program
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_killed_in_accept_leaves_nothing(switch: Switch, python: str) -> None:
     program = start_server(switch, python, RAISING)
     await_call(program.pid, ACCEPT)
@@ -122,7 +122,7 @@ except TimeoutError:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_killed_in_connect_leaves_nothing(switch: Switch, python: str) -> None:
     server = start_server(switch, python, FULL)
     server.wait_output("full")

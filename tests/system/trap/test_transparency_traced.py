@@ -6,7 +6,7 @@ import pytest
 
 from support.switch import Switch
 
-pytestmark = [pytest.mark.slow, pytest.mark.same_without_core, pytest.mark.starts_first]
+pytestmark = [pytest.mark.extended, pytest.mark.same_without_core, pytest.mark.starts_first]
 PTRACE = ("--generator", "ptrace")
 
 

@@ -90,7 +90,7 @@ def test_transport_is_unix_wherever_that_is_possible(
     wait_until(lambda: switch.cli("ps", "--connections", "-o", "json") == [], lambda: "no connections")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_transport_can_be_asked_for(
     switch: Switch, python: str, holding: Callable[..., tuple[Program, dict[str, Ports]]]
 ) -> None:
@@ -125,7 +125,7 @@ def the_service_asks_for_tcp(switch: Switch, python: str) -> None:
     assert found == {("server", "tcp"), ("client", "tcp")}
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_small_buffers_without_privilege_mean_tcp(
     mode: Mode,
     new_switch: Callable[..., Switch],
@@ -152,7 +152,7 @@ def test_small_buffers_without_privilege_mean_tcp(
     compare(switch, "streams.py", *writing_first, "a_full_pipe_says_so", options=options)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_up_sets_the_default_transport(mode: Mode, new_switch: Callable[..., Switch], python: str) -> None:
     switch = new_switch()
     switch.up("--transport", "tcp")
