@@ -56,7 +56,7 @@ bench-cluster: core
 bench-secure: core
 	@tools/debian-packages.sh iperf3 iproute2 nftables nginx-light patchelf stunnel4 wireguard-tools wrk >/dev/null
 	@folder="$${WIREGUARD_GO_DIR:-$$(tools/new-engine.sh build/engines wireguard-go trixie)}" && \
-	  PATH="$$folder:$$PATH" PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.secure $(BENCH_ARGS)
+	  PATH="$$folder:$$PATH" $(VENV_PYTHON) -m bench.multihost.secure $(BENCH_ARGS)
 
 # Measure UDP beside native loopback and a bridge; writes a section of docs/results/benchmarks.md.
 bench-udp: dev
@@ -67,26 +67,26 @@ bench-udp: dev
 bench-containers: dev
 	@tools/debian-packages.sh docker.io busybox-static iproute2 iperf nginx-light wrk redis-server redis-tools gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) tools/build_runtime.py
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.containers $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.features.containers $(BENCH_ARGS)
 
 # Measure a Service beside kube-proxy (as root); writes a section of docs/results/container-benchmarks.md.
 bench-kubernetes: kubernetes-lab
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.kubernetes $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.features.kubernetes $(BENCH_ARGS)
 
 # Measure a gateway beside HAProxy (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-gateway: core
 	@tools/debian-packages.sh haproxy iperf iproute2 iptables nginx-light wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.gateway $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.multihost.gateway $(BENCH_ARGS)
 
 # Measure one service with routes, ports, VXLAN, NAT, DNS, a proxy and AppSwitch (as root); writes docs/results/approaches.md.
 bench-approaches: bpf
 	@tools/debian-packages.sh conntrack dnsmasq-base haproxy iproute2 iputils-arping nftables nginx-light socat wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.approaches $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.approaches $(BENCH_ARGS)
 
 # Measure the kernel generator beside native TCP and a bridge (as root); writes a section of docs/results/benchmarks.md.
 bench-kernel: bpf
 	@tools/debian-packages.sh iproute2 nftables nginx-light redis-server redis-tools wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.kernel $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.multihost.kernel $(BENCH_ARGS)
 
 # Measure what the number of rules costs a connect.
 bench-policy: core
@@ -95,33 +95,33 @@ bench-policy: core
 # Measure how soon five hosts notice a failure (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-detection: core
 	@tools/debian-packages.sh iproute2 iptables nftables >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.detection $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.multihost.detection $(BENCH_ARGS)
 
 # Measure what ordinary events cost 40 hosts (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-fleet: core
 	@tools/debian-packages.sh iproute2 nftables wireguard-go >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.multihost.fleet $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.multihost.fleet $(BENCH_ARGS)
 
 # Count failures under pressure, beside a bridge (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-pressure: core
 	@tools/debian-packages.sh caddy curl iproute2 iptables nftables nginx-light redis-server wireguard-go >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.pressure $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.pressure $(BENCH_ARGS)
 
 # Measure a sandbox beside a native program and sandbox-runtime (as root); writes a section of docs/results/benchmarks.md.
 bench-sandbox: core
 	@tools/debian-packages.sh bubblewrap curl git iproute2 nginx-light nodejs npm openssl ripgrep socat squid >/dev/null
 	@npm install --silent --prefix build/sandbox-runtime @anthropic-ai/sandbox-runtime@0.0.78
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.sandbox $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.features.sandbox $(BENCH_ARGS)
 
 # Measure `appswitch forward` beside socat and `ssh -L` (as root); writes a section of docs/results/benchmarks.md.
 bench-forward: core
 	@tools/debian-packages.sh curl iperf3 iproute2 nginx-light openssh-client openssh-server socat wrk >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.forward $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.features.forward $(BENCH_ARGS)
 
 # Measure how long commands take (as root); writes a section of docs/results/benchmarks.md.
 bench-commands: core
 	@tools/debian-packages.sh git >/dev/null
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.features.commands $(BENCH_ARGS)
+	@$(VENV_PYTHON) -m bench.features.commands $(BENCH_ARGS)
 
 # Measure how long `app up` takes for ten parts, beside a native start.
 bench-app: core
@@ -150,4 +150,4 @@ sim: dev
 
 # Measure what signatures cost 5,000 hosts; writes a section of docs/results/scale.md.
 sim-signing: dev
-	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.simulation.signing $(SIM_ARGS)
+	@$(VENV_PYTHON) -m bench.simulation.signing $(SIM_ARGS)

@@ -1,6 +1,6 @@
 """Compares two containers on Docker's bridge and under AppSwitch: throughput (the paper's Figure 3), requests, start.
 
-It uses the tests' Docker engine, which runs in its own namespaces, so tests/ must be on PYTHONPATH.
+It uses the tests' Docker engine, which runs in its own namespaces.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Compares requests to a Kubernetes Service through kube-proxy and through AppSwitch, with real kubelets.
 
-It uses the tests' cluster, which runs in its own namespaces, so tests/ must be on PYTHONPATH.
+It uses the tests' cluster, which runs in its own namespaces.
 """
 
 from __future__ import annotations

@@ -1,13 +1,15 @@
 """`make bench-fleet`: measures what ordinary events cost a cluster of 40 switches.
 
 It writes a section of docs/results/cluster-benchmarks.md.
-It uses the tests' hosts, which are network namespaces, so tests/ must be on PYTHONPATH.
+It uses the tests' hosts, which are network namespaces.
 `synthetic.py` has the cases with more hosts than one machine can run.
 
 For a shorter run, add `BENCH_ARGS="--hosts 8"`.
 
 The bridge counts the packets of all hosts of an unencrypted cluster, until a few seconds after the last attempt. The
 attempts are spread evenly over some seconds, or take longer if the refusals are too slow for that.
+
+Each lookup of `instances.NAME` is one getaddrinfo() for both address families.
 
 A long answer for `instances.NAME` does not fit into a datagram, so the client asks again over TCP. All answers come
 from the relay's cache, and most of the difference between few and many instances is the cost of that connection.

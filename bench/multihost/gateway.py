@@ -1,6 +1,6 @@
 """Compares an AppSwitch gateway with HAProxy in TCP mode. Both run on one host, between an outside client and servers.
 
-It uses the tests' hosts, which are network namespaces, so tests/ must be on PYTHONPATH.
+It uses the tests' hosts, which are network namespaces.
 
 The destination of the egress case is next to the gateway. The memory case does not count kernel memory, and the
 machine's hard limit on open files sets its largest number of connections.

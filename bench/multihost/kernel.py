@@ -1,7 +1,7 @@
 """`make bench-kernel`: compares the kernel (BPF) generator with native TCP, a bridge and the default generator.
 
 It writes a section of docs/results/benchmarks.md.
-It uses the tests' hosts, so tests/ must be on PYTHONPATH.
+It uses the tests' hosts.
 
 TIME_WAIT is turned off on the hosts.
 """

@@ -1,6 +1,6 @@
 """Measures one real switch in a cluster of thousands of synthetic members, which a single process plays.
 
-It uses the tests' hosts, so tests/ must be on PYTHONPATH. `command` gives the path of `appswitch`, as for `Hosts`.
+It uses the tests' hosts. `command` gives the path of `appswitch`, as for `Hosts`.
 """
 
 from __future__ import annotations

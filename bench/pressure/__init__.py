@@ -1,6 +1,6 @@
 """Counts what fails under pressure, on a bridge and under AppSwitch: `make bench WHAT=pressure`.
 
-It uses the tests' hosts, which are network namespaces, so tests/ must be on PYTHONPATH.
+It uses the tests' hosts, which are network namespaces.
 
     situations.py  the servers, faults and clients of each situation
     networks.py    the bridge, and the switches on one host or two

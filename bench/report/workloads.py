@@ -45,7 +45,7 @@ WORKLOADS = {
     "outside": ("new connections to the outside", ""),
     "outside-allowed": (
         "the outside under an allow list",
-        "Only the switch applies the list.",
+        "wrk opens a new connection to nginx for each request. Only the switch applies the list, which has one entry.",
     ),
     "udp": ("UDP, new socket each time", "A C program opens a socket, exchanges 100 bytes and closes, one at a time."),
     "nginx-new": ("nginx, new connections", "wrk connects for each request."),

@@ -51,7 +51,7 @@ from appswitch.trap.supervisor_link import SupervisorLink
 
 log = logging.getLogger("appswitch.worker")
 
-#: Seconds from a trapped call to the next sweep for closed listeners. Without trapped calls, no sweep runs.
+#: Seconds from a trapped call to the next sweep for closed listeners. In a cluster, sweeps also run without calls.
 SWEEP_AFTER = 1.0
 #: With this many new listeners since the last sweep, one runs immediately: a program may open and close them quickly.
 _SWEEP_THRESHOLD = 128
@@ -496,7 +496,7 @@ class Listeners:
         self.shared.check_all()
         self._forget_closed()
         if self._hosts.node.host or self.sweep_continuously:
-            self.sweep_soon()  # only a sweep tells other hosts that a running program has closed a listener
+            self.sweep_soon()  # other hosts must also learn of a close that inotify has not reported
 
     def _forget_closed(self) -> None:
         try:

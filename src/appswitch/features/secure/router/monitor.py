@@ -2,9 +2,10 @@
 
 The decisions are in model/secure/tunnel_health.py and model/secure/path_mtu.py, and the probes in probes.py.
 
-Each host probes one of its tunnels every second, in turn, with a small packet. It measures a working tunnel's MTU again
-when a TCP connection in it stalls, when its route changes, or when another tunnel's MTU has changed. Otherwise it
-measures one tunnel every 20 s, so a path that silently shrinks while it carries only UDP is noticed later.
+Each second, a host probes the tunnels that are in doubt and, in turn, one that works and one that is down. It measures
+a working tunnel's MTU again when a TCP connection in it stalls, when its route changes, or when another tunnel's MTU
+has changed. Otherwise it measures one tunnel every 20 s, so a path that silently shrinks while it carries only UDP is
+noticed later.
 """
 
 from __future__ import annotations
