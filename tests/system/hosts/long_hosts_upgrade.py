@@ -129,6 +129,8 @@ def stored(host, *, policy, secure):
         ("0.4.0", "secure", "first"),
         ("0.5.0", "secure", "first"),
         ("0.5.0", "secure", "last"),
+        ("0.6.0", "secure", "first"),
+        ("0.6.0", "secure", "last"),
     ],
 )
 def test_a_loaded_cluster_is_upgraded(hosts, actor_on, releases, version, kind, founder):
