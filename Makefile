@@ -5,7 +5,7 @@ SHELL := /bin/bash
 .NOTPARALLEL:
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-all \
   test-other-modes test-settings test-secure check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
-  image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
+  packages-for-tests image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps \
   test-example test-agents docs clean
 
@@ -148,6 +148,10 @@ $(INSTALLED)-quick-tests $(INSTALLED)-slow-tests: | core
 
 test: $(INSTALLED)-quick-tests
 test-slow test-no-core test-extended test-other-modes test-settings test-secure: $(INSTALLED)-slow-tests
+
+# What the slow tests need, so that .ci/run can prepare it while other parts run.
+packages-for-tests: bpf $(INSTALLED)-slow-tests
+	@tools/debian-packages.sh --for-tests >/dev/null
 
 # The number of test processes. Tests mostly wait, so it takes three to keep a core busy. With many more than 16, their
 # switches would use up a user's 128 inotify instances.

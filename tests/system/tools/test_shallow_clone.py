@@ -56,10 +56,10 @@ def test_ci_runs_only_the_parts_that_are_named(tmp_path, environment):
         assert done.returncode == status
         return set(re.findall(r"== make (\S+) passed", done.stdout))
 
-    assert parts_run("lint", "test-secure") == {"core", "lint", "test-secure"}
+    assert parts_run("lint", "test-secure") == {"venv", "core", "lint", "test-secure"}
     assert parts_run("test", status=2) == set()
     [hosted] = re.findall(r"parts: \[(.*)]", (CHECKOUT / ".github/workflows/ci.yml").read_text())
-    assert parts_run() == {"core", *hosted.replace(",", " ").split()}
+    assert parts_run() == {"venv", "core", "packages-for-tests", *hosted.replace(",", " ").split()}
 
 
 def test_the_release_checks_fail_before_any_starts(environment):
