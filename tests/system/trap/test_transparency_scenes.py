@@ -60,6 +60,14 @@ def test_scenes_over_tcp_are_as_natively(switch: Switch, compare: Callable[..., 
     assert counters(switch)["unix"] == 0
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("transport", ["tcp", "unix"])
+def test_interrupted_connects_at_a_full_queue_end_as_natively_under_a_signal_tracer(switch, compare, transport):
+    names = ["connect_with_restart", "connect_again_after_an_interruption"]
+    names += ["connect_again_while_others_hold_the_socket", "connect_again_while_others_close_the_socket"]
+    compare(switch, "interrupted.py", *names, options=("--transport", transport, "--restart-calls", "always"))
+
+
 @pytest.mark.extended
 def test_connections_to_oneself_wait_for_room_by_default(switch: Switch, compare: Callable[..., None]) -> None:
     for file in ("connecting.py", "interrupted.py") if switch.mode.has_unix_pairs else ():

@@ -50,6 +50,8 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
     if nonblocking and not has_room:
         worker.counters.add("backlog_full")
         raise Failure(errno.ENOBUFS)
+    tracer = attempt.program.signal_tracer
+    interrupt = tracer is not None and tracer.owes_interruption(attempt.cookie)
     if has_room and unix.is_possible(attempt, row.transport, waits=True):
         ours, theirs = _connecting_pair()
         with ExitStack() as on_failure, ours:
@@ -63,12 +65,12 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
                 waiting = QueuedConnect(worker, row, note, end, theirs, finder, attempt.recorder("unix"))
                 if nonblocking:
                     attempt.program.fail(attempt.call, errno.EINPROGRESS)
+                elif interrupt:  # it stayed TCP before the signal, as when another process still had the socket
+                    attempt.program.fail(attempt.call, errno.EINTR)
                 else:
                     waiting.park(attempt.program, attempt.call, ours)
                 on_failure.pop_all()
                 return
-    tracer = attempt.program.signal_tracer
-    interrupt = tracer is not None and tracer.owes_interruption(attempt.cookie)
     if nonblocking or interrupt or not attempt.program.generator.valid(attempt.call):
         tcp.connect(
             attempt,

@@ -292,6 +292,34 @@ def full() -> tuple[socket.socket, list[socket.socket]]:
     return server, [socket.create_connection(server.getsockname()) for _ in range(2)]
 
 
+def connect_when_there_is_room(late: socket.socket, server: socket.socket, signals: int = 0) -> object:
+    """Connect while a child sends so many signals and then makes room in the queue.
+
+    Over TCP, a connect() that a signal tracer has restarted does not wait for that (trap/transports/full_queue.py).
+    Another scene's signal can attach such a tracer at any moment.
+    """
+    parent, returned = os.getpid(), os.eventfd(0)
+
+    def make_room() -> bool:
+        await_call(parent, returned)
+        for _ in range(signals):
+            pause()
+            os.kill(parent, signal.SIGUSR1)
+            pause()
+            await_call(parent, returned)
+        has_waited = not select.select([returned], [], [], 0)[0]
+        server.accept(), server.accept()
+        return has_waited
+
+    child = Child(make_room)
+    result = raw("connect", late.fileno(), packed(server), 16)
+    os.eventfd_write(returned, 1)
+    with open("/proc/self/status") as status:
+        is_traced = "TracerPid:\t0\n" not in status.read()
+    assert child.answer() is True or is_traced, "connect() has not waited"
+    return result
+
+
 @scene
 def connect_without_restart() -> object:
     """EINTR; the connection goes on by itself, and the next connect() waits for it."""
@@ -307,64 +335,51 @@ def connect_without_restart() -> object:
     return found, server.accept()[0].recv(10).decode()
 
 
-@scene
-def connect_again_after_an_interruption() -> object:
+def connect_twice(is_shared: bool, after_signal: Callable[[socket.socket], object] | None = None) -> object:
+    """Let a signal interrupt a connect() to a full queue, and repeat that. `is_shared`: the sender has the socket too.
+
+    The sender outlives the first call, because under a tracer its SIGCHLD would interrupt that a second time.
+    """
     server, _ = full()
     handle(signal.SIGUSR1, NO_RESTART)
-    interrupting(signal.SIGUSR1)
-    late = socket.socket()
+    late, returned = socket.socket() if is_shared else None, os.eventfd(0)
+
+    def stay() -> None:
+        if after_signal is not None:
+            after_signal(late)
+        os.eventfd_read(returned)
+
+    interrupting(signal.SIGUSR1, then=stay)
+    late = late or socket.socket()
     found: list[object] = [raw("connect", late.fileno(), packed(server), 16)]
-
-    def make_room() -> None:
-        await_call(parent)
-        server.accept(), server.accept()
-
-    parent = os.getpid()
-    child = Child(make_room)
-    found.append(raw("connect", late.fileno(), packed(server), 16))
-    child.answer()
+    os.eventfd_write(returned, 1)
+    found.append(connect_when_there_is_room(late, server))
     late.sendall(b"late")
     return found, server.accept()[0].recv(10).decode()
+
+
+@scene
+def connect_again_after_an_interruption() -> object:
+    return connect_twice(is_shared=False)
 
 
 @scene
 def connect_again_while_others_hold_the_socket() -> object:
-    """The same with a child that has a descriptor of the socket."""
-    server, _ = full()
-    handle(signal.SIGUSR1, NO_RESTART)
-    late = socket.socket()
-    interrupting(signal.SIGUSR1)
-    found: list[object] = [raw("connect", late.fileno(), packed(server), 16)]
+    return connect_twice(is_shared=True)
 
-    def make_room() -> None:
-        await_call(parent)
-        server.accept(), server.accept()
 
-    parent = os.getpid()
-    child = Child(make_room)
-    found.append(raw("connect", late.fileno(), packed(server), 16))
-    child.answer()
-    late.sendall(b"late")
-    return found, server.accept()[0].recv(10).decode()
+@scene
+def connect_again_while_others_close_the_socket() -> object:
+    """When a tracer restarts the call, the switch can replace the socket, which it could not at first."""
+    return connect_twice(is_shared=True, after_signal=socket.socket.close)
 
 
 @scene
 def connect_with_restart() -> object:
     server, _ = full()
     seen = handle(signal.SIGUSR1, RESTART)
-    parent = os.getpid()
-
-    def send() -> None:
-        for _ in range(3):
-            await_call(parent)
-            pause()
-            os.kill(parent, signal.SIGUSR1)
-            pause()
-        server.accept(), server.accept()
-
-    child = Child(send)
     late = socket.socket()
-    found: list[object] = [raw("connect", late.fileno(), packed(server), 16), bool(seen), child.answer()]
+    found = [connect_when_there_is_room(late, server, signals=3), bool(seen)]
     late.sendall(b"late")
     return found, server.accept()[0].recv(10).decode()
 

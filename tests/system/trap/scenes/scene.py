@@ -177,10 +177,14 @@ def is_in_call(task: str) -> bool:
     return parked or bool(_CALLS.intersection(words[:1]))
 
 
-def await_call(pid: int) -> None:
-    """Return once a process sleeps in accept(), accept4() or connect() (proc_pid_syscall(5)), and that has begun."""
+def await_call(pid: int, returned: int | None = None) -> None:
+    """Return once a process sleeps in accept(), accept4() or connect() (proc_pid_syscall(5)), and that has begun.
+
+    Also return if the descriptor `returned` is readable, by which the process says that the call is over.
+    """
     while not is_in_call(f"/proc/{pid}"):
-        select.select([], [], [], 0.002)
+        if select.select([] if returned is None else [returned], [], [], 0.002)[0]:
+            return
     await_turn()
 
 
