@@ -20,6 +20,8 @@ A program can still notice these differences:
 - If a signal ends a `connect()` that `--wait-for` is holding, poll reports immediately that the socket is ready.
   Calling `connect()` again, or reading `SO_ERROR`, waits for the real outcome.
 - Unless calls are restarted, the first `send()` after an interrupted `connect()` can give `EPIPE`.
+- While calls are restarted, a TCP `connect()` with `SO_SNDTIMEO` that waits at a full queue can miss its `EINTR`, if an
+  ignored signal follows the handled one at once.
 - While a program has a tracer, the signals that it ignores can prolong timeouts and shorten transfers.
   `trap/tracer/__init__.py` lists those cases.
 """

@@ -101,7 +101,10 @@ def interruption_of(tid: int, call: Registers) -> int:
 
 
 def timeout_of(tid: int, call: Registers) -> CallTimeout | None:
-    """Return the timeout of a call as if it began now, or None if it is no wait and has no socket. Raises OSError."""
+    """Return the timeout of a call as if it began now. Raises OSError.
+
+    Returns None if an ignored signal cannot make the call fail with EINTR.
+    """
     name = _NAMES[call.number]
     if name in _WAITS:
         index, result = _WAITS[name]
@@ -119,6 +122,8 @@ def timeout_of(tid: int, call: Registers) -> CallTimeout | None:
         with _copy(tid, call.arguments[index]) as fd:
             if stat.S_ISSOCK(os.fstat(fd).st_mode):
                 deadlines.append(deadline_of(view(fd), option))
+    if name == "connect" and deadlines == [math.inf]:
+        return None  # the kernel restarts it, so its EINTR is a worker's answer (`trap.transports.full_queue`)
     return CallTimeout(min(deadlines), -errno.EAGAIN) if deadlines else None
 
 

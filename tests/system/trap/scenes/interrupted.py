@@ -374,6 +374,31 @@ def connect_again_while_others_close_the_socket() -> object:
     return connect_twice(is_shared=True, after_signal=socket.socket.close)
 
 
+def connect_amid_ignored_signals(count: int) -> object:
+    """Interrupt a connect() to a full queue, and then send so many ignored signals. The sender's exit is one more."""
+    server, _clients = full()
+    parent, returned = os.getpid(), os.eventfd(0)
+    late = socket.socket()
+
+    def disturb() -> None:
+        for step in range(count):
+            os.kill(parent, signal.SIGCHLD)
+            if select.select([returned], [], [], step * 0.00005)[0]:
+                return
+
+    interrupting(signal.SIGUSR1, then=disturb)
+    result = raw("connect", late.fileno(), packed(server), 16)
+    os.eventfd_write(returned, 1)
+    os.wait()
+    return result
+
+
+@scene
+def connect_without_restart_amid_ignored_signals() -> object:
+    handle(signal.SIGUSR1, NO_RESTART)
+    return [connect_amid_ignored_signals(count) for count in (0, 0, 1, 3, 20) * 2]
+
+
 @scene
 def connect_with_restart() -> object:
     server, _ = full()
