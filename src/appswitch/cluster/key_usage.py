@@ -7,7 +7,7 @@ host's count is therefore never below the true sum, and includes the packets of 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 #: The limit of NIST SP 800-38D, 8.3.
 LIMIT = 1 << 32
@@ -15,6 +15,8 @@ LIMIT = 1 << 32
 RENEWAL = LIMIT // 2
 _BROADCAST_STEP = LIMIT // 256  # a count is broadcast again when it has grown by this much
 _SAVE_AHEAD = 4096  # packets per host that are added to a saved count, so that it need not be saved often
+_FIRST_DELAY = 3.0  # seconds in which a host that has just returned learns of a rotation that it has missed
+_DELAY_PER_HOST = 10.0  # seconds in which one host's new key reaches the next host
 
 
 class KeyUsage:
@@ -40,7 +42,9 @@ class KeyUsage:
     def to_broadcast(self, key: str) -> int | None:
         """Return the count to broadcast for this key, or None if it has grown too little since the last broadcast."""
         count = self.count_of(key)
-        if count < self._broadcast.get(key, 0) + _BROADCAST_STEP:
+        previous = self._broadcast.get(key, 0)
+        has_become_due = previous < RENEWAL <= count
+        if count < previous + _BROADCAST_STEP and not has_become_due:
             return None
         self._broadcast[key] = count
         return count
@@ -51,6 +55,15 @@ class KeyUsage:
             return None
         self._saved = {key: count + _SAVE_AHEAD * max(1, hosts) for key, count in self._counts.items()}
         return dict(self._saved)
+
+
+def rotation_delay(host: str, other_hosts: Iterable[str]) -> float:
+    """Return the seconds for which a host leaves a due rotation to the other live hosts.
+
+    It becomes due on all of them together. They try in the order of their names, because simultaneous rotations would
+    each add a key, and fill the ring.
+    """
+    return _FIRST_DELAY + _DELAY_PER_HOST * sum(other < host for other in other_hosts)
 
 
 def used_fraction(count: int) -> float:

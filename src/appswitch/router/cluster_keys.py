@@ -13,14 +13,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import Callable
 from typing import Any
 
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.cluster import keys
-from appswitch.cluster.key_usage import LIMIT, RENEWAL, KeyUsage
+from appswitch.cluster.key_usage import LIMIT, RENEWAL, KeyUsage, rotation_delay
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import KeyRefused, Ring
 from appswitch.gossip.node import Node
@@ -39,8 +38,6 @@ log = logging.getLogger("appswitch.router")
 _POLL_INTERVAL = 1.0
 #: Seconds until a failed rotation is retried.
 _RETRY_INTERVAL = 60.0
-#: All hosts reach the limit at about the same time. Each waits a random part of these seconds, so that one goes first.
-_MAX_JITTER = 5.0
 
 
 class ClusterKeys:
@@ -110,13 +107,14 @@ class ClusterKeys:
         loop = asyncio.get_running_loop()
         next_try = 0.0
         grace_until = loop.time() + _RETRY_INTERVAL
+        due_since = loop.time()
         while True:
             self._update_usage()
             in_grace = is_isolated() and loop.time() < grace_until  # it may still find the others
-            if self._is_rotation_due() and loop.time() >= next_try and not in_grace:
-                await asyncio.sleep(random.uniform(0, _MAX_JITTER))
-                if self._is_rotation_due():
-                    await self._rotate(is_isolated=is_isolated())
+            if in_grace or not self._is_rotation_due():
+                due_since = loop.time()
+            elif loop.time() >= max(next_try, due_since + self._rotation_delay()):
+                await self._rotate(is_isolated=is_isolated())
                 next_try = loop.time() + _RETRY_INTERVAL
             await asyncio.sleep(_POLL_INTERVAL)
 
@@ -138,6 +136,9 @@ class ClusterKeys:
 
     def _is_rotation_due(self) -> bool:
         return self._usage.count_of(self.changes.ring.primary) >= RENEWAL
+
+    def _rotation_delay(self) -> float:
+        return rotation_delay(self._host, (member.name for member in self._members.others()))
 
     async def _rotate(self, *, is_isolated: bool) -> None:
         old_key = self.changes.ring.primary

@@ -169,12 +169,7 @@ def test_a_key_is_rotated_before_its_usage_limit(hosts: Callable[..., Hosts], ac
     first = one.token()
     two.up("--join", first, "--timings", "local")
     old = primary(one)
-    wait_until(lambda: "wear" in remembered(two), lambda: "a count to be kept")
-    # Two has counted almost half of what the key may seal, and is started anew.
-    two.control("down", status=0)
-    count = key_usage.RENEWAL - 1
-    Path(f"{two.run_dir}.cluster").write_text(json.dumps(remembered(two) | {"wear": {old: count}}))
-    two.up()
+    restart_with_worn_key(two, old)
     for host in (one, two):
         wait_until(lambda host=host: primary(host) != old, lambda: "another key", PATIENCE)  # type: ignore[misc]
     assert primary(one) == primary(two)
@@ -185,11 +180,19 @@ def test_a_key_is_rotated_before_its_usage_limit(hosts: Callable[..., Hosts], ac
     three.up("--join", first, "--timings", "local")
     lab.await_members()
     for host in (one, three):
-        wait_until(lambda host=host: keys(host, "list")[1]["worn"] >= 0.5, lambda: "two's count")  # type: ignore[misc]
+        wait_until(lambda host=host: keys(host, "list")[-1]["worn"] >= 0.5, lambda: "two's count")  # type: ignore[misc]
     server, client = actor_on(three, "web"), actor_on(one)
     server("greet(listen(80), 'hello')")
     one.wait_service("web", 80)
     assert client("hear('web', 80)") == "hello"
+
+
+def restart_with_worn_key(host: Host, key: str) -> None:
+    """Restart a host with a count that is one packet short of the key's rotation."""
+    wait_until(lambda: "wear" in remembered(host), lambda: "a count to be kept")
+    host.control("down", status=0)
+    Path(f"{host.run_dir}.cluster").write_text(json.dumps(remembered(host) | {"wear": {key: key_usage.RENEWAL - 1}}))
+    host.up()
 
 
 def remembered(host: Host) -> dict[str, Any]:
@@ -211,3 +214,20 @@ def test_key_command_permissions_errors_and_output(hosts: Callable[..., Hosts]) 
     table = one.control("key", "list").stdout.splitlines()
     assert table[0].split() == ["KEY", "DOES", "USED", "HOSTS", "MISSING"]
     assert table[1].split() == [primary(one), "encrypt,", "decrypt", "0", "%", "1/1", "-"]
+
+
+@pytest.mark.extended
+def test_one_host_rotates_a_key_that_is_due_on_all(hosts: Callable[..., Hosts]) -> None:
+    """If several did, each would add a key, and a large cluster would fill its ring."""
+    lab = hosts(4)
+    lab.up()
+    first, *_, last = sorted(lab, key=lambda host: next(row["name"] for row in host.members() if row["own"]))
+    old = primary(first)
+    restart_with_worn_key(last, old)
+
+    def rotators() -> list[Host]:
+        return [host for host in lab if "and was rotated" in host.control("logs").stdout]
+
+    wait_until(rotators, lambda: "a rotation", PATIENCE)
+    assert [[row["key"] for row in keys(host, "list")] for host in lab] == [[primary(first), old]] * len(lab)
+    assert rotators() == [first]

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.cluster.key_usage import LIMIT, KeyUsage
+from appswitch.cluster.key_usage import LIMIT, RENEWAL, KeyUsage, rotation_delay
 
 pytestmark = pytest.mark.security
 
@@ -49,3 +49,18 @@ def test_only_significant_new_usage_is_broadcast() -> None:
     assert two.to_broadcast("k") is None
     two.merge("k", LIMIT << 20)
     assert two.count_of("k") == LIMIT, "whatever a host says, no more than all"
+
+
+def test_a_due_rotation_is_broadcast_at_once() -> None:
+    usage = KeyUsage({})
+    usage.merge("k", RENEWAL - 2)
+    broadcasts = []
+    for _ in range(3):
+        usage.add("k", 1, 1)
+        broadcasts.append(usage.to_broadcast("k"))
+    assert broadcasts == [None, RENEWAL, None]
+
+
+def test_hosts_try_a_rotation_one_after_another() -> None:
+    names = {"db", "web-1", "web-2"}
+    assert [rotation_delay(name, names - {name}) for name in sorted(names)] == [3, 13, 23]
