@@ -225,9 +225,9 @@ def test_one_host_rotates_a_key_that_is_due_on_all(hosts: Callable[..., Hosts]) 
     old = primary(first)
     restart_with_worn_key(last, old)
 
-    def rotators() -> list[Host]:
+    def hosts_that_rotated() -> list[Host]:
         return [host for host in lab if "and was rotated" in host.control("logs").stdout]
 
-    wait_until(rotators, lambda: "a rotation", PATIENCE)
+    wait_until(hosts_that_rotated, lambda: "a rotation", PATIENCE)
     assert [[row["key"] for row in keys(host, "list")] for host in lab] == [[primary(first), old]] * len(lab)
-    assert rotators() == [first]
+    assert hosts_that_rotated() == [first]
