@@ -228,6 +228,6 @@ def test_one_host_rotates_a_key_that_is_due_on_all(hosts: Callable[..., Hosts]) 
     def hosts_that_rotated() -> list[Host]:
         return [host for host in lab if "and was rotated" in host.control("logs").stdout]
 
-    wait_until(hosts_that_rotated, lambda: "a rotation", PATIENCE)
+    wait_until(hosts_that_rotated, lambda: "a rotation", timeout=60)
     assert [[row["key"] for row in keys(host, "list")] for host in lab] == [[primary(first), old]] * len(lab)
     assert hosts_that_rotated() == [first]
