@@ -86,7 +86,12 @@ def mirror(port, address="0.0.0.0"):
         sock.bind((address, int(port)))
         while True:
             peer = sock.recvfrom(100)[1]
-            sock.sendto(f"{peer[0]}:{peer[1]}".encode(), peer)
+            try:
+                sock.sendto(f"{peer[0]}:{peer[1]}".encode(), peer)
+            except OSError as error:
+                # During `docker network disconnect`, a container briefly has no default route, also under runc.
+                if error.errno != errno.ENETUNREACH:
+                    raise
 
 
 def mirror_for_one(port, further_port):
