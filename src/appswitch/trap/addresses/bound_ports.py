@@ -85,9 +85,10 @@ def is_held_by_connections(program: TrappedProgram, sock: View, name: Name) -> b
 
 
 def unbound_name(end: End) -> Name:
-    """Return the name that a bound client had before it connected."""
-    address, port = end.local
-    return (ANY if end.family == AF_INET6 else ANY4) if end.binding & WILDCARD else address, port
+    """Return the name that a socket has without its connection. A client keeps only an address that it has bound."""
+    if end.server or (end.binding & BOUND and not end.binding & WILDCARD):
+        return end.local
+    return ANY if end.family == AF_INET6 else ANY4, end.local[1]
 
 
 class _BoundClient(NamedTuple):

@@ -12,7 +12,7 @@ from socket import AF_INET, AF_INET6, AF_UNIX, SO_DOMAIN, SOL_SOCKET
 
 from appswitch.linux.sockets import sockaddr
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.model.address import is_link_local6, is_v4
+from appswitch.model.address import ANY, is_link_local6, is_v4
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.trap import memory
 from appswitch.trap.addresses import link_local
@@ -57,6 +57,8 @@ def _start(attempt: Attempt, raw: bytes, retry: Handler) -> None:
     is_ipv4_on_ipv6 = attempt.family == _INET6 and attempt.previous_end is None and is_v4(destination)
     if is_ipv4_on_ipv6 and attempt.sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
         raise Failure(errno.ENETUNREACH)
+    if is_v4(attempt.bound_address) and not is_v4(destination) and destination != ANY:
+        raise Failure(errno.EAFNOSUPPORT)
     if memory.monitor.is_low():
         raise Failure(errno.ENOBUFS)
     if is_link_local6(destination):

@@ -56,11 +56,12 @@ def disconnect(attempt: Attempt) -> None:
         elif not handoff.poll_now(sock.fileno()) & select.POLLHUP:
             _abort_unix_pair(attempt, end)
         if not code:
-            _mark_closed(worker, end)
+            mark_closed(worker, end)
     attempt.program.fail(attempt.call, code)
 
 
-def _mark_closed(worker: Worker, end: End) -> None:
+def mark_closed(worker: Worker, end: End) -> None:
+    """Record that the socket has no connection any more, and can be connected again."""
     end.closed = True
     end.local = bound_ports.unbound_name(end)
     worker.ends.persist_closed(end.cookie)
@@ -94,7 +95,7 @@ def _replace_socket(attempt: Attempt, end: End) -> int:
         new_end = replace(end, cookie=cookie_of(new), slot=-1)
         worker.ends.add(new_end)
         worker.bound_clients.add(new_end, new)
-        _mark_closed(worker, new_end)
+        mark_closed(worker, new_end)
         attempt.exchange(new)
         return os.fstat(new.fileno()).st_ino
 

@@ -14,8 +14,9 @@ from appswitch.linux.sockets.sockopt import SO_ERROR, TCP_CLOSE, TCP_SYN_SENT
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer.tcp import state_of
 from appswitch.table.connections.ends import TCP, UNIX, End
+from appswitch.trap.addresses import bound_ports
 from appswitch.trap.calls import restarts
-from appswitch.trap.calls.disconnect import disconnect
+from appswitch.trap.calls.disconnect import disconnect, mark_closed
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram
 from appswitch.trap.transports import egress, remote
 from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address, raw_connect
@@ -77,8 +78,7 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
             return True
         code = sock.getsockopt(SOL_SOCKET, SO_ERROR)
         if code:  # an unreported reset; TCP returns it here, and can then be connected again
-            end.closed = True
-            worker.ends.persist_closed(end.cookie)
+            mark_closed(worker, end)
             raise Failure(code)
         end.in_progress = False
         program.reply(call)
@@ -109,6 +109,8 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
             raw_connect(sock.fileno(), closed_address)  # consume the refusal, or the next connect() would get it
         worker.ends.forget(end.cookie)  # the old connection is over, and the kernel has started a new one
         return False
+    if state == TCP_CLOSE and code in (errno.ECONNRESET, errno.ECONNABORTED, errno.EPIPE):
+        end.local = bound_ports.unbound_name(end)  # the kernel has reported the reset, and disconnected the socket
     if code:
         raise Failure(code)
     program.reply(call)

@@ -18,6 +18,7 @@ behaviour in brackets:
 - A send after the peer's shutdown(SHUT_RD) gives EPIPE [succeeds].
 - If the listener closes while connect() waits for its queue, the error is ECONNRESET [ECONNREFUSED].
 - With EPOLLET, EPOLLOUT fires again after the peer has read or accepted, and EPOLLIN after its shutdown(SHUT_RD).
+  Setting SO_SNDBUF frees no space, and so does not make EPOLLOUT fire again [it does].
 - Two writes may be read together or apart at other times than with TCP. MSG_OOB makes the socket readable. MSG_TRUNC
   copies [drops], and MSG_ERRQUEUE blocks. SCM_RIGHTS gives EPERM, and works before Linux 6.16 [is ignored].
 - An epoll registration is lost if the process passed the epoll on and closed it before its first connect().

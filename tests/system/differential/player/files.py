@@ -36,7 +36,7 @@ class File:
     news: bool = False
     edges: set["File"] = field(default_factory=set)  # epolls where it is or was with EPOLLET and EPOLLOUT
     all_edges: set["File"] = field(default_factory=set)  # the same for any events
-    stirred: set["File"] = field(default_factory=set)  # those that were not asked since the peer caused an extra edge
+    stirred: set["File"] = field(default_factory=set)  # those that were not asked since an edge that differs
     shut_early: bool = False  # shutdown() was called before it was connected, which TCP keeps in mind
     mapped: bool = False  # of IPv6, and was to be connected by IPv4
     unasked: bool = False  # EINPROGRESS was answered, and no connect() was called since

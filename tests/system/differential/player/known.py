@@ -19,7 +19,7 @@ DIFFERENCES: dict[str, tuple[tuple[str, ...], str]] = {
     "shut_unasked": ((UNIX,), "shutdown() before connect() has succeeded is forgotten, or the next one gives 0"),
     "shut_listener": ((UNIX, TCP), "a listener that was shut down: poll tells of data, connect() and bind() fail"),
     "listener_late": ((UNIX, TCP), "four options that are set on a listener are not inherited by what it accepts"),
-    "edge": ((UNIX,), "EPOLLET reports once more after the peer's read, accept() or shutdown(SHUT_RD)"),
+    "edge": ((UNIX,), "EPOLLET reports again after the peer's read, accept() or SHUT_RD, and not after SO_SNDBUF"),
     "refused_name": ((UNIX, TCP), "after a refused connect() getsockname() may tell a loopback address"),
     "rebind": ((UNIX, TCP), "a port that connections use may be bound again"),
 }

@@ -12,7 +12,7 @@ from files import File, is_v4
 
 _NOBODY = 9
 """A port where nobody listens."""
-_SO_LINGER, _IPV6_V6ONLY = (1, 13), (41, 26)
+_SO_SNDBUF, _SO_LINGER, _IPV6_V6ONLY = (1, 7), (1, 13), (41, 26)
 _RESET = "0100000000000000"
 _INHERITED_EARLY = {9, 13, 20, 21}  # SO_KEEPALIVE, SO_LINGER, SO_RCVTIMEO, SO_SNDTIMEO
 _WAITALL, _PEEK, _DONTWAIT = 0x100, 2, 0x40
@@ -400,7 +400,10 @@ class Play:
         aborts = (level, name) == _SO_LINGER and value == _RESET
         self.without("linger_late", aborts and file.peer is not None)
         result = process.act("setsockopt", slot, level, name, value)
-        file.linger |= result == 0 and aborts
+        if result == 0 and (level, name) == _SO_LINGER:
+            file.linger = aborts
+        if result == 0 and (level, name) == _SO_SNDBUF and file.peer is not None:
+            file.stirred |= file.edges
         if result == 0 and (level, name) == _IPV6_V6ONLY:
             file.v6only = value != "00000000"
         return result
