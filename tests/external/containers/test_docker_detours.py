@@ -212,4 +212,5 @@ def test_a_free_address_of_the_names_range_is_outside_in_both_directions(docker:
     wait_until(lambda: ask(docker, "public", "100.101.0.5") == ["192.0.2.2"] * 2, docker.logs)
     for protocol in ("tcp", "udp"):
         assert docker.until(f"ip netns exec lan python3 probe ask {protocol} 192.0.2.2 7 | grep ^100.101.0.5")
-    assert ask(docker, "friend", "100.101.0.5") == REFUSED
+    docker.sh(f"{RUN} -d --network front -l appswitch.tag.group=1 -l appswitch.path=engine --name grouped {BOX}")
+    assert ask(docker, "grouped", "100.101.0.5") == REFUSED

@@ -132,7 +132,8 @@ def test_ctrl_c_silently_ends_any_waiting_command(switch: Switch) -> None:
             assert (program.output(), program.errors()) == ("", "")
     finally:
         os.kill(supervisor, signal.SIGCONT)
-    wait_until(lambda: not switch.run_dir.exists(), lambda: "what `down` had asked for already")
+    wait_until(lambda: "so the switch stays up" in switch.cli("logs"), lambda: "the switch to discard the `down`")
+    switch.cli("status")
 
 
 @pytest.mark.extended

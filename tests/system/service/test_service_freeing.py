@@ -101,7 +101,7 @@ def test_an_upgrade_protects_the_ports_of_a_release(mode, appswitch_command, pub
         with closing(start_actor(switch, actor_file.parent, python, "web", options=options)) as server:
             server("listener = listen(80)")
             keeper = status(switch)[0]["keeper"]
-            assert keeper in named_on_host(port)
+            assert (keeper in named_on_host(port)) == (release < "0.6.0")  # later releases protect their own ports
             use(switch, versions.today)
             switch.cli("up", "--upgrade")
             assert serves(switch, server, port)
