@@ -20,5 +20,7 @@ $appswitch down --force
 $appswitch up --workers 1
 $appswitch ps | grep sleeper
 
+# The standby's deleted files take space until it has exited.
+while grep -qs "$disk/run.standby/table" /proc/[0-9]*/maps; do sleep 0.1; done
 fill
 $appswitch down --abandon 2>&1 | grep 'No switch can adopt it'
