@@ -296,18 +296,19 @@ def connect_when_there_is_room(late: socket.socket, server: socket.socket, signa
     """Connect while a child sends so many signals and then makes room in the queue.
 
     Over TCP, a connect() that a signal tracer has restarted does not wait for that (trap/transports/full_queue.py).
-    Another scene's signal can attach such a tracer at any moment.
+    Another scene's signal can attach such a tracer at any moment. Nor does it wait after a signal that arrives just
+    while the worker retries the queue, so it need only wait until the first signal.
     """
     parent, returned = os.getpid(), os.eventfd(0)
 
     def make_room() -> bool:
         await_call(parent, returned)
+        has_waited = not select.select([returned], [], [], 0)[0]
         for _ in range(signals):
             pause()
             os.kill(parent, signal.SIGUSR1)
             pause()
             await_call(parent, returned)
-        has_waited = not select.select([returned], [], [], 0)[0]
         server.accept(), server.accept()
         return has_waited
 
