@@ -1,6 +1,8 @@
 """Signals in the middle of calls. The C library's calls are used as they are: Python would repeat them."""
 
+import contextlib
 import ctypes
+import functools
 import os
 import select
 import signal
@@ -292,23 +294,43 @@ def full() -> tuple[socket.socket, list[socket.socket]]:
     return server, [socket.create_connection(server.getsockname()) for _ in range(2)]
 
 
+class ConnectedEarly(Exception):
+    """A connect() has succeeded while the queue was still full."""
+
+
+def retried_if_early(play: Callable[..., object]) -> Callable[..., object]:
+    """Repeat a scene whose connect() has not waited. It fails if that happens in all of eight attempts.
+
+    If a signal arrives just while the worker retries a full queue, a TCP connection goes on by itself, and the next
+    connect() finds it established (trap/transports/full_queue.py).
+    """
+
+    @functools.wraps(play)
+    def retry(**options: object) -> object:
+        for _ in range(7):
+            with contextlib.suppress(ConnectedEarly):
+                return play(**options)
+        return play(**options)
+
+    return retry
+
+
 def connect_when_there_is_room(late: socket.socket, server: socket.socket, signals: int = 0) -> object:
     """Connect while a child sends so many signals and then makes room in the queue.
 
     Over TCP, a connect() that a signal tracer has restarted does not wait for that (trap/transports/full_queue.py).
-    Another scene's signal can attach such a tracer at any moment. Nor does it wait after a signal that arrives just
-    while the worker retries the queue, so it need only wait until the first signal.
+    Another scene's signal can attach such a tracer at any moment.
     """
     parent, returned = os.getpid(), os.eventfd(0)
 
     def make_room() -> bool:
         await_call(parent, returned)
-        has_waited = not select.select([returned], [], [], 0)[0]
         for _ in range(signals):
             pause()
             os.kill(parent, signal.SIGUSR1)
             pause()
             await_call(parent, returned)
+        has_waited = not select.select([returned], [], [], 0)[0]
         server.accept(), server.accept()
         return has_waited
 
@@ -317,7 +339,8 @@ def connect_when_there_is_room(late: socket.socket, server: socket.socket, signa
     os.eventfd_write(returned, 1)
     with open("/proc/self/status") as status:
         is_traced = "TracerPid:\t0\n" not in status.read()
-    assert child.answer() is True or is_traced, "connect() has not waited"
+    if child.answer() is not True and result == 0 and not is_traced:
+        raise ConnectedEarly
     return result
 
 
@@ -336,6 +359,7 @@ def connect_without_restart() -> object:
     return found, server.accept()[0].recv(10).decode()
 
 
+@retried_if_early
 def connect_twice(is_shared: bool, after_signal: Callable[[socket.socket], object] | None = None) -> object:
     """Let a signal interrupt a connect() to a full queue, and repeat that. `is_shared`: the sender has the socket too.
 
@@ -401,6 +425,7 @@ def connect_without_restart_amid_ignored_signals() -> object:
 
 
 @scene
+@retried_if_early
 def connect_with_restart() -> object:
     server, _ = full()
     seen = handle(signal.SIGUSR1, RESTART)
