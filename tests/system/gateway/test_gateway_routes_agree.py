@@ -124,6 +124,7 @@ def check(host, client, name, target, protocol):
     return None
 
 
+@pytest.mark.not_in("restart", reason="stops the only other member, for whose policy a restarted host waits")
 @pytest.mark.parametrize("generator", ["seccomp", "ptrace", "kernel"])
 def test_resolve_connect_and_flows_agree(edge, actor_on, generator):
     """The clients outlive the changes of gateways and policy, so a stale cached decision shows too."""
