@@ -183,6 +183,8 @@ def test_a_host_follows_a_change_of_its_address_afterwards(hosts, actor_on, role
     with shortage(two, role):
         two.namespace.ip_batch(f"address delete {two.address}/24 dev eth0", "address add 10.77.0.22/24 dev eth0")
         await_log(two, "this host is at 10.77.0.22" if role == "supervisor" else "open files")
+    # As on a plain network, a connect to the old address would wait until it times out.
+    wait_until(lambda: not any(f"{two.address}:" in row["address"] for row in one.services()), two.describe)
     client = actor_on(one)
     await_greeting(client, "db", 81)
     client(source("kept_sockets"))
