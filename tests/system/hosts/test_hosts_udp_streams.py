@@ -126,10 +126,15 @@ def test_the_core_counts_what_overflows_a_device_or_its_socket(hosts, udp_on):
     here, there = lab = hosts(2, env={"APPSWITCH_WITHOUT": ""})
     lab.up()
     client, _ = connect(lab, udp_on)
+
+    def await_counted(total):
+        wait_until(lambda: sum(map(here.counters().get, ("udp_sent", "udp_dropped"))) >= total, here.describe)
+
     with stopped_relay(there):
-        with stopped_relay(here):
-            client("for _ in range(10000): s.send(bytes(2000))")
-        wait_until(lambda: sum(map(here.counters().get, ("udp_sent", "udp_dropped"))) >= 10000 + LENGTH, here.describe)
+        for burst in (1, 2, 3):  # a veth pair holds too little of one burst to fill the other host's socket
+            with stopped_relay(here):
+                client("for _ in range(10000): s.send(bytes(2000))")
+            await_counted(burst * 10000 + LENGTH)
     wait_until(lambda: there.counters()["udp_dropped"], there.describe)
 
 
