@@ -113,12 +113,13 @@ def test_a_host_answers_only_users_who_could_use_its_control_socket(cluster: Clu
 
 @either_kind
 def test_only_128_connections_wait_for_a_header_and_only_for_10_seconds(cluster: Cluster) -> None:
+    """An address that has sent a valid header has higher limits, and the server's own host never sends one."""
     outcomes = {
         f"len(silent := [connect{real_port(cluster)} for _ in range(140)])": 140,
         "closed_after(5, silent)": 140 - 128,
         "closed_after(8, silent)": 140,
     }
-    cluster.c.user.expect(NATIVE, outcomes)
+    cluster.b.user.expect(NATIVE, outcomes)
 
 
 @either_kind

@@ -37,7 +37,8 @@ class User:
 
     def expect(self, runner: str, outcomes: Mapping[str, object]) -> None:
         """Check the outcome of each attempt, in a program that the command `runner` starts."""
-        assert dict(zip(outcomes, self.attempt(runner, *outcomes), strict=True)) == outcomes, runner
+        found = dict(zip(outcomes, self.attempt(runner, *outcomes), strict=True))
+        assert found == outcomes, (runner, found)
 
     def compare(self, control: str, guarded: str, outcomes: Mapping[str, tuple[object, object]]) -> None:
         """Check the pair of outcomes that each attempt has under two commands."""
