@@ -117,7 +117,7 @@ def test_only_128_connections_wait_for_a_header_and_only_for_10_seconds(cluster:
     outcomes = {
         f"len(silent := [connect{real_port(cluster)} for _ in range(140)])": 140,
         "closed_after(5, silent)": 140 - 128,
-        "closed_after(8, silent)": 140,
+        "closed_after(11, silent)": 140,  # the 10 s begin after the 3 s of TCP_DEFER_ACCEPT
     }
     cluster.b.user.expect(NATIVE, outcomes)
 
