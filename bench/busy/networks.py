@@ -17,7 +17,17 @@ from ..harness.namespace import Namespace
 from ..harness.switch import Switch
 from ..host import forwarders, web
 from ..report.beside_pasta import BRIDGE, PASTA, ROOT, USER
-from ..workloads.networks import APP, CLIENT, OUTSIDE, UPLINK, UPLINK_ADDRESS, Bridged, Network, Switched
+from ..workloads.networks import (
+    APP,
+    CLIENT,
+    OUTSIDE,
+    UPLINK,
+    UPLINK_ADDRESS,
+    Bridged,
+    Network,
+    Switched,
+    disable_time_wait,
+)
 
 #: The ports of the two servers that a case compares, such as a proxy without idle clients and one with them.
 PAIR_PORTS = web.PORT + 1, web.PORT + 2
@@ -28,6 +38,8 @@ _REMOTE_ADDRESSES = {program: f"192.168.78.{number}" for number, program in enum
 _REMOTE_ROUTER = "192.168.78.254"
 #: Pasta needs a default route, and makes its gateway's address lead to the host.
 _UNUSED_GATEWAY = "198.51.100.254"
+#: Pasta keeps a socket for each source port of UDP for minutes. With the default range, it runs out of descriptors.
+_PASTA_SOURCE_PORTS = "49152 65535"
 
 
 class Clustered(Switched):
@@ -83,6 +95,9 @@ class Forwarded(Network):
         self._serve_names(cleanup, self._outside, [OUTSIDE])
         self.host.ip(f"route replace default via {_UNUSED_GATEWAY}")
         self._route = forwarders.pasta_on(self.host, lab, cleanup, [web.PORT, *PAIR_PORTS])
+        for guest in (self._route.client, self._route.server):
+            disable_time_wait(guest)
+        self._route.client.sysctl(f"net.ipv4.ip_local_port_range={_PASTA_SOURCE_PORTS}")
         self._resolver = names.resolver(lab, self.address(OUTSIDE))
 
     def _address(self, program: str) -> str:

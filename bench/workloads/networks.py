@@ -42,7 +42,7 @@ class Network(ABC):
         for namespace, address in ((host, UPLINK_ADDRESS), (self._outside, _OUTSIDE_ADDRESS)):
             namespace.ip(f"addr add {address}/24 dev uplink")
             namespace.ip("link set uplink up")
-            _disable_time_wait(namespace)
+            disable_time_wait(namespace)
         # Without a default route, which real hosts have, the switch would check each UDP connect in Python.
         host.ip(f"route add default via {_OUTSIDE_ADDRESS}")
 
@@ -98,7 +98,7 @@ class Bridged(Network):
         lab.procs.run([*self.host.enter, "nft", _MASQUERADE])
         self._namespaces = dict(zip(PROGRAMS, net.namespaces, strict=True))
         for namespace in net.namespaces:
-            _disable_time_wait(namespace)
+            disable_time_wait(namespace)
         self._serve_names(cleanup, self._namespaces[DNS], [*PROGRAMS, OUTSIDE])
         self._resolver = names.resolver(lab, self.address(DNS))
 
@@ -159,7 +159,7 @@ class CachedInKernel(Cached, InKernel):
     """All programs do that, and use the kernel generator."""
 
 
-def _disable_time_wait(namespace: Namespace) -> None:
+def disable_time_wait(namespace: Namespace) -> None:
     """Keep closed connections from using up the ports, which would slow each round more than the one before."""
     namespace.sysctl("net.ipv4.tcp_max_tw_buckets=0")
 
