@@ -66,8 +66,11 @@ def _forwarded(lab: Lab, label: str, connect: Connect, stack: ExitStack) -> Meas
     for kind, argv in _servers(lab, label).items():
         stack.callback(lab.procs.stop, lab.procs.spawn([*route.server.enter, *argv]))
         wait_listening(route.server.pid, PORTS[kind])
-    addresses = dict.fromkeys(PORTS, route.address)
-    return _clients(lab, lambda argv: lab.procs.run([*route.client.enter, *argv]), addresses, route.port_offset)
+
+    def execute(argv: list[str]) -> str:
+        return lab.procs.run([*route.client.enter, *argv], name=argv[0])
+
+    return _clients(lab, execute, dict.fromkeys(PORTS, route.address), route.port_offset)
 
 
 def _appswitch(lab: Lab, stack: ExitStack) -> Measure:
