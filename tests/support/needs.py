@@ -108,6 +108,7 @@ RELEASES = {
     "0.4.0": "0da0c85",
     "0.5.0": "45865e8",
     "0.6.0": "a050fa4",
+    "0.7.0": "22cf1e40",
 }
 NO_RELEASED = f"the released version (this copy's history lacks {RELEASES['0.1.0']})"
 
