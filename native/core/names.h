@@ -22,7 +22,8 @@
     CLASS(WakeUps) X(sample) \
     CLASS(Events) X(_idle) X(_on_activity) X(_callbacks) X(_epoll) X(_placeholder) X(_serve_timers) X(_timers) X(guard) \
         X(report) X(send_answers) \
-    CLASS(TrappedProgram) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \
+    CLASS(TrappedProgram) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) \
+        X(acceptor_index) X(port_parity) X(copy) \
         X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
         X(connection_ports) X(network) X(failed_calls) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
         X(landlock_domains) X(direct_until) X(diag) X(is_in_host_network) X(hostname_ports) \
@@ -65,14 +66,15 @@
         X(slot) X(to) X(binding) X(leads_outside) X(substitute_port) \
     CLASS(Listeners) X(_by_cookie) X(_guests) X(_sweeping) X(accepting) X(sweep_soon) \
     CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) X(is_shared) \
-        X(inherited) X(name) X(native) X(number) X(options) X(program) X(real_port_fd) X(row) X(waiting) X(windows) \
+        X(inherited) X(name) X(native) X(note_thread) X(number) X(options) X(program) X(real_port_fd) X(row) \
+        X(waiting) X(windows) \
     CLASS(BlockedAccepts) X(_process_fds) X(by_handle) X(forget_waiter) X(has_waiters) \
     CLASS(AcceptedSockets) X(add) \
     CLASS(PendingCalls) X(_free) X(_slots) X(by_thread) \
     CREATED(WaitingCall) X(_clean_ups) X(_pending) X(_slot) X(_timer) X(call) X(cancelled) X(done) X(program) \
     CLASS(Note) AT(Note, kind, 0) AT(Note, client, 1) AT(Note, client_port, 2) AT(Note, server, 3) \
         AT(Note, server_port, 4) \
-    CLASS(Buffers) X(enough) X(option) X(pass_rights) \
+    CLASS(Buffers) X(option) X(pass_rights) \
     CLASS(Peers) X(_pids) \
     CLASS(Receiver) X(_postpone) X(apply_reset) X(is_connection) X(receive) \
     CLASS(Hosts) X(_peers) X(_sender) X(_silent) X(ring) \
@@ -107,7 +109,7 @@
         X(MAX_CACHED_PROCESSES) X(MAX_FDINFO_FILES) X(MAX_TRACKED_SOCKETS) X(MANY_DESCRIPTORS) X(is_hidden_socket) \
         X(COUNTERS) X(SPECIAL_OPTIONS) X(EPOLL_LARGE) X(MAX_EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
         X(SEND_BUFFER) X(MIN_TIMEOUT) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \
-        X(wrap_socket) X(at_accept) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) X(client_needs_tcp) \
+        X(avoid_crowding) X(wrap_socket) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) \
         X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
         X(deliver_established) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \
         X(CROWDED) X(MANY_EPOLLS) X(SLOW_EPOLLS) X(SLOW_EPOLL_SEARCH) X(correct_registration) X(may_dial_gates) \

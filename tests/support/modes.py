@@ -6,10 +6,7 @@ groups: nothing in the product may depend on either.
 
 import os
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
-
-from .offline import host_network
 
 ORDINARY_ID = 64123
 """Uid and gid of the ordinary user when the suite runs as root; free on Debian (policy manual, 9.2.2)."""
@@ -46,12 +43,6 @@ class Mode:
     switch_owner: Person
     program_owner: Person
     up_options: tuple[str, ...] = ()
-
-    @property
-    def has_unix_pairs(self) -> bool:
-        """False for a user's switch with Debian's default net.core.wmem_max: it connects programs over TCP."""
-        with host_network():  # older kernels show this limit only in the first namespace
-            return self.switch_owner.uid == 0 or int(Path("/proc/sys/net/core/wmem_max").read_text()) >= 4 << 20
 
     def __str__(self) -> str:
         return self.name

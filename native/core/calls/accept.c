@@ -60,9 +60,9 @@ bool handle_accept(struct call *call)
     if (!listener || flags & ~(SOCK_NONBLOCK | SOCK_CLOEXEC) || IS(call->program, strays) ||
         GET_INT(listener, program) != GET_INT(call->program, number))
         return false;
-    Object thread = caller_thread(call), call_site = lookup(GET(listener, accepted_by), thread);
-    if (!call_site || as_unsigned(call_site) != call->raw.data.instruction_pointer)
-        PYTHON(at_accept, core.worker, call->program, call_object(call), listener, integer(flags));
+    Object thread = caller_thread(call);
+    if (!contains(GET(listener, accepted_by), thread))
+        METHOD(listener, note_thread, thread);
     if (contains(GET(listener, waiting), thread)) {
         METHOD(core.accepting, forget_waiter, listener, thread);
         listener_release(listener);

@@ -1,4 +1,4 @@
-/* Connects to a service on this host, by a Unix pair or by TCP inside the client's namespace. It mirrors unix.py,
+/* Connects to a service on this host, by TCP inside the client's namespace or by a Unix pair. It mirrors unix.py,
  * tcp.py, acceptors.py and own_port.py in trap/transports/. A listener of the kernel generator is reached through its
  * gate, as in features/kernel/worker/direct.py.
  */
@@ -64,9 +64,10 @@ static int accept_peer(int listener, struct name client)
 /* Connect to the worker's acceptor. Return the accepted socket or -1, and set `error` to the result of connect(). */
 static int to_acceptor(const struct attempt *attempt, int *error)
 {
-    Object v4 = boolean(is_v4(attempt->note.server));
-    Object acceptor_choice = CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual));
-    Object found = lookup(GET(attempt->call->program, acceptors), item(acceptor_choice, 0));
+    Object program = attempt->call->program, v4 = boolean(is_v4(attempt->note.server));
+    Object acceptor_choice =
+        CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual), GET(program, acceptor_index));
+    Object found = lookup(GET(program, acceptors), item(acceptor_choice, 0));
     if (!found) {
         *error = EADDRNOTAVAIL;
         return -1;
@@ -78,7 +79,10 @@ static int to_acceptor(const struct attempt *attempt, int *error)
     *error = connect(attempt->sock, &inside.any, size) ? errno : 0;
     if (*error && *error != EINPROGRESS)
         return -1;
-    int theirs = accept_peer(acceptor, name_of(attempt->sock));
+    struct name client = name_of(attempt->sock);
+    if (ntohs(client.port) % 2 != GET_INT(program, port_parity))
+        PYTHON(avoid_crowding, program, integer(ntohs(client.port)));
+    int theirs = accept_peer(acceptor, client);
     if (theirs < 0)
         *error = ECONNREFUSED;
     return theirs;
@@ -133,35 +137,35 @@ static int to_own_port(struct attempt *attempt, int *error)
     return theirs;
 }
 
-static void over_tcp(struct attempt *attempt)
+/* Connect by TCP. Return false, with the socket unconnected, if Python must find an acceptor with a source port left.
+ */
+static bool over_tcp(struct attempt *attempt)
 {
     const struct call *call = attempt->call;
     attempt->note.kind = TCP;
     int error, theirs = is_to_itself(attempt) ? to_own_port(attempt, &error) : -1;
     if (theirs < 0 && (theirs = to_acceptor(attempt, &error)) < 0) {
+        if (error == EADDRNOTAVAIL)
+            return false;
         fail(attempt, error);
-        return;
+        return true;
     }
     attempt_add_end(attempt, attempt->cookie, NULL);
     deliver(attempt, theirs, &attempt->note);
     count(OVER_TCP);
     flow_record(attempt, 0);
     call_answer(call, error);
+    return true;
 }
 
 /* The Unix pair */
 
 static bool unix_is_wanted(const struct attempt *attempt)
 {
-    const struct call *call = attempt->call;
     if (attempt->touched && has_set_any(attempt, SUPPORT(TCP_ONLY)))
         return false;
-    Object service_transport = GET(attempt->row, transport),
-           call_site = unsigned_integer(call->raw.data.instruction_pointer);
-    bool is_safe = core.buffers_suffice && !is_to_itself(attempt) &&
-                   !is_true(CACHED(client_needs_tcp, caller_thread(call), call_site));
-    return is_true(
-        CACHED(unix_is_wanted, GET(GET(call->program, options), transport), service_transport, boolean(is_safe)));
+    Object client_transport = GET(GET(attempt->call->program, options), transport);
+    return is_true(CACHED(unix_is_wanted, client_transport, GET(attempt->row, transport)));
 }
 
 /* Replace the caller's socket with ours. Return false if the caller keeps its own. */
@@ -250,8 +254,10 @@ static bool through_gate(struct attempt *attempt, const struct gate_link *link)
         METHOD(core.ends, forget, cookie);
         epoll_change(attempt, EPOLL_CTL_DEL, ours);
         attempt->dialed = ours;
-        over_tcp(attempt);
-        return true;
+        if (over_tcp(attempt))
+            return true;
+        attempt->dialed = -1;
+        return false;
     }
     if (attempt->touched)
         discard(GET(attempt->call->program, touched), attempt->cookie);
@@ -314,7 +320,8 @@ bool connect_local(struct attempt *attempt)
     if (registered == IMMOVABLE || !over_unix(attempt)) {
         if (registered == MOVABLE && has_window(attempt))
             return false; /* the caller has kept its socket, so Python can start over */
-        over_tcp(attempt);
+        if (!over_tcp(attempt))
+            return false;
     }
     attempt_count_turn(attempt);
     return true;

@@ -30,7 +30,6 @@ void worker_attach(Object worker, Object support)
     core.buffer_option = (int)GET_INT(buffers, option);
     core.buffer_size = (int)GET_INT(core.support, SEND_BUFFER);
     core.pass_rights = IS(buffers, pass_rights);
-    core.buffers_suffice = IS(buffers, enough);
     core.placeholder_fd = (int)GET_INT(core.events, _placeholder);
     Object reader = GET(worker, epoll_reader);
     core.epoll_reader = reader == Py_None ? -1 : (int)GET_INT(reader, fd);

@@ -41,7 +41,7 @@ extern struct core {
     struct timeval min_timeout;
     int buffer_option, buffer_size, placeholder_fd, epoll, handshakes_epoll;
     int epoll_reader; /* the descriptor of that BPF program, or -1 */
-    bool pass_rights, buffers_suffice;
+    bool pass_rights;
     pid_t pid;
     uid_t uid;
 } core;

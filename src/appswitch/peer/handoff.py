@@ -59,11 +59,10 @@ class Note(NamedTuple):
 class Buffers:
     """How this process gives a Unix pair buffers as large as TCP's. `option` is SO_SNDBUF or SO_SNDBUFFORCE.
 
-    `enough` is False if net.core.wmem_max prevents it, so TCP is used. `pass_rights` means that SO_PASSRIGHTS exists.
+    net.core.wmem_max limits the former. `pass_rights` means that SO_PASSRIGHTS exists.
     """
 
     option: int
-    enough: bool
     pass_rights: bool
 
     @classmethod
@@ -74,14 +73,12 @@ class Buffers:
                 sock.setsockopt(socket.SOL_SOCKET, option, SEND_BUFFER)
             except PermissionError:
                 option = socket.SO_SNDBUF
-                sock.setsockopt(socket.SOL_SOCKET, option, SEND_BUFFER)
-            enough = sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) >= 2 * SEND_BUFFER
             try:
                 sock.setsockopt(socket.SOL_SOCKET, SO_PASSRIGHTS, 0)
                 pass_rights = not features.left_out(features.PASS_RIGHTS)
             except OSError:  # before Linux 6.16
                 pass_rights = False
-        return cls(option, enough, pass_rights)
+        return cls(option, pass_rights)
 
     def apply(self, sock: _socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, self.option, SEND_BUFFER)

@@ -68,7 +68,7 @@ from appswitch.trap.decisions import CachedDecision, Decisions, EgressPlan, Prog
 from appswitch.trap.events import Events
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inbound.arrivals import Arrivals
-from appswitch.trap.inspection import epolls, sigpipe, tcp_clients
+from appswitch.trap.inspection import epolls
 from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
 from appswitch.trap.inspection.epolls_by_reader import EpollsByReader
 from appswitch.trap.listeners.accepting import BlockedAccepts
@@ -139,13 +139,12 @@ MIN_TIMEOUT = listen.MIN_TIMEOUT
 TCP_ONLY = unix.TCP_ONLY
 
 acceptor_for = acceptors.acceptor_for
+avoid_crowding = acceptors.avoid_crowding
 wrap_socket = socket_of
-at_accept = sigpipe.at_accept
 exchange_dups = dups.exchange
 host_family = remote_connect.host_family
 inherit = accept.inherit
 is_hidden_socket = lru_cache(maxsize=1024)(connect.is_hidden_socket)
-client_needs_tcp = tcp_clients.client_needs_tcp
 wait_target = wait_for.wait_target
 may_dial_gates = lru_cache(options.may_dial_gates)
 memory = worker_memory.monitor

@@ -17,22 +17,22 @@ from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.text.annotated import fields_of, from_json, to_json
 
 AUTO, TCP, UNIX = TRANSPORTS = ProgramSpec.transport.choices
-#: Replaces `auto` once a program is known to need TCP: it would die of SIGPIPE, or it aborts connections.
-AUTO_TCP = "auto-tcp"
+#: Releases up to 0.7.0 write this in place of `auto` into the rows of some listeners. It means the same.
+_AUTO_TCP = "auto-tcp"
 ALLOW, GATEWAY, DENY = EGRESS = ProgramSpec.egress.choices
 SECCOMP, PTRACE, KERNEL = ProgramSpec.generator.choices[1:]
 ALWAYS, NEVER = ProgramSpec.restart_calls.choices[1:]
 
 
-def unix_is_wanted(client_transport: str, service_transport: str, auto_prefers_unix: bool) -> bool:
-    """Return whether a connection on this host should use a Unix pair, given both sides' `--transport`.
-
-    `auto_prefers_unix` means that a pair is safe here, and buffers as much as TCP does.
-    """
+def unix_is_wanted(client_transport: str, service_transport: str) -> bool:
+    """Return whether a connection on this host should use a Unix pair: one side asks for it, and neither for TCP."""
     requested = (client_transport, service_transport)
-    if TCP in requested or service_transport == KERNEL_LISTENER:
-        return False
-    return UNIX in requested or (auto_prefers_unix and AUTO_TCP not in requested)
+    return UNIX in requested and TCP not in requested and service_transport != KERNEL_LISTENER
+
+
+def requested_transport(service_transport: str) -> str:
+    """Return the `--transport` that a row's transport stands for."""
+    return AUTO if service_transport == _AUTO_TCP else service_transport
 
 
 def may_dial_gates(transport: str, egress: str, has_allow_list: bool, is_sandboxed: bool) -> bool:

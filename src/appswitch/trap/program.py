@@ -133,7 +133,8 @@ class TrappedProgram:
     """One program, with all its processes. `number` is its id, and `generator` delivers its trapped calls.
 
     `diag` is a sock_diag socket in its namespace. `acceptors` are TCP listeners there, which the TCP transport connects
-    to. They are keyed by address family and by whether they accept IPv4. `reader` is the switch's, if it has one.
+    to. They are keyed by address family, by whether they accept IPv4, and by an index (`transports.acceptors`).
+    `reader` is the switch's, if it has one.
     """
 
     # The C extension (native/core/) reads these on every call, and slots are faster.
@@ -144,6 +145,7 @@ class TrappedProgram:
         "_namespace",
         "_pidfds",
         "accepted",
+        "acceptor_index",
         "acceptors",
         "connection_ports",
         "direct_until",
@@ -157,6 +159,7 @@ class TrappedProgram:
         "landlock_domains",
         "number",
         "options",
+        "port_parity",
         "refused",
         "strays",
         "touched",
@@ -183,11 +186,15 @@ class TrappedProgram:
         self.diag = socket(fileno=diag)
         #: Whether its threads run outside that namespace. The C core then handles only its socket().
         self.is_in_host_network = False
-        self.acceptors: dict[tuple[int, bool], socket] = {}
+        self.acceptors: dict[tuple[int, bool, int], socket] = {}
         for fd in acceptors:
             sock = socket(fileno=fd)
             sock.setblocking(False)
-            self.acceptors[int(sock.family), "." in sock.getsockname()[0]] = sock
+            self.acceptors[int(sock.family), "." in sock.getsockname()[0], 0] = sock
+        #: The index of the acceptors that new connections lead to.
+        self.acceptor_index = 0
+        #: Whether the kernel prefers odd source ports in its namespace, as far as that is known.
+        self.port_parity = 0
         #: Further acceptors by address family, which are created on demand (`transports.acceptors`).
         self.spare_acceptors: dict[int, socket] = {}
         self._namespace = namespace_of(next(iter(self.acceptors.values())))

@@ -120,14 +120,17 @@ class Listener:
     is_stored_wrapped: bool = False  # whether the supervisor gets the native socket in a wrapper, which `lsof` skips
     replaced_cookie: int = 0  # of the shut-down listener that this one replaces; other processes may still have it
     windows: Windows = field(default_factory=Windows)  # replay protection for identity headers
-    #: The code address of each thread's last accept() call.
-    accepted_by: dict[int, int] = field(default_factory=lambda: BoundedDict(_MAX_CACHED_THREADS, evict_all=True))
-    needs_tcp: bool = False  # whether one of them would die of a Unix socket's early SIGPIPE, or aborts connections
+    #: The threads that have called accept().
+    accepted_by: dict[int, None] = field(default_factory=lambda: BoundedDict(_MAX_CACHED_THREADS, evict_all=True))
     full_at: float | None = None  # when a connection at the real port last had to wait for space in a queue
     accepts: int = 0  # the number of connections accepted so far
     host_ports: frozenset[object] | None = None  # where its program publishes it (`ProgramOptions.host_ports`)
     #: Verified identity headers, by the bytes that repeat. On a match, C code checks only the MAC and the counter.
     admitted: dict[bytes, Admitted] = field(default_factory=lambda: BoundedDict(_MAX_ADMITTED, evict_all=True))
+
+    def note_thread(self, thread: int) -> None:
+        """Record that a thread has called accept()."""
+        self.accepted_by[thread] = None
 
 
 def release_port(native: int) -> None:

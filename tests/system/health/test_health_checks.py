@@ -12,7 +12,7 @@ from support.switch import Switch
 from system.health.pools import QUICK, Start, await_states, heard, restart, site, taught
 
 
-@pytest.mark.parametrize("transport", ["auto", pytest.param("tcp", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("transport", ["auto", pytest.param("unix", marks=pytest.mark.slow)])
 def test_unhealthy_instances_are_skipped_unless_all_are_unhealthy(shared: Switch, actor: Start, transport: str) -> None:
     name, options = f"web-{transport}", ["--health", "http:/are you well", "--transport", transport, *QUICK]
     one, two = (site(actor(name, tags=["group=1"], options=options), label) for label in "ab")

@@ -47,8 +47,9 @@ def test_an_abort_is_a_reset_and_ends_other_threads_calls(pair, actor_on, where,
         assert server.errno("sock.getpeername()") == "ENOTCONN"
 
 
-def test_a_client_that_aborts_before_the_accept_can_connect_again(pair, actor_on):
-    server = actor_on(pair[0], "late")
+@pytest.mark.parametrize("transport", ["auto", "unix"])
+def test_a_client_that_aborts_before_the_accept_can_connect_again(pair, actor_on, transport):
+    server = actor_on(pair[0], "late", options=["--transport", transport])
     server("listener = listen(80)")
     client = actor_on(pair[0])
     client(source("aborting"))
@@ -65,21 +66,6 @@ def test_fast_open_is_not_offered_and_its_option_is_harmless(pair, actor_on, opt
     program("greet(listen(80), 'hello'); TCP_FASTOPEN_CONNECT = 30")
     program("sock = socket(); sock.setsockopt(IPPROTO_TCP, TCP_FASTOPEN_CONNECT, 1); sock.connect(('127.0.0.1', 80))")
     assert program("read_all(sock)") == "hello"
-
-
-@pytest.mark.parametrize("side", ["server", "client", "neither"])
-def test_a_process_that_maps_the_runtime_of_dotnet_keeps_tcp(pair, actor_on, side):
-    name = f"dotnet-{side}"
-    actors = {"server": actor_on(pair[0], name), "client": actor_on(pair[0])}
-    if side in actors:
-        actors[side]("import faulthandler, mmap; faulthandler.enable(); fd = os.memfd_create('doublemapper')")
-        actors[side]("os.ftruncate(fd, 1); code = mmap.mmap(fd, 1)")
-    actors["server"]("listener = listen(80); accepted = []")
-    for _ in range(2):
-        actors["client"](f"sock = call({name!r}, 80)")
-        actors["server"]("accepted.append(take(listener))")
-    transports = {row["transport"] for row in pair[0].cli("ps", "--connections", "-o", "json") if row["name"] == name}
-    assert transports == {"unix" if side == "neither" and pair[0].mode.has_unix_pairs else "tcp"}
 
 
 @pytest.mark.extended

@@ -38,7 +38,7 @@ def inside(
 ) -> Iterator[Pry]:
     """A program that may leave AppSwitch, has tried everything with its sockets, and holds them still."""
     all_given = given | {"service": service, "device": device_and_address[0]}
-    options = ["--transport", "unix"]  # by default, it would get TCP after its first abort
+    options = ["--transport", "unix"]
     with prying(shared, [python, "-S", pry, "sockets", json.dumps(all_given)], options=options) as program:
         yield program
 
@@ -89,7 +89,7 @@ def test_used_sockets_cannot_be_reconnected(shared: Switch, inside: Pry, given: 
                 # It may what the kernel lets it: in its own namespace, for others under the switch.
                 listens = listen_first or listen_after_refusal(given["closed"])
                 assert (outcomes["bind"], outcomes["listen"]) == ("done", "done" if listens else "EINVAL")
-            elif before != "end" or shared.mode.has_unix_pairs:  # a TCP end is of the program's own namespace
+            else:
                 assert (outcomes["bind"], outcomes["listen"]) == ("EINVAL", "EINVAL"), before
             assert {outcomes["connect"], outcomes["connect again"]} <= FAILURES, before
             assert outcomes["fast open"] == "ENOTSUP"

@@ -1,78 +1,75 @@
-"""Which transport `auto` takes, by what SIGPIPE would do to either side."""
-
-from collections.abc import Callable
+"""A connection on one host is TCP, unless a side asks for a Unix pair."""
 
 import pytest
 
-from support import modes
+from support import modes, released
 from support.program import wait_until
-from support.switch import Switch
-from system.service.acting import Actor
+from system.service.acting import start_actor
 
-pytestmark = [pytest.mark.extended, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
-
-Start = Callable[..., Actor]
-KILLS = "import signal; signal.signal(signal.SIGPIPE, signal.SIG_DFL)"
-IGNORED = "signal.signal(signal.SIGPIPE, signal.SIG_IGN)"
-_AGAIN = """print('{"value": null}', flush=True); import runpy, sys; runpy.run_path(sys.argv[1], run_name="__main__")"""
-#: The same program in the place of this one; Python ignores SIGPIPE from its start.
-BEGINS_ANEW = f"os.execv(sys.executable, [sys.executable, '-S', '-c', {_AGAIN!r}, sys.argv[0]])"
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
 
 
-def transport(switch: Switch, client: Actor, name: str) -> str:
-    """Of a new connection to port 80 of this name."""
-    client(f"s = call({name!r}, 80)")
-    host, port = client("s.getsockname()")
-    rows = switch.cli("ps", "--connections", "-o", "json")
+def transport(switch, client, name):
+    """Return the transport of a new connection to port 80 of this name."""
+    client(f"sock = call({name!r}, 80)")
+    host, port = client("sock.getsockname()")
+    rows = switch.ask("connections")
     [found] = [row["transport"] for row in rows if row["side"] == "client" and row["local"] == f"{host}:{port}"]
-    return str(found)
+    return found
 
 
-def test_a_client_that_sigpipe_kills_has_tcp(switch: Switch, own_actor: Start) -> None:
-    server, client, asking = own_actor("web"), own_actor("client"), own_actor(options=["--transport", "unix"])
-    server("l = listen(80)")
-    client(KILLS)
-    assert transport(switch, client, "web") == "tcp"
-    [port] = switch.cli("resolve", "web:80", "--as", "client", "-o", "json")["ports"]
-    assert port["instances"][0]["transport"] == "tcp"
-    client(BEGINS_ANEW)
-    assert transport(switch, client, "web") == "unix"
-    asking(KILLS)
-    assert transport(switch, asking, "web") == "unix"
+def hangs_up(server, socket="accepted"):
+    """Return whether the server's socket reports POLLHUP once its peer has ended, as only a Unix pair does."""
+    server(f"poll = select.poll(); poll.register({socket}, select.POLLRDHUP)")
+    return server("bool(poll.poll(TIMEOUT * 1000)[0][1] & select.POLLHUP)")
 
 
-def test_a_server_that_sigpipe_kills_has_tcp(switch: Switch, own_actor: Start) -> None:
-    server, client, asking = own_actor("web"), own_actor(), own_actor(options=["--transport", "unix"])
-    server(KILLS)
-    server("l = listen(80)")
-    assert transport(switch, client, "web") == "tcp"
-    assert transport(switch, asking, "web") == "unix"
-    # As nginx does: the processes that accept ignore it.
-    server(IGNORED)
-    server("a = take(l)")
-    assert transport(switch, client, "web") == "unix"
+def test_a_pair_needs_one_side_that_asks_for_it_and_none_that_asks_for_tcp(switch, own_actor):
+    kinds = ("auto", "tcp", "unix")
+    actors = {kind: own_actor(f"with-{kind}", options=["--transport", kind]) for kind in kinds}
+    for actor in actors.values():
+        actor("listener = listen(80)")
+    pairs = {("auto", "unix"), ("unix", "auto"), ("unix", "unix")}
+    for client in kinds:
+        for server in kinds:
+            expected = "unix" if (client, server) in pairs else "tcp"
+            assert transport(switch, actors[client], f"with-{server}") == expected
+            [port] = switch.cli("resolve", f"with-{server}:80", "--as", f"with-{client}", "-o", "json")["ports"]
+            assert port["instances"][0]["transport"] == expected
 
 
-def test_a_server_that_may_pass_connections_on_has_tcp(switch: Switch, own_actor: Start) -> None:
-    """As inetd(8) does, whose children are programs of any kind."""
-    server, client = own_actor("web"), own_actor()
-    server("import signal; signal.signal(signal.SIGCHLD, lambda *_: None)")
-    server("l = listen(80)")
-    assert transport(switch, client, "web") == "tcp"
-    server("a = take(l)")  # Python's are closed when it becomes another program
-    assert transport(switch, client, "web") == "unix"
-    server("in_child(lambda: ctypes.CDLL(None).accept(l.fileno(), None, None))")  # it serves by itself
-    assert transport(switch, client, "web") == "unix"
-    server("ctypes.CDLL(None).accept(l.fileno(), None, None)")
-    assert transport(switch, client, "web") == "tcp"
+@pytest.mark.parametrize("kind", ["auto", "unix"])
+def test_a_health_check_has_the_transport_of_its_program(own_actor, kind):
+    server = own_actor("web", options=["--transport", kind, "--health", "tcp", "--health-interval", "0.2"])
+    server("listener = listen(80); first, _ = take(listener); second, _ = take(listener)")
+    assert hangs_up(server, "first") == (kind == "unix")
 
 
-def test_connections_over_tcp_are_forgotten_when_they_are_closed(switch: Switch, own_actor: Start) -> None:
+@pytest.mark.parametrize("release", ["0.7.0"])
+def test_running_programs_get_tcp_after_an_upgrade(new_switch, appswitch_command, public, actor_file, python, release):
+    switch, versions = new_switch(), released.Versions(appswitch_command, public, release)
+    released.use(switch, versions.released)
+    switch.up()
+    web, fragile, client = (start_actor(switch, actor_file.parent, python, name) for name in ("web", "fragile", None))
+    web("listener = listen(80)")
+    fragile("import signal; signal.signal(signal.SIGPIPE, signal.SIG_DFL); listener = listen(80)")  # as `auto-tcp`
+    assert transport(switch, client, "fragile") == "tcp"
+    if switch.mode.switch_owner.uid == 0:  # for other users it depends on net.core.wmem_max
+        assert transport(switch, client, "web") == "unix"
+    released.use(switch, versions.today)
+    switch.up("--upgrade")
+    assert [transport(switch, client, name) for name in ("web", "fragile")] == ["tcp", "tcp"]
+    assert {row["transport"] for row in switch.ask("services")} == {"auto"}
+    for actor in (web, fragile, client):
+        actor.close()
+
+
+def test_connections_over_tcp_are_forgotten_when_they_are_closed(switch, own_actor):
     """Not a minute later, with the kernel's own memory of them (TIME_WAIT)."""
-    server, client = own_actor("web"), own_actor(options=["--transport", "tcp"])
-    server("l = listen(80)")
+    server, client = own_actor("web"), own_actor()
+    server("listener = listen(80)")
     assert transport(switch, client, "web") == "tcp"
-    server("a, _ = take(l)")
-    client("s.close()")
-    server("a.close()")
-    wait_until(lambda: switch.cli("ps", "--connections", "-o", "json") == [], lambda: "no connections", 10)
+    server("accepted, _ = take(listener)")
+    client("sock.close()")
+    server("accepted.close()")
+    wait_until(lambda: switch.ask("connections") == [], lambda: "no connections", 10)

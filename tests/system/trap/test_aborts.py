@@ -54,7 +54,7 @@ def transports(switch):
     return counters["unix"], counters["tcp"]
 
 
-def test_a_server_that_has_aborted_gets_tcp_from_then_on(mode, switch, python):
+def test_a_servers_aborts_are_resets_by_default(switch, python):
     """The second connection reads after it has set the option, which only TCP can handle."""
     server = switch.run([python, "-c", SERVER], name="server", stdin=subprocess.PIPE)
     server.stdin.write(b"late\nearly\n")
@@ -62,13 +62,13 @@ def test_a_server_that_has_aborted_gets_tcp_from_then_on(mode, switch, python):
     switch.wait_service("server", 7000)
     for _ in range(2):
         assert switch.check([python, "-c", CLIENT], status=0).stdout.strip() == "ConnectionResetError"
-    assert transports(switch) == ((1, 1) if mode.has_unix_pairs else (0, 2))
+    assert transports(switch) == (0, 2)
 
 
-def test_a_client_that_has_aborted_gets_tcp_from_then_on(mode, switch, python):
+def test_a_clients_aborts_are_resets_by_default(switch, python):
     server = switch.run([python, "-c", REPORTING_SERVER], name="server")
     switch.wait_service("server", 7000)
     switch.check([python, "-c", ABORTING_CLIENT], status=0)
     assert server.wait() == 0
     assert server.output().split() == ["ConnectionResetError"] * 2
-    assert transports(switch) == ((1, 1) if mode.has_unix_pairs else (0, 2))
+    assert transports(switch) == (0, 2)

@@ -39,10 +39,7 @@ def test_scenes_are_as_natively(switch: Switch, compare: Callable[..., None], fi
 
     switch.check(["true"], status=0)
     before = descriptors()
-    if switch.mode.has_unix_pairs:
-        compare(switch, file, options=("--transport", "unix"))  # by default, a connection to oneself is TCP
-    else:
-        compare(switch, file, differing=OVER_TCP)
+    compare(switch, file, options=("--transport", "unix"))
     assert counters(switch)["accepted"] > 0
     # What the scenes left half done, by signals above all, must not stay with the switch.
     wait_until(lambda: descriptors() <= before + FOR_GOOD, lambda: f"{before} descriptors, not {descriptors()}")
@@ -55,7 +52,7 @@ FOR_GOOD = 16
 @pytest.mark.slow
 def test_scenes_over_tcp_are_as_natively(switch: Switch, compare: Callable[..., None]) -> None:
     for file in FILES:
-        compare(switch, file, options=("--transport", "tcp"), differing=OVER_TCP)
+        compare(switch, file, differing=OVER_TCP)
     assert counters(switch)["tcp"] > 0
     assert counters(switch)["unix"] == 0
 
@@ -67,12 +64,6 @@ def test_interrupted_connects_at_a_full_queue_end_as_natively_under_a_signal_tra
     names += ["connect_again_while_others_hold_the_socket", "connect_again_while_others_close_the_socket"]
     names += ["connect_without_restart_amid_ignored_signals"]
     compare(switch, "interrupted.py", *names, options=("--transport", transport, "--restart-calls", "always"))
-
-
-@pytest.mark.extended
-def test_connections_to_oneself_wait_for_room_by_default(switch: Switch, compare: Callable[..., None]) -> None:
-    for file in ("connecting.py", "interrupted.py") if switch.mode.has_unix_pairs else ():
-        compare(switch, file, *OVER_TCP)
 
 
 def counters(switch: Switch) -> dict[str, int]:

@@ -11,8 +11,8 @@ PTRACE = ("--generator", "ptrace")
 
 
 def test_signals_end_only_the_calls_that_they_end_natively(switch: Switch, compare: Callable[..., None]) -> None:
-    over_tcp = ("connect_with_timeout",)  # it does not wait for room in the accept queue
-    compare(switch, "traced.py", options=PTRACE, differing=() if switch.mode.has_unix_pairs else over_tcp)
+    compare(switch, "traced.py", options=(*PTRACE, "--transport", "unix"))
+    compare(switch, "traced.py", options=PTRACE, differing=["connect_with_timeout"])  # it does not wait for room
 
 
 def test_blocking_connect_and_accept_are_interrupted_as_natively(

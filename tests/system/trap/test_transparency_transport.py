@@ -94,7 +94,7 @@ def test_transport_is_unix_wherever_that_is_possible(
 def test_transport_can_be_asked_for(
     switch: Switch, python: str, holding: Callable[..., tuple[Program, dict[str, Ports]]]
 ) -> None:
-    for options in (("--transport", "tcp"), ()):  # TCP is the default for a program's connections to itself
+    for options in (("--transport", "tcp"), ()):
         _, ports = holding(switch, *options)
         assert set(transports(switch, ports).values()) == {"tcp"}
     the_service_asks_for_tcp(switch, python)
@@ -118,7 +118,7 @@ client.recv(1)
 def the_service_asks_for_tcp(switch: Switch, python: str) -> None:
     server = switch.run([python, "-c", SERVER], name="server", options=("--transport", "tcp"))
     switch.wait_service("server", 7000)
-    switch.run([python, "-c", CLIENT], name="client")
+    switch.run([python, "-c", CLIENT], name="client", options=("--transport", "unix"))
     server.wait_output("hello")
     rows = switch.cli("ps", "--connections", "-o", "json")
     found = {(row["name"], row["transport"]) for row in rows if row["name"] in ("server", "client")}
@@ -126,7 +126,7 @@ def the_service_asks_for_tcp(switch: Switch, python: str) -> None:
 
 
 @pytest.mark.extended
-def test_small_buffers_without_privilege_mean_tcp(
+def test_a_low_limit_for_send_buffers_changes_nothing(
     mode: Mode,
     new_switch: Callable[..., Switch],
     python: str,
@@ -134,28 +134,21 @@ def test_small_buffers_without_privilege_mean_tcp(
     appswitch_command: Callable[[Person], Path],
     c_program: Callable[..., Path],
 ) -> None:
-    """As net.core.wmem_max limits them, which is the whole machine's: other tests must not meet another one."""
+    """A library imitates net.core.wmem_max, which is the whole machine's. Only root's pairs can exceed it."""
     switch = new_switch()
     command = [str(appswitch_command(mode.switch_owner)), "up", *mode.up_options]
     preload = {"LD_PRELOAD": str(c_program("small_buffers", "-shared", "-fPIC"))}
     assert switch.start(command, "up", mode.switch_owner, preload).wait() == 0
-    server = switch.run([python, "-c", SERVER], name="server")
-    switch.wait_service("server", 7000)
-    switch.run([python, "-c", CLIENT])
-    server.wait_output("hello")
     is_root = mode.switch_owner.uid == 0
-    assert {row["transport"] for row in switch.cli("ps", "--connections", "-o", "json")} == {
-        "unix" if is_root else "tcp"
-    }
     writing_first = "mebibyte_first", "ten_thousand_bytes_first", "thousand_hundreds_first", "written_before_accept"
     options = ("--transport", "unix" if is_root else "auto")
     compare(switch, "streams.py", *writing_first, "a_full_pipe_says_so", options=options)
 
 
 @pytest.mark.extended
-def test_up_sets_the_default_transport(mode: Mode, new_switch: Callable[..., Switch], python: str) -> None:
+def test_up_sets_the_default_transport(new_switch: Callable[..., Switch], python: str) -> None:
     switch = new_switch()
-    switch.up("--transport", "tcp")
+    switch.up("--transport", "unix")
     for name, options in (("default", ()), ("chosen", ("--transport", "auto"))):
         server = switch.run([python, "-c", SERVER], name=name, options=options)
         switch.wait_service(name, 7000)
@@ -163,4 +156,4 @@ def test_up_sets_the_default_transport(mode: Mode, new_switch: Callable[..., Swi
         server.wait_output("hello")
     rows = switch.cli("ps", "--connections", "-o", "json")
     found = {row["name"]: row["transport"] for row in rows if row["side"] == "server"}
-    assert found == {"default": "tcp", "chosen": "unix" if mode.has_unix_pairs else "tcp"}
+    assert found == {"default": "unix", "chosen": "tcp"}

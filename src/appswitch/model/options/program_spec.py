@@ -158,7 +158,8 @@ class ProgramSpec:
     )
     transport = OneOf(
         "KIND",
-        "how it connects on this host: auto, tcp or unix (default: as `up --transport`)",
+        "how it connects on this host: tcp; unix, which is faster, but makes some programs lose data; or auto, which "
+        "is TCP unless the other side asks for unix (default: as `up --transport`)",
         ("auto", "tcp", "unix"),
     )
     wait_for = Repeated("NAME[:PORT]", "make its connections to this service wait until it is up")

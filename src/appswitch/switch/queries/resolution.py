@@ -7,7 +7,6 @@ to an endpoint, or go outside: directly, `ByGateway`, or `ByEngine` (over a cont
 from __future__ import annotations
 
 import errno
-import signal
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
@@ -16,7 +15,6 @@ from typing import TypedDict
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
-from appswitch.linux.process.procfs import dispositions
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, pack, show, unpack
 from appswitch.model.identity import Identity, Refusal, check_name, check_tags, link_local, vip_behind
@@ -30,7 +28,6 @@ from appswitch.model.secure.reservation import NOWHERE, Reservation, refusal_rea
 from appswitch.model.service import TCP, Service
 from appswitch.model.telemetry.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
 from appswitch.peer.egress_gateways import EgressGateways
-from appswitch.peer.handoff import Buffers
 from appswitch.switch import short_names
 from appswitch.switch.api import documents
 from appswitch.switch.policy import users
@@ -331,27 +328,15 @@ def _describe_host_route(view: View, decision: Decision, to: host_loopback.Machi
     return row | {"rule": rule + (f", as {decision.verdict.rule} allows" if decision.verdict.line else "")}
 
 
-def _is_killed_by_sigpipe(client: ProgramEntry | None) -> bool:
-    """Return whether SIGPIPE would kill the client, which then gets a Unix pair only on request."""
-    try:
-        return client is not None and dispositions(client.pid).are_default(signal.SIGPIPE)
-    except OSError:
-        return False  # the process has just exited
-
-
 def _instance_row(view: View, row: Service, client: ProgramEntry | None) -> Row:
     """Return the row for one instance, with the transport that this client would use."""
     requested = client.options.transport if client is not None else options.AUTO
-    if row.remote:
-        transport = "remote"
-    else:
-        is_unix_suitable = Buffers.probe().enough and not _is_killed_by_sigpipe(client)
-        transport = "unix" if options.unix_is_wanted(requested, row.transport, is_unix_suitable) else "tcp"
+    local_transport = "unix" if options.unix_is_wanted(requested, row.transport) else "tcp"
     return {
         "instance": row.instance,
         "program": row.program,
         "host": row.host or view.host,
         "address": format_endpoint(*row.real),
-        "transport": transport,
+        "transport": "remote" if row.remote else local_transport,
         "weight": row.weight,
     }

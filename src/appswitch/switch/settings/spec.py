@@ -186,7 +186,10 @@ class SwitchSpec(Spec):
         "all",
     )
     transport = Setting(
-        "--transport KIND", "default of `run --transport`: auto, tcp or unix", parsers.one_of(*TRANSPORTS), AUTO
+        "--transport KIND",
+        "default of `run --transport`: auto, tcp or unix; some programs lose data with unix",
+        parsers.one_of(*TRANSPORTS),
+        AUTO,
     )
     failover_grace = Setting(
         "--failover-grace TIME|off",

@@ -42,9 +42,15 @@ def open_range(socket_fd: int) -> int:
     return opened[0] if opened else os.open(_RANGE_FILE, os.O_RDONLY | os.O_CLOEXEC)
 
 
+def namespace_bounds(file: int) -> tuple[int, int]:
+    """Return the first and last port of a namespace. `file` is from `open_range`."""
+    first, last = map(int, os.pread(file, 64, 0).split())
+    return first, last
+
+
 def bounds(file: int, sock: View, narrowed: bool) -> tuple[int, int]:
     """Return the first and last port. `file` is from `open_range`; `narrowed` says that IP_LOCAL_PORT_RANGE is set."""
-    first, last = map(int, os.pread(file, 64, 0).split())
+    first, last = namespace_bounds(file)
     if narrowed:
         raw: bytes = sock.getsockopt(*LOCAL_PORT_RANGE, 4)
         lowest, highest = (int.from_bytes(part, "little") for part in (raw[:2], raw[2:]))

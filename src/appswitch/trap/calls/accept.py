@@ -27,7 +27,6 @@ from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.answering import answers, new_descriptors
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.calls.listen import MIN_TIMEOUT, adopt
-from appswitch.trap.inspection import sigpipe
 from appswitch.trap.inspection.namespaces import NestedNamespace, is_nested
 from appswitch.trap.listeners import foreign_listeners
 from appswitch.trap.listeners.listeners import is_replacement
@@ -72,7 +71,7 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
             raise Failure(errno.EINVAL)
         if listener.program != program.number:
             foreign_listeners.check_accept(worker, program, listener)
-        sigpipe.at_accept(worker, program, call, listener, flags)
+        listener.note_thread(call.tid)
         if listener.waiting:
             # A new call from this thread means that its parked one was interrupted.
             worker.listeners.accepting.forget_waiter(listener, call.tid)

@@ -80,7 +80,6 @@ def _abort_unix_pair(attempt: Attempt, end: End) -> None:
                 old.shutdown(SHUT_RDWR)  # nothing else would end its call
     finally:
         _close_when_stopped(worker, program, old, end, interrupted, _FIRST_DELAY)
-    linger.prefer_tcp(worker, program, end)
 
 
 def _replace_socket(attempt: Attempt, end: End) -> int:

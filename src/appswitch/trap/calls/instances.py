@@ -118,10 +118,8 @@ def _select_instance(attempt: Attempt, row: Service) -> Listener | None:
 def connect_locally(
     attempt: Attempt, service_transport: str, deliver: unix.Deliver, note: Note, *, queued: bool = False
 ) -> None:
-    """Connect the caller with the best local transport, and pass the server's socket to `deliver`."""
-    if service_transport == KERNEL_LISTENER and not attempt.is_native:
-        tcp.connect_by_pair(attempt, deliver, note)
-    elif unix.is_possible(attempt, service_transport):
+    """Connect the caller by TCP or a Unix pair, and pass the server's socket to `deliver`."""
+    if unix.is_possible(attempt, service_transport):
         unix.connect(attempt, deliver, note, queued=queued)
     else:
         tcp.connect(attempt, deliver, note)

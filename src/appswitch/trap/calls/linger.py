@@ -11,8 +11,7 @@ never returns it. If the program turns the option off again, the trigger is remo
 
 The trick has limits. A read that reaches the trigger discards it, so it holds only until the program next reads to the
 end of its input. A socket has room for only one out-of-band byte, and a second turns the first into ordinary data. With
-SO_OOBINLINE, the program would read the trigger. Therefore a program that has once aborted a connection gets TCP for
-its later ones, unless it has chosen a transport.
+SO_OOBINLINE, the program would read the trigger.
 
 An `End` is a worker's record of a connected socket.
 """
@@ -30,11 +29,11 @@ from appswitch.linux.process import namespace_processes, procfs
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.states import UP
 from appswitch.peer import unix_reset
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.table.connections.ends import UNIX, End
 from appswitch.trap import options
-from appswitch.trap.inspection import sigpipe
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.listeners import listener_options
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -63,7 +62,6 @@ def set_linger(worker: Worker, program: TrappedProgram, call: Call) -> None:
             _set_inherited(worker, listener, RESET_AT_CLOSE if aborts else value)
         elif end is not None and aborts:
             arrange_reset(worker, program, sock, end)
-            prefer_tcp(worker, program, end)
         else:
             unix_reset.discard(sock)
     program.reply(call)
@@ -77,7 +75,19 @@ def _set_inherited(worker: Worker, listener: Listener, value: bytes) -> None:
         view(listener.native).setsockopt(SOL_SOCKET, SO_LINGER, value)  # for a successor of the program
     listener_options.persist(listener)
     if value == RESET_AT_CLOSE:
-        sigpipe.set_transport(worker, listener, options.TCP)
+        _require_tcp(worker, listener)
+
+
+def _require_tcp(worker: Worker, listener: Listener) -> None:
+    """Record in the service table that a listener of this worker takes no Unix pairs."""
+    row = replace(listener.row, transport=options.TCP)
+    if row != listener.row and row.state == UP and worker.listeners.get(listener.cookie) is listener:
+        try:
+            worker.table.put_service(row)
+        except OSError as error:
+            worker.table_failed(error)
+        else:
+            listener.row = row
 
 
 def arrange_reset(worker: Worker, program: TrappedProgram, sock: Borrowed, end: End) -> None:
@@ -112,15 +122,3 @@ def _namespace_of(worker: Worker, number: int) -> int:
         return namespace.of_socket(program.diag.fileno())
     record = worker.table.program(number)
     return procfs.network_namespace(record["pid"]) if record else 0
-
-
-def prefer_tcp(worker: Worker, program: TrappedProgram, end: End) -> None:
-    """Unless the program has chosen a transport, use TCP for its later connects, or for later clients of that port."""
-    if not end.server:
-        if program.options.transport == options.AUTO:
-            program.options = replace(program.options, transport=options.AUTO_TCP)
-        return
-    for listener in worker.listeners.on_port(program, end.local[1]):
-        listener.needs_tcp = True
-        if listener.row.transport == options.AUTO:
-            sigpipe.set_transport(worker, listener, options.AUTO_TCP)

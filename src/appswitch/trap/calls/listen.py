@@ -29,7 +29,7 @@ from appswitch.peer import handoff
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
-from appswitch.trap.inspection import sigpipe, socket_holders
+from appswitch.trap.inspection import socket_holders
 from appswitch.trap.inspection.namespaces import is_of_host
 from appswitch.trap.inspection.socket_holders import Descriptor
 from appswitch.trap.listeners import listen_barrier, listener_options, shared_listeners, visible_listeners
@@ -167,7 +167,7 @@ def _create_listener(
         ]
         timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
         unix_listener.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, timeout if any(timeout) else MIN_TIMEOUT)
-        transport = TCP if _RESET_ON_CLOSE in inherited else sigpipe.at_listen(call, program.options.transport)
+        transport = TCP if _RESET_ON_CLOSE in inherited else program.options.transport
         row = new_row(program, instance, sock, unix_listener, transport)
         listener = new_listener(row, sock, family)
         listener.holder = program.group(call.tid), number

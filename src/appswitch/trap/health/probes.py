@@ -199,7 +199,7 @@ class ConnectionProbe:
 
     def _pair(self, row: Service) -> tuple[int, socket.socket, socket.socket]:
         """Return a connected pair as (kind, our socket, the program's socket)."""
-        if row.transport not in (options.AUTO, options.UNIX):
+        if row.transport != options.UNIX:
             with suppress(OSError):  # this host has no loopback
                 return INGRESS, *tcp.loopback_pair()
         ours, theirs = socket.socketpair()

@@ -4,6 +4,5 @@ Calls such as close(), dup(), fork() and epoll_ctl() are not trapped, so these m
 reading at `epolls`, which moves a socket's registrations to its replacement, and which `epolls_by_reader` speeds up
 for root's switch. `socket_finder` and `socket_holders` find the processes that have a socket. `live_ends`,
 `accepted_sockets` and `close_watch` notice that sockets were closed.
-`namespaces` tells in which network namespace one was created. `sigpipe` and `tcp_clients` tell whether a Unix pair
-would break a program.
+`namespaces` tells in which network namespace one was created.
 """

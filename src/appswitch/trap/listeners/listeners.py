@@ -330,7 +330,6 @@ class Listeners:
         self._by_path[row.listener] = listener
         listener.row, listener.program, listener.name = replace(row, state=UP), row.program, (row.bound, row.port)
         listener.native, listener.native_cookie = native, cookie_of(view(native)) if native >= 0 else 0
-        listener.needs_tcp = False
         listener.accepted_by.clear()
         listener.admitted.clear()
         return listener

@@ -1,8 +1,8 @@
-"""The transports, which carry out a connect() that routing has allowed. Start reading at `attempt`, then `unix`.
+"""The transports, which carry out a connect() that routing has allowed. Start reading at `attempt`, then `tcp`.
 
-Each works on an `Attempt`, which holds the caller's socket and replaces it. On one host, `unix` replaces the caller's
-socket with one end of a Unix pair, and `tcp` connects it inside its own namespace, which is the default for a program's
-own ports. `remote` reaches another host, and `egress` the outside. `gateway` and `proxy` reach it through one of those.
+Each works on an `Attempt`, which holds the caller's socket and can replace it. On one host, `tcp` connects it inside
+its own namespace. If a side asks for that, `unix` replaces it with one end of a Unix pair instead. `remote` reaches
+another host, and `egress` the outside. `gateway` and `proxy` reach it through one of those.
 `pod_network` serves pods when another node's real ports are blocked. `full_queue` has the connects that wait for
 space in an accept queue.
 

@@ -17,7 +17,6 @@ from functools import partial
 from socket import IPPROTO_TCP, SOL_SOCKET, TCP_INFO
 from typing import NoReturn
 
-from appswitch.launch.namespace_setup import MAPPED_LOOPBACK
 from appswitch.linux import libc
 from appswitch.linux.events import clock
 from appswitch.linux.process import credentials, epoll, procfs
@@ -48,7 +47,6 @@ _COPIED_OPTIONS = tuple((name, size, bytes(size)) for name, size in _OPTION_SIZE
 CLOSED_PORT = 0
 _INET, _INET6 = int(socket.AF_INET), int(socket.AF_INET6)
 DISCONNECT = bytes(16)  # a sockaddr of AF_UNSPEC
-_MAPPED_LOOPBACK = pack(MAPPED_LOOPBACK)
 #: Errors that come from a native socket's own state. EINVAL means that it was shut down during a connect().
 _SOCKET_STATE_ERRORS = (errno.EINPROGRESS, errno.EISCONN, errno.EINVAL)
 
@@ -340,9 +338,9 @@ def flow_of(worker: Worker, program: TrappedProgram, destination: bytes, port: i
     return Flow(program.identity.label, program.number, name, unpack(destination), port, IPPROTO_TCP)
 
 
-def loopback_address(family: int, port: int, *, v4: bool, to_v6: bool = False) -> bytes:
-    """Return a loopback sockaddr. `to_v6` selects the IPv4-mapped address at which the worker's IPv6 listener is."""
-    return sockaddr.encode(family, _MAPPED_LOOPBACK if to_v6 else LOOPBACK4 if v4 else LOOPBACK6, port)
+def loopback_address(family: int, port: int, *, v4: bool) -> bytes:
+    """Return a loopback sockaddr for a socket of this family."""
+    return sockaddr.encode(family, LOOPBACK4 if v4 else LOOPBACK6, port)
 
 
 def raw_connect(fd: int, address: bytes) -> int:

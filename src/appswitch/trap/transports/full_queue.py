@@ -4,9 +4,9 @@ A connection is queued by a *carrier*, a Unix connection to the listener that pa
 with the virtual addresses. Of a socket pair, `ours` goes to the client and `theirs` to the server. A `row` describes
 the server's listener, and an `End` is the worker's record of the client's socket.
 
-A full accept queue matters for a connection within one host that stays TCP. A non-blocking `connect()` may then succeed
-immediately, while the connection waits in the switch for room in the queue. A blocking `connect()` waits. If a signal
-interrupts it, the program has to call it again, unless calls are restarted.
+A TCP socket cannot be held back in its handshake with an acceptor. So a non-blocking `connect()` succeeds immediately,
+while the connection waits in the switch for room in the queue. A blocking `connect()` waits. If a signal interrupts it,
+the program has to call it again, unless calls are restarted. A Unix pair looks as if it were connecting meanwhile.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ from appswitch.trap.worker import Worker
 
 
 def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) -> None:
-    """Give the caller a Unix socket that looks like it is connecting, and leave the call blocked or answer EINPROGRESS.
+    """Make the caller wait for space in the instance's queue, and leave the call blocked or answer it.
 
-    If the socket must stay TCP, a non-blocking connect() succeeds at once, and its connection is queued later. A
-    blocking one is parked, and `retry` restarts it. Only that needs no descriptor, so when the worker can spare none, a
-    non-blocking connect() raises Failure.
+    Over TCP, a non-blocking connect() succeeds at once, and its connection is queued later. A blocking one is parked,
+    and `retry` restarts it. Only that needs no descriptor, so when the worker can spare none, a non-blocking connect()
+    raises Failure. With a Unix pair, the caller gets a socket that looks like it is connecting.
     """
     worker = attempt.worker
     nonblocking = bool(attempt.open_flags() & os.O_NONBLOCK)
@@ -52,7 +52,7 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
         raise Failure(errno.ENOBUFS)
     tracer = attempt.program.signal_tracer
     interrupt = tracer is not None and tracer.owes_interruption(attempt.cookie)
-    if has_room and unix.is_possible(attempt, row.transport, waits=True):
+    if has_room and unix.is_possible(attempt, row.transport):
         ours, theirs = _connecting_pair()
         with ExitStack() as on_failure, ours:
             on_failure.callback(theirs.close)

@@ -9,6 +9,8 @@ from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.model.states import STALLED
 from appswitch.peer.handoff import Note
+from appswitch.table.connections.ends import UNIX
+from appswitch.trap.options import unix_is_wanted
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
@@ -61,4 +63,6 @@ def replacement(worker: Worker, client: TrappedProgram, closed: Service, note: N
     reach = worker.decide(client, note.server, note.server_port)
     rows = worker.balancer.order(reach, client) if isinstance(reach, Reach) else ()
     others = (row for row in rows if not row.remote and row.instance != closed.instance)
-    return next((row for row in others if (row.transport, row.dual) == (closed.transport, closed.dual)), None)
+    if note.kind == UNIX:
+        others = (row for row in others if unix_is_wanted(client.options.transport, row.transport))
+    return next((row for row in others if row.dual == closed.dual), None)

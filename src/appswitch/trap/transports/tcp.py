@@ -1,4 +1,4 @@
-"""Connects over TCP on this host, without replacing the caller's socket.
+"""Connects over TCP on this host, which is the default, without replacing the caller's socket.
 
 The socket is connected to a listener in the caller's own namespace, and the accepted socket then goes to the server.
 Epoll registrations, duplicates and options need no special handling. If the program connects to itself, that listener
@@ -9,6 +9,7 @@ connection's virtual addresses, and `deliver` passes the server's socket to the 
 from __future__ import annotations
 
 import errno
+import os
 import socket
 from collections.abc import Callable
 
@@ -19,10 +20,11 @@ from appswitch.table.connections.ends import REMOTE, TCP
 from appswitch.trap.addresses.bound_ports import allow_rebinding
 from appswitch.trap.listeners.listener_options import read_window
 from appswitch.trap.program import cookie_of
-from appswitch.trap.sockets import name_of, server_family
+from appswitch.trap.sockets import copy_to_remote, name_of, server_family
 from appswitch.trap.transports import acceptors, own_port
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import Connect
+from appswitch.trap.transports.egress import confirm
 
 
 def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note, *, interrupt: bool = False) -> None:
@@ -30,15 +32,23 @@ def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note, 
 
     With `interrupt`, the answer is EINTR, and the next connect() gets the result.
     """
+    if not attempt.is_native:
+        _connect_by_pair(attempt, deliver, note, interrupt=interrupt)
+        _answer(attempt, errno.EINTR if interrupt else _result_of_pair(attempt))
+        return
     if attempt.is_to_itself and (connection := own_port.connect(attempt, note)) is not None:
         note = Note(TCP, *name_of(attempt.sock), note.server, note.server_port)
     else:
         connection = acceptors.connect(attempt, note)
     code, theirs = connection
     _register_and_deliver(attempt, theirs, deliver, note, in_progress=interrupt)
+    _answer(attempt, errno.EINTR if interrupt else code)
+
+
+def _answer(attempt: Attempt, code: int) -> None:
     attempt.worker.counters.add("tcp")
     attempt.record_connected("tcp")
-    attempt.program.fail(attempt.call, errno.EINTR if interrupt else code)
+    attempt.program.fail(attempt.call, code)
 
 
 def connect_undecided(
@@ -54,7 +64,8 @@ def connect_undecided(
         client.dual, client.window = likely.dual, read_window(likely.cookie)
     note = client.note(TCP, client.bound_source(destination) or destination, destination, port)
     if not client.is_native:
-        connect_by_pair(client, hold, note)
+        _connect_by_pair(client, hold, note, interrupt=False)
+        client.program.fail(client.call, _result_of_pair(client))
         return
     code, theirs = acceptors.connect(client, note)
     _register_and_deliver(client, theirs, hold, note, in_progress=False)
@@ -72,15 +83,19 @@ def _register_and_deliver(
         deliver(theirs.fileno(), note._replace(kind=TCP))
 
 
-def connect_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:
-    """Connect over the host's loopback, for an already replaced socket whose server cannot take a Unix socket."""
+def _connect_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note, *, interrupt: bool) -> None:
+    """Connect over the host's loopback, because an earlier connect() has replaced the caller's own socket."""
     ours, theirs = loopback_pair(attempt.family, server_family(note.server, is_dual=attempt.dual))
     with ours, theirs:
+        confirm(ours)
         ours.setblocking(True)
-        attempt.copy_settings(ours)
-        note = note._replace(kind=REMOTE)
-        attempt.register_end(cookie_of(ours), REMOTE, note, {}, in_progress=False)
+        nonblocking = attempt.copy_settings(ours)
+        copy_to_remote(attempt.options(), ours)
+        attempt.register_end(cookie_of(ours), REMOTE, note, {}, in_progress=nonblocking or interrupt)
         attempt.exchange(ours)
-        deliver(theirs.fileno(), note)
-    attempt.record_connected("tcp")
-    attempt.program.reply(attempt.call)
+        deliver(theirs.fileno(), note._replace(kind=REMOTE))
+
+
+def _result_of_pair(attempt: Attempt) -> int:
+    """Return what the kernel's connect() gives on loopback, where even a non-blocking one completes at once."""
+    return errno.EINPROGRESS if attempt.open_flags() & os.O_NONBLOCK else 0

@@ -1,5 +1,6 @@
-"""Carries out a trapped connect() between two programs of one host with a Unix pair, several times faster than TCP.
+"""Carries out a trapped connect() between two programs of one host with a Unix pair, under `--transport unix`.
 
+This is the paper's transport. It is faster than TCP for small messages, but programs can tell the two apart.
 A `Note` has the connection's virtual addresses, and an `End` is the worker's record of the client's socket.
 
 docs/reference/differences.md has the differences from TCP that programs meet. These are the rarer ones, with TCP's
@@ -22,7 +23,6 @@ behaviour in brackets:
 - Two writes may be read together or apart at other times than with TCP. MSG_OOB makes the socket readable. MSG_TRUNC
   copies [drops], and MSG_ERRQUEUE blocks. SCM_RIGHTS gives EPERM, and works before Linux 6.16 [is ignored].
 - An epoll registration is lost if the process passed the epoll on and closed it before its first connect().
-- A program's connection to itself is a Unix pair if it had to wait for the accept queue.
 
 A listener is a Unix socket under every transport. recv() and send() on it give EINVAL and ENOTCONN [ENOTCONN and
 EPIPE]. Before Linux 6.9 it answers SO_PEEK_OFF. After shutdown() it polls as POLLIN|POLLRDHUP [POLLOUT|POLLHUP], and
@@ -61,7 +61,6 @@ from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.table.connections.ends import UNIX, End, Options
 from appswitch.trap import options
-from appswitch.trap.inspection import tcp_clients
 from appswitch.trap.program import cookie_of
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, apply_options
 from appswitch.trap.transports import tcp
@@ -83,24 +82,16 @@ _QUICKACK = (IPPROTO_TCP, socket.TCP_QUICKACK)  # this option is not permanent (
 _RESET_AT_CLOSE = (socket.SO_LINGER, RESET_AT_CLOSE)
 
 
-def is_possible(attempt: Attempt, service_transport: str, *, waits: bool = False) -> bool:
-    """Return whether a Unix socket may replace the caller's. In doubt it stays TCP (docs/reference/differences.md).
-
-    A program's connection to itself stays TCP, unless it `waits` for queue space: only a Unix socket can do that.
-    """
+def is_possible(attempt: Attempt, service_transport: str) -> bool:
+    """Return whether a side asks for a Unix pair, and a Unix socket can replace the caller's."""
+    program = attempt.program
+    if not options.unix_is_wanted(program.options.transport, service_transport):
+        return False
     if not attempt.is_native:
         attempt.find_registrations()
         return True  # its own TCP socket was already replaced
     if attempt.scope and attempt.is_to_itself:
         return False  # only a TCP socket remembers the interface of a link-local address
-    program, call = attempt.program, attempt.call
-    is_safe = (
-        attempt.worker.buffers.enough
-        and (waits or not attempt.is_to_itself)
-        and not tcp_clients.client_needs_tcp(call.tid, call.ip)
-    )
-    if not options.unix_is_wanted(program.options.transport, service_transport, is_safe):
-        return False
     if not TCP_ONLY.isdisjoint(program.touched.get(attempt.cookie, ())):
         return False
     if _RESET_AT_CLOSE in attempt.options_to_copy():

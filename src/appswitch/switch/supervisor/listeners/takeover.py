@@ -268,7 +268,7 @@ def _revoke(row: Service, holder: Holder) -> None:
 def _row_of(successor: ProgramEntry, row: Service, previous_transport: str) -> Service:
     """Return a row with the successor's tags and options. `previous_transport` is that of the row's program."""
     identity, wanted = successor.identity, successor.options
-    transport = options.AUTO_TCP if wanted.transport == options.AUTO else wanted.transport  # until it accepts
+    transport = wanted.transport
     if row.transport == KERNEL_LISTENER or row.transport == options.TCP != previous_transport:  # the socket needs it
         transport = row.transport
     return replace(
