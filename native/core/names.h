@@ -26,7 +26,7 @@
         X(acceptor_index) X(port_parity) X(copy) \
         X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
         X(connection_ports) X(network) X(failed_calls) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
-        X(landlock_domains) X(direct_until) X(diag) X(is_in_host_network) X(hostname_ports) \
+        X(landlock_domains) X(direct_until) X(observed_clients) X(diag) X(is_in_host_network) X(hostname_ports) \
     CLASS(HostnamePorts) X(addresses) X(vip) \
     CLASS(RecordLog) X(_end) X(_map) \
     CLASS(OrderedDict) X(popitem) \

@@ -64,6 +64,9 @@ static bool error_is_native(const struct call *call)
 {
     if (contains(GET(GET(call->program, interruptions), errors), caller_thread(call)))
         return false;
+    Object observed = GET(call->program, observed_clients); /* trap/inspection/failover_clients.py */
+    if (length(observed) && contains(observed, caller_process(call)))
+        return false;
     Object held = FINAL(GET(GET(core.worker, table_waiters), held)),
            remote = FINAL(GET(GET(core.worker, remote_connects), _by_cookie)),
            background = FINAL(GET(core.worker, background));

@@ -29,7 +29,9 @@ static bool may_need_placeholder(const struct attempt *attempt)
 {
     if (!attempt->nonblocking || !attempt_can_fail_over(attempt))
         return false;
-    Object until = lookup(GET(attempt->call->program, direct_until), caller_process(attempt->call));
+    const struct call *call = attempt->call;
+    Object client = TUPLE(caller_process(call), unsigned_integer(call->raw.data.instruction_pointer));
+    Object until = lookup(GET(call->program, direct_until), client);
     return !until || now() >= as_float(until);
 }
 

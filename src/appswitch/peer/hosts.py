@@ -33,15 +33,16 @@ _MAX_PEERS = 4096
 
 
 class Peer:
-    """The Fast Open and timeout history of one remote address. Times are seconds of the monotonic clock."""
+    """The Fast Open, delay and timeout history of one remote address. Times are seconds of the monotonic clock."""
 
-    __slots__ = ("_lost", "_lost_at", "_next_check_at", "_plain_until", "unanswered")
+    __slots__ = ("_lost", "_lost_at", "_next_check_at", "_plain_until", "slow_handshakes", "unanswered")
 
     def __init__(self) -> None:
         self._plain_until = 0.0  # Fast Open is disabled until then
         self._next_check_at = 0.0
         self._lost, self._lost_at = 0, 0.0  # the consecutive SYNs with data that were lost, and when the last one was
         self.unanswered = False  # the last connect timed out, and no other has been tried since
+        self.slow_handshakes = 0  # the latest handshakes in a row that took longer than a connect() may be held
 
     def takes_early_data(self, now: float) -> bool:
         return now >= self._plain_until

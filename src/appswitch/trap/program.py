@@ -158,6 +158,7 @@ class TrappedProgram:
         "is_in_host_network",
         "landlock_domains",
         "number",
+        "observed_clients",
         "options",
         "port_parity",
         "refused",
@@ -226,6 +227,7 @@ class TrappedProgram:
         self.hostname_ports = HostnamePorts(number, identity.vip)
         self.failover_clients = FailoverClients()
         self.direct_until = self.failover_clients.direct_until
+        self.observed_clients = self.failover_clients.observed
         self.interruptions = Interruptions()
         self.failed_calls = FailedCalls(self.interruptions)
         #: The cookies of sockets that interrupted calls have left behind, by process and number (`new_descriptors`).

@@ -1,15 +1,19 @@
 """Real clients reach the remaining instance when the first refuses late or is silent, with 20 ms of delay."""
 
 import dataclasses
+import re
 import shutil
 import subprocess
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
 
 from appswitch.table.codec import host_id
+from appswitch.trap.transports.background import USED_BEFORE_ASKING
+from appswitch.trap.transports.remote import MAX_SLOW_HANDSHAKES
 from support import modes
+from support.constants import environment_with
 from support.delay import slow_link
 from support.hosts import Hosts
 from support.needs import need
@@ -24,7 +28,7 @@ pytestmark = [
 
 SOURCES = Path(__file__).with_name("src") / "failover"
 VIP = "10.5.1.1"
-PORTS = range(100, 140)
+PORTS = range(100, 150)
 SILENT_PORT = 9
 #: The instances of this host are tried first.
 FIRST_HOST = min((f"first-{number}" for number in range(40)), key=host_id)
@@ -43,6 +47,8 @@ CLIENTS = {
     "haproxy": "sh proxy.sh haproxy $0:$1",
 }
 QUICK_CLIENTS = ("curl", "python3", "ruby")
+#: Seconds that replace the longest hold of a connect, so that the tests' slow machines do not exceed it.
+LONG_HOLD = 1.5
 
 
 class Lab:
@@ -72,22 +78,43 @@ class Lab:
         flows = self.near.cli("flows", "-o", "json")
         return [(flow["host"], flow["verdict"]) for flow in flows if flow["port"] == port]
 
+    def copy_reasons(self, port):
+        return [
+            flow["copied"] for flow in self.near.cli("flows", "-o", "json") if flow["port"] == port and flow["copied"]
+        ]
+
     def unknown_client(self, *steps):
+        """Run the steps of client.pl, and return the seconds that each connect() took."""
         output = self.near.check([need("perl"), "client.pl", VIP, *steps], status=0).stdout
         assert output.count("served") == len(steps)
+        return [float(seconds) for seconds in re.findall(r"connect took (\S+)", output)]
 
 
-@pytest.fixture(scope="module")
-def lab(appswitch_command, python):
-    with closing(Hosts(2, appswitch_command)) as hosts:
+@contextmanager
+def new_lab(appswitch_command, python, env=None):
+    with closing(Hosts(2, appswitch_command, env=env)) as hosts:
         up_all(hosts)
         near, far = hosts
         shutil.copytree(SOURCES, near.work, dirs_exist_ok=True)
         far.run([python, near.work / "server.py", *map(str, PORTS)], ip=VIP).wait_output("ready")
         carry(far, near, since=9.0)
         far.namespace.drop(f"tcp dport {SILENT_PORT}")
-        with slow_link(near.namespace, 0.02):
-            yield Lab(hosts)
+        yield Lab(hosts)
+
+
+@pytest.fixture(scope="module")
+def lab(appswitch_command, python):
+    """Two hosts whose handshakes take longer than a connect is held."""
+    with new_lab(appswitch_command, python) as lab, slow_link(lab.near.namespace, 0.02):
+        yield lab
+
+
+@pytest.fixture(scope="module")
+def holding_lab(appswitch_command, python, tmp_path_factory):
+    """Two hosts that hold a connect for LONG_HOLD. Each test sets the delay of their link."""
+    constants = {"peer.dialer.CONNECT_TIMEOUT": 30.0, "trap.transports.remote.MAX_HOLD": LONG_HOLD}
+    with new_lab(appswitch_command, python, environment_with(tmp_path_factory.mktemp("hold"), constants)) as lab:
+        yield lab
 
 
 @pytest.mark.parametrize("failure", ["refusing", "silent"])
@@ -108,19 +135,50 @@ def test_a_real_client_reaches_the_remaining_instance(lab, client, failure):
     assert {verdict for host, verdict in lab.verdicts(port) if host == FIRST_HOST} - {"allowed"}
 
 
-def test_a_client_that_was_seen_to_ask_sees_no_error_and_is_not_copied(lab):
+@pytest.mark.parametrize("failure", ["refusing", "silent"])
+@pytest.mark.parametrize("way", ["asks", "polls"])
+def test_the_first_connect_of_an_unknown_client_shows_no_error(lab, way, failure):
+    port = lab.service(failure)
+    lab.unknown_client(f"{way}:{port}")
+    assert lab.copy_reasons(port) == ([] if way == "asks" else [USED_BEFORE_ASKING])
+    shown = f"data is copied: {USED_BEFORE_ASKING}" in lab.near.cli("flows", "--wide", "--to", f"{VIP}:{port}")
+    assert shown == (way == "polls")
+
+
+def test_a_client_that_was_seen_to_ask_may_ask_late(lab):
     working = lab.service("working")
     spliced = lab.spliced()
-    lessons = [f"asks:{working}"] * 5  # on a busy machine, a handshake can end before the switch looks at it
-    lab.unknown_client(*lessons, f"asks:{lab.service('refusing')}", f"asks:{lab.service('silent')}", f"late:{working}")
+    lab.unknown_client(f"asks:{working}", f"late:{working}")
     assert lab.spliced() == spliced
 
 
-def test_a_client_that_only_polls_gets_no_placeholder(lab):
-    working = lab.service("working")
+def test_on_a_lan_a_client_that_only_polls_is_not_copied(holding_lab):
+    lab = holding_lab
+    working, refusing = lab.service("working"), lab.service("refusing")
     spliced = lab.spliced()
-    lab.unknown_client(*[f"polls:{working}"] * 5)
-    lab.unknown_client(*[f"repeats:{working}", f"polls:{working}"] * 5)  # as redis-benchmark does
-    assert lab.spliced() == spliced
-    lab.unknown_client(*[f"asks:{working}", f"polls:{working}"] * 10)
-    assert lab.spliced() <= spliced + 1
+    with slow_link(lab.near.namespace, 0.02):
+        lab.unknown_client(f"polls:{refusing}", *[f"polls:{working}"] * 5)
+        lab.unknown_client(*[f"repeats:{working}", f"polls:{working}"] * 5)  # as redis-benchmark does
+        assert lab.spliced() == spliced
+        lab.unknown_client(*[f"asks:{working}", f"polls:{working}"] * 10)
+        assert lab.spliced() == spliced + 1
+
+
+def test_a_client_is_held_only_until_it_has_asked(holding_lab):
+    working, round_trip = holding_lab.service("working"), LONG_HOLD / 2
+    with slow_link(holding_lab.near.namespace, round_trip):
+        first, second = holding_lab.unknown_client(*[f"asks:{working}"] * 2)
+    assert second < round_trip <= first
+
+
+def test_a_burst_over_a_slow_link_is_not_held_one_by_one(holding_lab):
+    lab = holding_lab
+    working = lab.service("working")
+    with slow_link(lab.near.namespace, LONG_HOLD + 0.5):
+        output = lab.near.check([need("perl"), "burst.pl", VIP, str(working), "20"], status=0).stdout
+    assert sum(float(seconds) >= LONG_HOLD for seconds in output.split()) == MAX_SLOW_HANDSHAKES
+    with slow_link(lab.near.namespace, 0.02):  # one quick handshake restores the holds
+        lab.unknown_client(f"asks:{working}")
+        spliced = lab.spliced()
+        lab.unknown_client(f"polls:{working}")
+        assert lab.spliced() == spliced

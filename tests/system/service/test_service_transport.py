@@ -13,7 +13,7 @@ def transport(switch, client, name):
     """Return the transport of a new connection to port 80 of this name."""
     client(f"sock = call({name!r}, 80)")
     host, port = client("sock.getsockname()")
-    rows = switch.ask("connections")
+    rows = switch.cli("ps", "--connections", "-o", "json")
     [found] = [row["transport"] for row in rows if row["side"] == "client" and row["local"] == f"{host}:{port}"]
     return found
 
@@ -72,4 +72,4 @@ def test_connections_over_tcp_are_forgotten_when_they_are_closed(switch, own_act
     server("accepted, _ = take(listener)")
     client("sock.close()")
     server("accepted.close()")
-    wait_until(lambda: switch.ask("connections") == [], lambda: "no connections", 10)
+    wait_until(lambda: switch.cli("ps", "--connections", "-o", "json") == [], lambda: "no connections", 10)

@@ -34,13 +34,19 @@ def _port_cell(row: Row) -> str | None:
     return "dns" if is_lookup else f"{row['port']}/{row['protocol']}"
 
 
+def _rule_cell(row: Row) -> str | None:
+    """Return the rule or the reason, followed by why the connection's data is copied."""
+    parts = row["rule"], row.get("copied") and f"data is copied: {row['copied']}"
+    return "; ".join(filter(None, parts)) or None
+
+
 def _normalize_name(name: str | None) -> str | None:
     """Convert a value of --from or --to to lowercase, and remove AppSwitch's DNS suffix."""
     return name and re.sub(rf"\.{DOMAIN}(?=:|$)", "", name.strip().lower())
 
 
 def main(values: Values) -> int:
-    all_hosts, all_rules = values.flag("--all-hosts"), values.flag("--wide")
+    all_hosts, is_wide = values.flag("--all-hosts"), values.flag("--wide")
     is_merged = not values.flag("--all") and values.one("--output") != "json"
     # Scripts find the other columns at their positions, so only a terminal gets a column for the count.
     has_count = is_merged and terminal_width() is not None and not values.flag(listing.FOLLOW.name)
@@ -54,7 +60,7 @@ def main(values: Values) -> int:
             "PORT": _port_cell,
             "INSTANCE": _instance_cell,
             "SETUP": lambda row: None if row["setup_us"] is None else latency(row["setup_us"]),
-            "RULE": lambda row: row["rule"] if all_rules or row["verdict"] != ALLOWED else None,
+            "RULE": lambda row: _rule_cell(row) if is_wide or row["verdict"] != ALLOWED else None,
         },
         defaults=(("COUNT", 1),) if has_count else (),
     )
@@ -86,13 +92,14 @@ COMMAND = Command(
 Denied: policy forbade it. Refused: nothing accepted it. Failed: another error. Audit: an audit rule allowed it.
 A name that did not resolve is a failed flow without a port (0 in JSON); destination holds the name.
 INSTANCE is the server's program and its host. SETUP is how long the switch took to answer the connect().
---wide also shows the rules that allowed flows.
+--wide also shows the rules that allowed flows, and why a connection's data is copied. --follow may print a flow before
+that is known.
 
 In a terminal, equal flows share the row of the last one, and COUNT says how many there were. With --follow or in a
 pipe, only a program's repeated connections to itself are left out, which is what health commands make. --all and JSON
 list every flow.
 
 JSON: [{time (ISO 8601), client, program (its id), client_host, service, destination, port, protocol, instance, host,
-transport, verdict, rule (or the reason), setup_us, dns_name (of an outside address)}]; null where there is none.
-With --follow, a line for each.""",
+transport, verdict, rule (or the reason), setup_us, dns_name (of an outside address), copied (the reason)}]; null
+where there is none. With --follow, a line for each.""",
 )

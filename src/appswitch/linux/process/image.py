@@ -8,15 +8,15 @@ from typing import NamedTuple
 
 from appswitch.linux.process import procfs, procmem
 
-_READ_SIZE = 4096
+_PAGE_SIZE = 4096
 
 
 class ProcessImage(NamedTuple):
-    """The path of a process's executable, its /proc/PID/maps, and the executable's first bytes."""
+    """The path of a process's executable, its /proc/PID/maps, and the executable's first page."""
 
     executable: str
     memory_map: str
-    start: bytes
+    first_page: bytes
 
 
 def executable_of(pid: int) -> str:
@@ -27,14 +27,12 @@ def executable_of(pid: int) -> str:
         return ""
 
 
-def read(pid: int, size: int = _READ_SIZE) -> ProcessImage:
-    """Return a process's image, with up to `size` bytes of its executable's first mapping."""
+def read(pid: int) -> ProcessImage:
+    """Return a process's image, whose parts are empty if it has exited."""
     executable = executable_of(pid)
     memory_map = procfs.mapped_files(pid)
-    data = bytearray()
+    first_page = b""
     if executable and (mapping := next((line for line in memory_map.split("\n") if executable in line), "")):
-        start, end = (int(address, 16) for address in mapping.partition(" ")[0].split("-"))
-        with suppress(OSError):  # it has exited
-            for address in range(start, min(end, start + size), _READ_SIZE):
-                data += procmem.read(pid, address, _READ_SIZE)
-    return ProcessImage(executable, memory_map, bytes(data))
+        with suppress(OSError):
+            first_page = procmem.read(pid, int(mapping.partition("-")[0], 16), _PAGE_SIZE)
+    return ProcessImage(executable, memory_map, first_page)

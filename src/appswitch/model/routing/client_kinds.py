@@ -1,35 +1,41 @@
-"""Classifies a process by what its non-blocking connects make of a failover.
+"""Recognizes the few clients whose non-blocking connects can fail over without a placeholder, which is faster.
 
-The fast way to fail over connects the program's own socket again, so poll() reports the first instance's error for a
-moment, although SO_ERROR then gives 0. A placeholder hides that error. But it is slower, and can be replaced only if
-the client reads SO_ERROR before it uses the socket. tests/system/hosts/test_hosts_failover_clients.py tries the
-clients that are named here.
+That way connects the program's own socket again, so poll() reports the first instance's error for a moment, although
+SO_ERROR then gives 0. Many clients give up at that error, and some never notice the connection afterwards. So it is
+only for the programs that tests/system/hosts/test_hosts_failover_clients.py tries, and only while they have loaded no
+other network code. That rules out every interpreter.
 """
 
 from __future__ import annotations
 
 import re
-from enum import Enum, auto
+import struct
 
-
-class ClientKind(Enum):
-    #: It gives up at POLLERR or POLLHUP, or if its first write would block. It always reads SO_ERROR.
-    STRICT = auto()
-    #: It believes SO_ERROR, or retries by itself.
-    TOLERANT = auto()
-    UNKNOWN = auto()
-
-
-_STRICT_FILES = re.compile(r"/(?:libcurl[-.]|libjvm\.so|(?:curl|git-remote-https?|java|pgbouncer)$)", re.MULTILINE)
-_TOLERANT_EXECUTABLES = re.compile(r"(?:python|php|php-fpm)[0-9.t]*|node|nginx|haproxy|psql")
+_TESTED_EXECUTABLES = ("nginx", "haproxy")
+#: The shared libraries of those programs that open no connection of their own.
+_HARMLESS_LIBRARY = re.compile(
+    r"(?:ld-linux[-\w]*|ld-musl[-\w]*|lib(?:c|m|dl|rt|pthread|resolv|nss_(?:files|dns|compat|systemd)|gcc_s|stdc\+\+|atomic"
+    r"|crypt|ssl|crypto|gcrypt|gpg-error|pcre[-\w]*|z|zstd|lzma|lz4|cap|systemd|jemalloc|lua5\.\d|opentracing[-\w]*))\.so"
+)
+_LIBRARY_NAME = re.compile(r"[^/\n]+\.so\b[^/\n]*$", re.MULTILINE)
 #: The type and name of the ELF note with Go's build ID.
 _GO_NOTE = b"\4\0\0\0Go\0\0"
+#: The offset of the section headers, in the header of a 64-bit ELF file.
+_SECTIONS_OFFSET = struct.Struct("=40xQ")
 
 
-def classify(executable: str, memory_map: str, first_page: bytes) -> ClientKind:
-    """Return the kind of a process, given its executable's path and first page, and its /proc/PID/maps."""
-    if _STRICT_FILES.search(memory_map):
-        return ClientKind.STRICT
-    if _TOLERANT_EXECUTABLES.fullmatch(executable.rpartition("/")[2]) or _GO_NOTE in first_page:
-        return ClientKind.TOLERANT
-    return ClientKind.UNKNOWN
+def survives_failover(executable: str, memory_map: str, first_page: bytes) -> bool:
+    """Return whether a process needs no placeholder, given its executable's path and first page, and /proc/PID/maps."""
+    is_tested = executable.rpartition("/")[2] in _TESTED_EXECUTABLES or _is_pure_go(first_page)
+    return is_tested and all(map(_HARMLESS_LIBRARY.match, _LIBRARY_NAME.findall(memory_map)))
+
+
+def _is_pure_go(first_page: bytes) -> bool:
+    """Return whether Go's own linker made an executable, which it does only if no package but Go's own has C code.
+
+    Unlike other linkers, it puts the section headers at the start of the file.
+    """
+    if _GO_NOTE not in first_page or len(first_page) < _SECTIONS_OFFSET.size:
+        return False
+    [sections_offset] = _SECTIONS_OFFSET.unpack_from(first_page)
+    return bool(0 < sections_offset < len(first_page))

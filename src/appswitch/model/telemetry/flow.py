@@ -48,7 +48,8 @@ class Flow(NamedTuple):
     """One flow. The field names are JSON keys.
 
     `program` is the client's number if it runs on this host. `host` is the instance's host, or "" for this one. `rule`
-    is the deciding policy rule, or the reason for a failure.
+    is the deciding policy rule, or the reason for a failure. `copied` says why the gateway process of the client's host
+    copies the connection's data, if it does.
     """
 
     client: str
@@ -62,6 +63,7 @@ class Flow(NamedTuple):
     transport: str | None = None
     instance: int | None = None
     host: str | None = None
+    copied: str | None = None
 
     @property
     def is_lookup(self) -> bool:

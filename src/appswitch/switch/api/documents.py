@@ -316,6 +316,7 @@ class Flow(TypedDict):
     verdict: Annotated[str, "allowed, audit, denied, refused or failed."]
     rule: Annotated[str | None, "The rule that decided, or why it failed."]
     setup_us: int | None
+    copied: Annotated[str | None, "Why the client's switch copies the connection's data, if it does."]
 
 
 class Event(TypedDict):

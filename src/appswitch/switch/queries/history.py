@@ -32,8 +32,8 @@ from appswitch.table.telemetry import flows as flow_files
 from appswitch.table.telemetry.history import Reading
 from appswitch.text.annotated import schema_of
 
-#: Defaults for the keys that hosts of version 0.2.0 do not send.
-_DEFAULTS = {"dns_name": None}
+#: Defaults for the keys that hosts of older versions do not send: `dns_name` up to 0.2.0, and `copied` up to 0.7.0.
+_DEFAULTS = {"dns_name": None, "copied": None}
 #: The document that each row of a listing is.
 _DOCUMENTS = {"flows": documents.Flow, "events": documents.Event}
 

@@ -22,7 +22,7 @@ from appswitch.linux.storage import reserve
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.model.telemetry import flow as model
-from appswitch.model.telemetry.flow import ALLOWED, VERDICTS, Flow
+from appswitch.model.telemetry.flow import ALLOWED, PASSED, VERDICTS, Flow
 from appswitch.table.telemetry import history
 from appswitch.table.telemetry.history import MAX_VALUE, VALUE_BITS, Layout, Reading
 
@@ -92,6 +92,16 @@ class Recorder:
             self.add(model.reached(program, reach, row, transport).ended(code), started_at)
         else:
             self.reached(program, reach, row, transport, started_at)
+
+    def mark_copied(self, started_at: int, reason: str) -> None:
+        """Add to the flow of the successful connect that began at this time why its data is copied."""
+        for ring in (self.allowed, self._others):
+            for index, timestamp, microseconds in ring.since(started_at):
+                if microseconds != (timestamp - started_at) // 1000 + 1 or not (fields := ring.description_of(index)):
+                    continue
+                if (flow := Flow(*fields)).verdict in PASSED:
+                    ring.amend(index, self._entry(flow._replace(copied=reason)).reference)
+                    return
 
     def entry_of(self, program: int, reach: Reach, row: Service, transport: str) -> Entry:
         return self._entry(model.reached(program, reach, row, transport))

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from appswitch.table.codec import pack, unpack
@@ -76,6 +76,34 @@ class Writer:
         words[offset + 1] = reference_and_value
         words[_COUNT] = count + 1
 
+    def since(self, earliest: int) -> Iterator[tuple[int, int, int]]:
+        """Yield the index, the time and the value of each record that is not older than `earliest`, newest first."""
+        count = self.words[_COUNT]
+        for index in reversed(range(max(0, count - self._records), count)):
+            offset = self._offset(index)
+            if self.words[offset] < earliest:
+                return
+            yield index, self.words[offset], self.words[offset + 1] & MAX_VALUE
+
+    def description_of(self, index: int) -> Any:
+        """Return the fields of a record's description, or None if they were overwritten."""
+        written, capacity = self.words[_WRITTEN], len(self._descriptions)
+        distance = (written - (self.words[self._offset(index) + 1] >> VALUE_BITS)) % _POSITIONS
+        return None if distance > capacity else _unpack_at(self._descriptions, (written - distance) % capacity)
+
+    def amend(self, index: int, reference: int) -> None:
+        """Give a record another description. Readers that have seen the record do not get it again."""
+        offset = self._offset(index) + 1
+        self.words[offset] = reference | self.words[offset] & MAX_VALUE
+
+    def _offset(self, index: int) -> int:
+        return _FIRST_RECORD + index % self._records * 2
+
+
+def _unpack_at(data: bytes | memoryview, offset: int) -> Any:
+    length = int.from_bytes(data[offset : offset + 2])
+    return unpack(bytes(data[offset + 2 : offset + 2 + length]))
+
 
 def _storable(text: str) -> str:
     return text[:_MAX_TEXT_LENGTH].encode(errors="replace").decode()
@@ -113,7 +141,6 @@ def read(fd: int, layout: Layout, seen: dict[str, int]) -> Reading:
             if distance > layout.descriptions:
                 break  # its description was overwritten
             offset = layout.descriptions_start - layout.start + (written - distance) % layout.descriptions
-            length = int.from_bytes(data[offset : offset + 2])
-            descriptions[position] = unpack(data[offset + 2 : offset + 2 + length])
+            descriptions[position] = _unpack_at(data, offset)
         records.append((timestamp, position, word & MAX_VALUE))
     return Reading(ring_id, count, records[::-1], descriptions, count - first_unseen - len(records))

@@ -1,60 +1,62 @@
-"""Finds out which processes of a program get a placeholder while a connect may still fail over.
+"""Knows how a program's clients are served while a non-blocking connect may still fail over.
 
-`model.routing.client_kinds` has the reasons. An unknown executable gets one once it was seen to read SO_ERROR.
+Every client gets a placeholder, except those of `model.routing.client_kinds`. A placeholder can be replaced only during
+a trapped call, so the data of a client that never reads SO_ERROR would have to be copied. Until a client has read it,
+its connect() is therefore held for a moment, in which a server nearby answers.
 """
 
 from __future__ import annotations
 
 import time
-from typing import Final, NamedTuple
+from typing import Final
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import image
-from appswitch.model.routing.client_kinds import ClientKind, classify
+from appswitch.model.routing.client_kinds import survives_failover
 
-#: Seconds after which a process is examined again, because it may have loaded a library or executed another program.
+#: Seconds after which a process is examined again, because it may have loaded a library.
 _RECHECK_INTERVAL = 5.0
+#: The size of each dictionary. A client that was evicted is examined, and held, like a new one.
 _MAX_CACHED = 1024
 
-
-class _Process(NamedTuple):
-    executable: str
-    kind: ClientKind
-    valid_until: float
+#: A process, and the address of its call of connect(). That address changes when it executes another program.
+Client = tuple[int, int]
 
 
 class FailoverClients:
     def __init__(self) -> None:
-        #: The time until which each process needs no placeholder. The compiled core asks Python about any other.
-        self.direct_until: Final = BoundedDict[int, float](_MAX_CACHED)
-        self._processes = BoundedDict[int, _Process](_MAX_CACHED)
-        #: Whether the processes with an executable and a kind read SO_ERROR, as far as that has been observed.
-        self._reads_error = BoundedDict[tuple[str, ClientKind], bool](_MAX_CACHED)
+        #: The time until which each client needs no placeholder. The compiled core asks Python about any other.
+        self.direct_until: Final = BoundedDict[Client, float](_MAX_CACHED)
+        #: The clients whose next SO_ERROR is awaited, by process. The compiled core leaves that call to Python.
+        self.observed: Final = BoundedDict[int, Client](_MAX_CACHED)
+        self._placeholder_until = BoundedDict[Client, float](_MAX_CACHED)
+        #: Whether a client reads SO_ERROR before it uses a socket, as far as that has been observed.
+        self._reads_error = BoundedDict[Client, bool](_MAX_CACHED)
 
-    def needs_placeholder(self, pid: int) -> bool:
-        process = self._processes.get(pid)
-        if process is None or time.monotonic() >= process.valid_until:
-            process = self._processes[pid] = _examine(pid)
-        if self._reads_error.get((process.executable, process.kind), process.kind is ClientKind.STRICT):
+    def needs_placeholder(self, client: Client) -> bool:
+        now = time.monotonic()
+        if now < self._placeholder_until.get(client, 0.0):
             return True
-        self.direct_until[pid] = process.valid_until
-        return False
+        if now < self.direct_until.get(client, 0.0):
+            return False
+        pid, _ = client
+        is_direct = survives_failover(*image.read(pid))
+        (self.direct_until if is_direct else self._placeholder_until)[client] = now + _RECHECK_INTERVAL
+        return not is_direct
 
-    def on_error_read(self, pid: int) -> None:
-        """Record that a process has read the result of a connect before it used the socket."""
-        process = self._processes.get(pid)
-        if process is not None and process.kind is ClientKind.UNKNOWN:
-            key = process.executable, process.kind
-            if key not in self._reads_error:
-                self._reads_error[key] = True
-                self.direct_until.clear()
+    def reads_error(self, client: Client) -> bool:
+        """Return whether the client is known to ask for the result of its connects. If that is open, observe it."""
+        if client not in self._reads_error:
+            pid, _ = client
+            self.observed[pid] = client
+        return self._reads_error.get(client, False)
 
-    def on_placeholder_used(self, pid: int) -> None:
-        """Record that a process has used a placeholder without asking, so that its like get no further one."""
-        if (process := self._processes.get(pid)) is not None:
-            self._reads_error[process.executable, process.kind] = False
+    def on_error_read(self, pid: int, *, is_before_use: bool) -> None:
+        """Record that an observed process has read SO_ERROR. It counts only for a new connection that is unused."""
+        client = self.observed.pop(pid)
+        if is_before_use and client not in self._reads_error:
+            self._reads_error[client] = True
 
-
-def _examine(pid: int) -> _Process:
-    executable, memory_map, first_page = image.read(pid)
-    return _Process(executable, classify(executable, memory_map, first_page), time.monotonic() + _RECHECK_INTERVAL)
+    def on_copied(self, client: Client) -> None:
+        """Record that a client has not asked in time. Its connects are held from now on, even if others of them ask."""
+        self._reads_error[client] = False

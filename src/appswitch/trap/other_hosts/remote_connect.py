@@ -70,6 +70,8 @@ class RemoteConnect(Dialer):
         #: Whether this class made the socket non-blocking.
         self.set_nonblocking = False
         self.waiting: WaitingCall | None = None
+        #: When the program's connect() began, by `linux.events.clock`. That identifies its flows.
+        self.called_at = 0
         #: The part of the header that must be sent before any other data.
         self.unsent = b""
         self._header_in_syn = False
@@ -81,10 +83,6 @@ class RemoteConnect(Dialer):
     def should_sample(self) -> bool:
         """Return whether to sample this connect's outcome, to learn whether the path drops data in the SYN."""
         return self._header_in_syn and self._hosts.peer(self.row.real[0]).is_check_due(self.started_at)
-
-    def is_finished_and_unused(self, sock: _socket.socket) -> bool:
-        """Return whether the handshake has ended, and the socket has sent nothing but the header."""
-        return not tcp.is_connecting(sock) and tcp.data_segments_sent(sock) <= 1
 
     def start(self, sock: _socket.socket) -> State:
         self._sock = sock

@@ -63,7 +63,7 @@ class Recovery:
         worker = self._worker
         events = worker.events
         for connect in list(worker.background.values()):
-            events.guard(connect.splice)  # the gateway relays it; the next worker recovers only pending ones
+            events.guard(connect.prepare_for_restart)
         events.send_answers()
         events.guard(handover.save, worker, self._supervisor, self._arrivals, self._published, self._extensions)
         events.guard(self._call_state.save)

@@ -5,8 +5,9 @@
        └──> FAILED: poll reports an error, and SO_ERROR or the next connect() gives the errno
 
 A descriptor can be replaced only during a trapped call. A blocking connect() is one, and so are the two ways to ask for
-the result of a non-blocking one: getsockopt(SO_ERROR), and another connect(). An `End` is the worker's record of the
-program's socket, and a `Note` has the connection's virtual addresses.
+the result of a non-blocking one: getsockopt(SO_ERROR), and another connect(). A non-blocking connect() can also be
+*held* for a moment, so that a program which never asks gets the real socket in that very call. An `End` is the worker's
+record of the program's socket, and a `Note` has the connection's virtual addresses.
 
 If the program forks in the meantime, only the process that asks keeps the connection.
 
@@ -23,6 +24,7 @@ from __future__ import annotations
 import _socket
 import errno
 import fcntl
+import math
 import os
 import select
 import socket
@@ -57,6 +59,12 @@ CHECK_INTERVAL = 0.25
 _CHECKS_PER_SECOND = 1000
 #: Seconds in which the program must ask for the result: if the peer has already sent data, and otherwise.
 HANDOVER_TIMEOUT_WITH_DATA, HANDOVER_TIMEOUT = 0.1, 2.0
+#: The former for a program that is expected to ask. The latter does not apply to it.
+EXTENDED_HANDOVER_TIMEOUT = 0.5
+#: The reasons for copying a connection's data, as its flow shows them.
+USED_BEFORE_ASKING = "the client used the socket before it read SO_ERROR"
+NOT_ASKED_IN_TIME = "the client did not read SO_ERROR in time"
+WORKER_RESTARTED = "the switch restarted before the client read SO_ERROR"
 #: Seconds for which the errno of a failure is kept. After that the kernel reports ECONNRESET.
 ERROR_LIFETIME = 60.0
 
@@ -82,11 +90,14 @@ class BackgroundConnect(DetachedConnect):
         self.state = BackgroundState.PENDING
         #: SO_ERROR has reported success already.
         self.promised = False
-        #: Set if the program is expected to ask for the result, which gives it longer. Called if it does not.
-        self.on_unasked: Callable[[], None] | None = None
+        #: Whether the program is expected to ask for the result, which gives it longer.
+        self.will_ask = False
+        #: Called if it has not asked, so that its data is copied.
+        self.on_copied: Callable[[], object] = lambda: None
         self._finder, self._port, self._peer = finder, port, peer
         self._real: _socket.socket | None = None
         self._waiting: list[WaitingCall] = []
+        self._held: WaitingCall | None = None
         self._readers: set[int] = set()  # the threads that were blocked reading the placeholder
         self._code = self._handle = 0
         self._ready_since = 0.0
@@ -137,6 +148,22 @@ class BackgroundConnect(DetachedConnect):
         self.called_by = called_by
         self.bound_address = attempt.bound_address
         return self
+
+    def hold(self, call: Call, deadline: float, on_timeout: Callable[[], object]) -> None:
+        """Delay the EINPROGRESS of a non-blocking connect() until the outcome is known, or until the deadline."""
+
+        def time_out() -> None:
+            on_timeout()
+            self.worker.handle(self._resume, self.program, call)
+
+        self._held = self._park(self.program, call, math.inf)
+        self._held.until(deadline, time_out)
+
+    def prepare_for_restart(self) -> None:
+        """Leave nothing that the next worker could not recover, which is only a pending connect and a blocking call."""
+        if self._held is not None:
+            self._held.answer(errno.EINPROGRESS)
+        self.splice(WORKER_RESTARTED)
 
     def is_still_wanted(self) -> bool:
         if self.state is BackgroundState.PENDING and (sock := self._copy_placeholder()) is not None:
@@ -192,7 +219,7 @@ class BackgroundConnect(DetachedConnect):
             placeholder.fail(sock)
         self._resume_calls()
 
-    def splice(self) -> None:
+    def splice(self, reason: str = USED_BEFORE_ASKING) -> None:
         """If READY, leave the placeholder with the program, and have the gateway process forward its data."""
         if self.state is not BackgroundState.READY or self._real is None:
             return
@@ -207,8 +234,8 @@ class BackgroundConnect(DetachedConnect):
         assert self.worker.splices is not None
         self.worker.splices.send(messages.Splice(self._peer.fileno(), self._real.fileno()))
         self.worker.counters.add("spliced")
-        if self.on_unasked is not None:
-            self.on_unasked()
+        self.worker.flows.mark_copied(self.started_at, reason)
+        self.on_copied()
         self.close(reset=False)
 
     def close(self, *, reset: bool = True) -> None:
@@ -282,11 +309,12 @@ class BackgroundConnect(DetachedConnect):
         self.close(reset=False)
         return end
 
-    def _park(self, program: TrappedProgram, call: Call, deadline: float) -> None:
+    def _park(self, program: TrappedProgram, call: Call, deadline: float) -> WaitingCall:
         waiting = self.worker.pending.park(program, call)
         waiting.until(deadline, errno.EINPROGRESS)
         waiting.at_end(lambda: self._waiting.remove(waiting))
         self._waiting.append(waiting)
+        return waiting
 
     def _resume_calls(self) -> None:
         for waiting in self._waiting.copy():
@@ -298,7 +326,11 @@ class BackgroundConnect(DetachedConnect):
         with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
             if cookie_of(attempt.sock) != self.end.cookie:
                 raise Failure(errno.EBADF)  # another thread has replaced the descriptor
-            if not self.connect_again(attempt):
+            if self._held is not None and self._held.call is call:
+                if self.state is BackgroundState.READY:
+                    self._hand_over(attempt)
+                program.fail(call, errno.EINPROGRESS)  # the program learns the outcome in its usual way
+            elif not self.connect_again(attempt):
                 if tcp.has_failed(attempt.sock) or tcp.is_connecting(attempt.sock):
                     raise Failure(errno.ECONNABORTED)
                 program.reply(call)
@@ -308,7 +340,7 @@ class BackgroundConnect(DetachedConnect):
     def _on_timer(self) -> None:
         if self.state is BackgroundState.READY:
             if self._is_handover_overdue():
-                self.splice()
+                self.splice(NOT_ASKED_IN_TIME)
             else:
                 self._timer.start(HANDOVER_TIMEOUT_WITH_DATA)
             return
@@ -318,10 +350,10 @@ class BackgroundConnect(DetachedConnect):
     def _is_handover_overdue(self) -> bool:
         assert self._real is not None
         has_data = bool(handoff.poll_now(self._real.fileno()))
-        is_late = time.monotonic() > self._ready_since + HANDOVER_TIMEOUT
-        if self.on_unasked is not None:
-            return has_data and is_late
-        return has_data or is_late
+        waited = time.monotonic() - self._ready_since
+        if self.will_ask:
+            return has_data and waited > EXTENDED_HANDOVER_TIMEOUT
+        return has_data or waited > HANDOVER_TIMEOUT
 
     def _copy_placeholder(self) -> _socket.socket | None:
         """Return a copy of the program's placeholder, or None if it has closed that."""

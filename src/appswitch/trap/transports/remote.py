@@ -6,7 +6,8 @@ next one, even after the program has received it; `dialer.more` says that one is
 of that socket, a `Note` has its virtual addresses, and a `Reach` is the routing decision. The *compiled core* is the
 worker's C fast path, which starts common connects and leaves the difficult ones to this file.
 
-A client that would give up at the first instance's error holds a placeholder instead (`model.routing.client_kinds`).
+Few non-blocking clients tolerate seeing the first instance's error. All others hold a placeholder until an instance has
+answered (`inspection.failover_clients`).
 
 A program can notice these differences from a native connection:
 
@@ -24,7 +25,7 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import chain, islice
 from socket import IPPROTO_TCP, SOCK_STREAM
@@ -42,10 +43,11 @@ from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, State
 from appswitch.peer.handoff import Note
-from appswitch.peer.tcp import has_failed, is_connecting
+from appswitch.peer.tcp import data_segments_sent, has_failed, is_connecting
 from appswitch.table.connections.ends import REMOTE, End
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.decisions import EgressPlan
+from appswitch.trap.inspection.failover_clients import Client
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.other_hosts.handshakes import Handshake
 from appswitch.trap.other_hosts.remote_connect import Address, RemoteConnect, host_family
@@ -53,7 +55,7 @@ from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, co
 from appswitch.trap.sockets import copy_to_remote
 from appswitch.trap.transports import egress_plans
 from appswitch.trap.transports.attempt import Attempt
-from appswitch.trap.transports.background import BackgroundConnect, Connect
+from appswitch.trap.transports.background import BackgroundConnect, BackgroundState, Connect
 from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.transports.egress import CONNECTED, confirm
 from appswitch.trap.worker import Worker
@@ -61,6 +63,10 @@ from appswitch.trap.worker import Worker
 _FASTOPEN_NO_COOKIE = 34  # linux/tcp.h
 #: Seconds that getsockopt(SO_ERROR) may wait for the next instance. That covers a LAN, and stalls no event loop.
 FAILOVER_GRACE = 0.005
+#: Seconds for which a non-blocking connect() may be held, so that its client gets the real socket at once.
+MAX_HOLD = 0.005
+#: After this many holds in a row have timed out, connects to that host are not held until one is quick again.
+MAX_SLOW_HANDSHAKES = 3
 #: The maximum number of further ClusterIP endpoints that one socket may fail over to.
 MAX_FAILOVERS = 3
 
@@ -77,6 +83,7 @@ def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> Non
         targets = dict.fromkeys(rows, server) | _failover_targets(_peek_endpoints(attempt), attempt.reach, family)
         dialer = _EndpointsConnect(worker, attempt.family, targets, client, party)
     dialer.recorder = attempt.recorder("remote")
+    dialer.called_at = attempt.started_at
     started, attempt.started_remote = attempt.started_remote, None  # the compiled core's socket and unsent header
     with closing(started[0] if started else _socket.socket(dialer.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as new:
         nonblocking = attempt.copy_settings(new)
@@ -94,17 +101,43 @@ def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> Non
             attempt.restore_options(options)
             raise Failure(dialer.code)
         may_fail_over = nonblocking and dialer.more and dialer.state is State.CONNECTING
-        clients = program.failover_clients
         # The rest of a header must be sent before the program may write.
-        if dialer.unsent or (may_fail_over and clients.needs_placeholder(program.group(call.tid))):
-            on_unasked = None if dialer.unsent else partial(clients.on_placeholder_used, program.group(call.tid))
+        if dialer.unsent or (may_fail_over and program.failover_clients.needs_placeholder(_client_of(attempt))):
             attempt.restore_options(options)
-            connect = BackgroundConnect.begin(attempt, note)
-            connect.on_unasked = on_unasked
-            _BackgroundDial(connect, dialer, _duplicate(dialer, new))
+            _continue_in_background(attempt, note, dialer, _duplicate(dialer, new))
             return
         end = _install(attempt, dialer, new, note, nonblocking)
         follow(worker, program, call, dialer, new, end, nonblocking=nonblocking)
+
+
+def _client_of(attempt: Attempt) -> Client:
+    return attempt.program.group(attempt.call.tid), attempt.call.ip
+
+
+def _continue_in_background(attempt: Attempt, note: Note, dialer: RemoteConnect, sock: _socket.socket) -> None:
+    """Give the caller a placeholder while the dialer continues on `sock`, which this function owns."""
+    clients, client = attempt.program.failover_clients, _client_of(attempt)
+    is_nonblocking_connect = attempt.call.nr == NR.connect and bool(attempt.open_flags() & os.O_NONBLOCK)
+    will_ask = not is_nonblocking_connect or clients.reads_error(client)
+    peer = attempt.worker.hosts.peer(dialer.row.real[0])
+    is_held = not will_ask and peer.slow_handshakes < MAX_SLOW_HANDSHAKES
+    with ExitStack() as on_failure:
+        on_failure.callback(sock.close)
+        connect = BackgroundConnect.install(attempt, note) if is_held else BackgroundConnect.begin(attempt, note)
+        on_failure.pop_all()
+    if is_nonblocking_connect:
+        connect.will_ask = will_ask
+        connect.on_copied = partial(clients.on_copied, client)
+    dial = _BackgroundDial(connect, dialer, sock)
+
+    def on_timeout() -> None:
+        if connect.state is BackgroundState.PENDING:
+            dial.check()  # the worker may have been too busy to notice the answer
+        peer.slow_handshakes = peer.slow_handshakes + 1 if connect.state is BackgroundState.PENDING else 0
+
+    if is_held:
+        connect.hold(attempt.call, time.monotonic() + MAX_HOLD, on_timeout)
+    dial.check()
 
 
 def _peek_endpoints(connect: Connect) -> list[Choice]:
@@ -160,7 +193,7 @@ def dial(connect: DetachedConnect, reach: Reach, port: int, rows: Sequence[Servi
     if dialer.start(sock) is State.FAILED:
         sock.close()
         return dialer.code
-    _BackgroundDial(connect, dialer, sock)
+    _BackgroundDial(connect, dialer, sock).check()
     return 0
 
 
@@ -208,6 +241,7 @@ def resumed(
         targets |= _failover_targets(upcoming, reach, host_family(end.family, rows))
         dialer = _EndpointsConnect(worker, end.family, targets, end.local, party)
     dialer.recorder = partial(worker.flows.ended, program.number, reach, "remote", started_at)
+    dialer.called_at = started_at
     dialer.resume(rows[0], attempt_started)
     return dialer
 
@@ -333,16 +367,15 @@ def _check_on_timeouts(
 
 
 class _BackgroundDial:
-    """Runs a dialer in the background, because its header must be sent before the program's data. Owns `sock`."""
+    """Runs a dialer for a detached connect, and owns `sock`. Call `check` once, to start its timeout."""
 
     def __init__(self, connect: DetachedConnect, dialer: RemoteConnect, sock: _socket.socket) -> None:
         self._connect, self._dialer, self._sock, self._events = connect, dialer, sock, connect.worker.events
-        self._handle = self._events.watch(sock.fileno(), lambda _: self._check(), CONNECTED)
-        self._timer = Timer(self._events, self._check)
+        self._handle = self._events.watch(sock.fileno(), lambda _: self.check(), CONNECTED)
+        self._timer = Timer(self._events, self.check)
         connect.abort = self._give_up
-        self._check()
 
-    def _check(self) -> None:
+    def check(self) -> None:
         if (outcome := self._dialer.check(self._sock)) is None:
             if self._dialer.more:
                 self._timer.start(self._dialer.deadline - time.monotonic())
@@ -352,7 +385,10 @@ class _BackgroundDial:
             self._sock.close()
             self._connect.fail(outcome)
         else:
-            self._connect.worker.counters.add("remote")
+            worker, dialer = self._connect.worker, self._dialer
+            if time.monotonic() - dialer.started_at < MAX_HOLD:
+                worker.hosts.peer(dialer.row.real[0]).slow_handshakes = 0
+            worker.counters.add("remote")
             self._connect.succeed(self._sock)
 
     def _give_up(self) -> None:
@@ -366,6 +402,20 @@ class _BackgroundDial:
 
 
 # the program's later calls on its socket ------------------------------------------------------------------
+
+
+def observe_error_read(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Learn from getsockopt(SO_ERROR) whether the caller asks for the result of a connect before it uses the socket.
+
+    A repeated connect() would say nothing about other sockets: hiredis makes one only for blocking connections.
+    """
+    if (pid := program.group(call.tid)) not in program.observed_clients:
+        return
+    with program.socket_of(call) as sock:
+        end = worker.ends.get(cookie_of(sock))
+        if end is not None and end.kind == REMOTE and not end.server and not is_connecting(sock):
+            is_before_use = data_segments_sent(sock) <= 1  # the header
+            program.failover_clients.on_error_read(pid, is_before_use=is_before_use)
 
 
 def answer_error(
@@ -394,9 +444,6 @@ def answer_error(
 
     code = dialer.code
     with closing(_duplicate(dialer, sock)) as ours:
-        # A repeated connect() says nothing about other sockets: hiredis makes one only for blocking connections.
-        if call.nr == NR.getsockopt and dialer.is_finished_and_unused(ours):
-            program.failover_clients.on_error_read(program.group(call.tid))
         if dialer.state is not State.FAILED:
             is_failing_over = dialer.attempts > 1 if is_connecting(ours) else has_failed(ours) and dialer.more
             if not is_failing_over:  # the program asks too early, or the kernel's answer is final
@@ -420,8 +467,9 @@ def _move_to_background(
         if attempt.examine() and attempt.cookie == cookie and (end := attempt.previous_end) is not None:
             connect = BackgroundConnect.install(attempt, Note(REMOTE, *end.local, *end.peer))
             connect.promised = True
+            connect.started_at = dialer.called_at
             worker.remote_connects.forget(cookie)
-            _BackgroundDial(connect, dialer, _duplicate(dialer, attempt.sock))
+            _BackgroundDial(connect, dialer, _duplicate(dialer, attempt.sock)).check()
 
 
 def _duplicate(dialer: RemoteConnect, sock: _socket.socket) -> _socket.socket:

@@ -2,13 +2,17 @@
 # It `asks` for the result of a connect, does so `late`, `repeats` the connect instead, or only `polls`.
 use IO::Poll;
 use Socket;
+use Time::HiRes qw(time);
 
 my $host = shift;
 for (@ARGV) {
     my ($way, $port) = split /:/;
     socket(my $socket, AF_INET, SOCK_STREAM, 0);
     $socket->blocking(0);
-    connect($socket, sockaddr_in($port, inet_aton($host)));
+    my $start = time;
+    connect($socket, sockaddr_in($port, inet_aton($host))) and die "connect has succeeded at once";
+    $!{EINPROGRESS} or die "connect: $!";
+    print "connect took ", time - $start, "\n";
     my $poll = IO::Poll->new;
     $poll->mask($socket => POLLOUT);
     $poll->poll(60);
