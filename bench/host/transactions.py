@@ -17,7 +17,7 @@ CASE = "transactions"
 PINNED, UNPINNED = "one core", "unpinned"
 SERVERS = ("blocking", "polling")
 NATIVE, APPSWITCH = "native loopback", Lab.APPSWITCH
-OVER_TCP = " over TCP"
+OVER_UNIX = " over Unix"
 SERVICE_PORT = 7000
 CPU = 0
 UNPINNED_FACTOR = 3
@@ -47,7 +47,7 @@ Measure = Callable[[str], Taken]
 
 def cells_of(placement: str) -> list[str]:
     """Return the cell names of a CPU placement, such as "polling server, one core"."""
-    return [f"{server} server{way}, {placement}" for way in ("", OVER_TCP) for server in SERVERS]
+    return [f"{server} server{way}, {placement}" for way in ("", OVER_UNIX) for server in SERVERS]
 
 
 def run(lab: Lab) -> None:
@@ -106,7 +106,7 @@ def _appswitch(lab: Lab, cpu: int | None, without: str, cleanup: ExitStack) -> M
         switch.wait_service(name, server)
 
     def measure(cell: str) -> Taken:
-        mode, transport = cell.split()[0], "tcp" if OVER_TCP in cell else "auto"
+        mode, transport = cell.split()[0], "unix" if OVER_UNIX in cell else "auto"
         argv = switch.run(*lab.transact, "client", f"bench-{mode}", str(ports[mode]), *repeats, transport=transport)
         return parse(lab.procs.run(argv, env=switch.env, cpu=cpu))
 

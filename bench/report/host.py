@@ -72,8 +72,7 @@ def _connections(run: Run) -> str:
 {table(head, rows)}
 
 One client makes one connection at a time. A *blocking* server waits in `accept()` and `read()`, and a *polling* server
-in `epoll_wait()`. *Over TCP* uses `--transport tcp`, which is also what
-[some programs get by default](../reference/differences.md#when-a-connection-stays-tcp).
+in `epoll_wait()`. *Over Unix* uses [`--transport unix`](../reference/differences.md#unix-sockets-in-place-of-tcp).
 """
 
 

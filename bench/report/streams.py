@@ -20,7 +20,9 @@ def files(run: Run) -> dict[str, str]:
     text = f"""
 ## One stream
 
-This section measures an open connection within a host, on the networks of the [workloads](#ordinary-workloads).
+This section measures an open connection within a host, on the networks of the [workloads](#ordinary-workloads). It
+repeats the experiment of the paper's Figure 3. *Unix* is root's switch with the paper's Unix sockets,
+[`--transport unix`](../reference/differences.md#unix-sockets-in-place-of-tcp), in place of TCP.
 
 {made(run, "make bench WHAT=streams")}
 

@@ -16,9 +16,11 @@ NAME, PLOT = "workload-benchmarks", "workloads.svg"
 CASE, SWITCH_TIME, KERNEL_SHARE = "workloads", "workloads switch time", "workloads switch time in the kernel"
 NATIVE, BRIDGE, FLOOR, APPSWITCH, USER, KERNEL = "native", "bridge", "floor", "AppSwitch", "user", "kernel"
 CACHED, CACHED_KERNEL = "hosts-cache", "kernel-hosts-cache"
+#: Root's switch with `--transport unix`, which only the streams measure.
+UNIX = "unix"
 NETWORKS = NATIVE, BRIDGE, FLOOR, APPSWITCH, USER, KERNEL, CACHED, CACHED_KERNEL
 #: The networks in the table of rates.
-COLUMNS = BRIDGE, USER, APPSWITCH, KERNEL, FLOOR, NATIVE
+COLUMNS = BRIDGE, USER, APPSWITCH, UNIX, KERNEL, FLOOR, NATIVE
 #: The workloads that look up a name for most requests. Only they are measured with `--hosts-cache`.
 BY_NAME = "php", "requests", "redis-name", "lookup"
 #: The workloads and networks that `run` refuses to combine.
@@ -66,8 +68,8 @@ def files(run: Run) -> dict[str, str]:
     text = f"""
 ## Ordinary workloads
 
-Servers and clients run with their default settings. *AppSwitch* is root's switch. *User* is an ordinary user's switch
-with `--transport tcp`, as on older kernels; new ones give it Unix pairs. *Kernel* has the
+Servers and clients run with their default settings. *AppSwitch* is root's switch. *User* is an ordinary user's switch.
+*Kernel* has the
 [kernel generator](../reference/generators.md#the-kernel-generator) for all programs. The *floor* traps the same calls
 as AppSwitch and hands over a descriptor, but does nothing else. No switch of this design can connect much faster.
 

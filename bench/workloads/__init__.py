@@ -9,7 +9,7 @@ programs/   the pages that the servers run, and the clients in Go, JavaScript an
 
 All networks run the same commands, and one failed request discards the figure. Applications get their database's name
 from a variable, nginx has its upstream's name in its configuration, and the load generators have theirs on the command
-line. The network *user* sets `--transport tcp` instead of lowering the machine's `net.core.wmem_max`.
+line.
 
 A run also prints the traps and the switch's processor time for each request. To repeat one comparison without writing
 the page, add `BENCH_ARGS="--only gunicorn --networks bridge,appswitch --rounds 3"`.

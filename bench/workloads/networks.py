@@ -10,7 +10,7 @@ from ..harness import bridge, names
 from ..harness.lab import Lab, need
 from ..harness.namespace import Namespace
 from ..harness.switch import Switch
-from ..report.workloads import APPSWITCH, BRIDGE, CACHED, CACHED_KERNEL, FLOOR, KERNEL, NATIVE, USER
+from ..report.workloads import APPSWITCH, BRIDGE, CACHED, CACHED_KERNEL, FLOOR, KERNEL, NATIVE, UNIX, USER
 
 #: The names of the programs on a host. On the bridge and under AppSwitch, each has its own address.
 WEB, APP, STORE, DNS, CLIENT = PROGRAMS = "web", "app", "store", "dns", "client"
@@ -135,12 +135,16 @@ class Switched(Network):
 
 
 class Rootless(Switched):
-    """An ordinary user's switch. With an older kernel's small socket buffers, it would choose TCP by itself."""
-
-    _transport = "tcp"
+    """The switch and its programs belong to an ordinary user."""
 
     def __init__(self, lab: Lab, cleanup: ExitStack) -> None:
         super().__init__(lab, cleanup, NOBODY)
+
+
+class OverUnix(Switched):
+    """All programs connect by Unix pairs."""
+
+    _transport = "unix"
 
 
 class InKernel(Switched):
@@ -169,6 +173,7 @@ NETWORKS = {
     BRIDGE: Bridged,
     FLOOR: Trapped,
     APPSWITCH: Switched,
+    UNIX: OverUnix,
     USER: Rootless,
     KERNEL: InKernel,
     CACHED: Cached,

@@ -61,12 +61,17 @@ static int accept_peer(int listener, struct name client)
     return -1;
 }
 
+/* Return the key and the address of the acceptor that the program's connections lead to. */
+static Object choose_acceptor(const struct attempt *attempt)
+{
+    Object v4 = boolean(is_v4(attempt->note.server)), index = GET(attempt->call->program, acceptor_index);
+    return CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual), index);
+}
+
 /* Connect to the worker's acceptor. Return the accepted socket or -1, and set `error` to the result of connect(). */
 static int to_acceptor(const struct attempt *attempt, int *error)
 {
-    Object program = attempt->call->program, v4 = boolean(is_v4(attempt->note.server));
-    Object acceptor_choice =
-        CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual), GET(program, acceptor_index));
+    Object program = attempt->call->program, acceptor_choice = choose_acceptor(attempt);
     Object found = lookup(GET(program, acceptors), item(acceptor_choice, 0));
     if (!found) {
         *error = EADDRNOTAVAIL;
@@ -313,10 +318,14 @@ bool connect_local(struct attempt *attempt)
     /* For another worker's listener the check is a system call, which a Unix pair does not need. */
     if ((listener || registered == IMMOVABLE) && has_window(attempt))
         return false;
+    attempt_set_addresses(attempt, UNIX);
+    /* Python creates the further acceptors. Find that out before a carrier takes a place in the queue. */
+    Object program = attempt->call->program;
+    if (GET_INT(program, acceptor_index) && !contains(GET(program, acceptors), item(choose_acceptor(attempt), 0)))
+        return false;
     attempt->waiter = listener ? waiter_first(listener) : NULL;
     if (!attempt->waiter && (attempt->carrier = carrier_open(attempt->row)) < 0)
         return false;
-    attempt_set_addresses(attempt, UNIX);
     if (registered == IMMOVABLE || !over_unix(attempt)) {
         if (registered == MOVABLE && has_window(attempt))
             return false; /* the caller has kept its socket, so Python can start over */

@@ -12,13 +12,18 @@ pytestmark = pytest.mark.extended
 SIZE = 16 << 20
 
 
-def test_iperf2_transfers_what_was_asked(switch: Switch) -> None:
+@pytest.mark.parametrize(("options", "transport"), [((), "tcp"), (("--transport", "unix"), "unix")])
+def test_iperf2_transfers_what_was_asked(switch: Switch, options, transport) -> None:
+    """This is the paper's experiment: the server has a name, an address and a group, and the client only the group."""
     # -P 1: serve one client, then end. -y C: one line of comma-separated values; the eighth is the bytes.
-    server = switch.run([need("iperf"), "-s", "-P", "1", "-y", "C"], name="perf")
+    server = switch.run([need("iperf"), "-s", "-P", "1", "-y", "C"], name="perf", ip="10.1.1.1", tags=["group=1"])
     switch.wait_service("perf", 5001)
-    client = switch.check([need("iperf"), "-c", "perf", "-n", str(SIZE), "-y", "C"], status=0)
+    client = switch.check(
+        [need("iperf"), "-c", "perf", "-n", str(SIZE), "-y", "C"], tags=["group=1"], options=options, status=0
+    )
     assert server.wait() == 0
     sent, received = (int(text.split(",")[7]) for text in (client.stdout, server.output()))
+    assert {flow["transport"] for flow in switch.cli("flows", "-o", "json")} == {transport}
     assert sent == received
     assert sent >= SIZE
 

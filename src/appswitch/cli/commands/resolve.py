@@ -63,7 +63,7 @@ COMMAND = Command(
     """
 It makes the same decision as for a real connect(), but connects to nothing. Without a port it shows all ports that
 are served. Round robin and random start with a different instance each time; the order shown is that of a first
-connection. A socket that cannot be replaced by a Unix socket uses TCP instead (docs/reference/differences.md).
+connection. Where it shows the transport unix, a socket that cannot be replaced uses TCP instead.
 
 An outside name is judged by the allow list of --as and by the policy's `domain`, without a DNS query, as if it had a
 public address. Without a port it shows those that are listed for the name, or else 443.

@@ -19,7 +19,7 @@ from appswitch.model.serving import placement
 from appswitch.text import system_text
 from appswitch.text.similar import similar_names
 
-#: Parts connect by TCP, so that they behave on one host as they do across hosts.
+#: Parts connect by TCP even under `up --transport unix`, so that they behave on one host as they do across hosts.
 TRANSPORT_OPTION = "--transport=tcp"
 MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
 #: The environment variables that every part gets.
