@@ -20,7 +20,7 @@ def test_only_existing_sockets_of_live_programs_are_listed() -> None:
     live = {UNIX: {1, 4, 3}, TCP: {3}, EGRESS: {5}}
     rows = live_connections(ends, {1: "a", 2: "b"}, lambda kind: live[kind])
     assert [(row["program"], row["name"], row["side"], row["transport"]) for row in rows] == [
-        (1, "a", "client", "tcp"),
+        (1, "a", "client", "unix"),
         (1, "a", "client", "egress"),
         (2, "b", "server", "tcp"),
     ]
