@@ -43,7 +43,9 @@ def db(shared_host, actor_file, python):
 
 @pytest.fixture(scope="module")
 def web(shared_host, db, actor_file, python):
-    with closing(start_actor(shared_host, actor_file.parent, python, "web", options=["--link=store=db"])) as actor:
+    with closing(
+        start_actor(shared_host, actor_file.parent, python, "web", options=["--link=store=db", "--transport=unix"])
+    ) as actor:
         actor(f"{ACTOR_CODE}\nDB = gethostbyname('db')")
         yield actor
 

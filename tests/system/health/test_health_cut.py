@@ -20,7 +20,7 @@ def await_checks(server, count):
     [
         (0, []),
         (1, []),
-        (0, ["--transport=tcp"]),
+        (0, ["--transport=unix"]),
         (0, ["--generator=kernel"]),
         (1, ["--generator=kernel"]),
         pytest.param(
@@ -29,7 +29,7 @@ def await_checks(server, count):
             marks=[pytest.mark.extended, pytest.mark.not_in("user", reason="needs root beside another user")],
         ),
     ],
-    ids=["local", "remote", "tcp", "kernel", "kernel-remote", "ptrace-user"],
+    ids=["local", "remote", "unix", "kernel", "kernel-remote", "ptrace-user"],
 )
 def test_connections_are_cut_once_another_instance_is_healthy(pair, actor_on, request, host, options):
     name = request.node.callspec.id + "-web"

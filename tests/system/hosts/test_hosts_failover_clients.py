@@ -59,9 +59,12 @@ class Lab:
         self._unused = iter(PORTS)
         self._rows = []
 
-    def service(self, first):
-        """Return the port of a new service with two instances, of which the first is refusing, silent or working."""
-        port = next(self._unused)
+    def service(self, first, port=None):
+        """Return the port of a new service with two instances, of which the first is refusing, silent or working.
+
+        At a given `port`, there is no second instance.
+        """
+        port = port or next(self._unused)
         address = self.far.neighbour(port)  # of its own, because a silent host is tried last for a while
         self.far.namespace.ip(f"addr add {address} dev eth0 nodad")
         row = remote_row(VIP, port, (address, SILENT_PORT if first == "silent" else 1))
@@ -143,6 +146,23 @@ def test_the_first_connect_of_an_unknown_client_shows_no_error(lab, way, failure
     assert lab.copy_reasons(port) == ([] if way == "asks" else [USED_BEFORE_ASKING])
     shown = f"data is copied: {USED_BEFORE_ASKING}" in lab.near.cli("flows", "--wide", "--to", f"{VIP}:{port}")
     assert shown == (way == "polls")
+
+
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_a_socket_that_another_host_has_refused_connects_locally_by_tcp(lab, actor_on, is_blocking):
+    name, port = f"local-{is_blocking}".lower(), lab.service("refusing", port=PORTS.stop + is_blocking)
+    server, client = actor_on(lab.near, name), actor_on(lab.near)
+    server("listener = listen(80)")
+    client("sock = socket()")
+    assert client.errno(f"sock.connect(({VIP!r}, {port}))") == "ECONNREFUSED"
+    client(f"sock.setblocking({is_blocking}); address = gethostbyname({name!r}), 80")
+    results = [client.errno("sock.connect(address)") for _ in range(3)]
+    assert results == ([None, "EISCONN", "EISCONN"] if is_blocking else ["EINPROGRESS", None, "EISCONN"])
+    server("accepted, peer = take(listener); accepted.sendall(b'last words'); accepted.close()")
+    assert client("sock.getsockname()") == server("peer")
+    client("poll = select.poll(); poll.register(sock, select.POLLRDHUP)")
+    assert client("poll.poll(TIMEOUT * 1000)[0][1] == select.POLLRDHUP"), "a Unix pair would add POLLHUP"
+    assert client("sock.recv(99).decode()") == "last words"
 
 
 def test_a_client_that_was_seen_to_ask_may_ask_late(lab):

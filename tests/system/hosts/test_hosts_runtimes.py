@@ -148,7 +148,7 @@ def test_a_server_sees_each_open_connection_from_another_port(hosts, actor_on):
         assert server("sock.getpeername() == peer")
         return server("peer[1]")
 
-    for first, second in ((far,), (near,)), ((near,), (far,)), ((near, "--transport", "tcp"), (near,)):
+    for first, second in ((far,), (near,)), ((near,), (far,)), ((near, "--transport", "unix"), (near,)):
         server("kept.clear(); sock = None")
         assert connect(*first) == 40000, "a closed connection does not keep its port"
         substitute = connect(*second)

@@ -50,7 +50,8 @@ class LargeServer:
         assert switch.start(up, "up", switch.mode.switch_owner, counting_environment(counts)).wait() == 0
         outside = stack.enter_context(socket.create_server((OUTSIDE, 0), backlog=1000))
         script = [python, large_server.__file__]
-        switch.run([*script, "server"], name="server", ip=large_server.LOCAL[0]).wait_output("ready")
+        pairs = ["--transport", "unix"]  # TCP would leave the client's socket in its epolls
+        switch.run([*script, "server"], name="server", ip=large_server.LOCAL[0], options=pairs).wait_output("ready")
         [self._server] = (row["pid"] for row in switch.ask("ps"))
         self._control, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         stack.enter_context(self._control).settimeout(DEADLINE)

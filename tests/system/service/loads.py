@@ -75,7 +75,7 @@ class Loads:
         self._file.chmod(0o644)
         self._files_before = _descriptors_when_idle(like or switch)
         self._servers = [
-            self._start("serve", name="web"),
+            self._start("serve", name="web", options=("--transport", "unix")),
             self._start("serve", name="tcp", options=("--transport", "tcp")),
         ]
         self._clients = [

@@ -92,7 +92,7 @@ def test_only_instances_that_may_be_reached_are_picked(actor: Start) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [(), ("--transport", "tcp")], ids=["auto", "tcp"])
+@pytest.mark.parametrize("options", [(), ("--transport", "unix")], ids=["auto", "unix"])
 def test_a_refused_socket_fails_immediately_and_can_be_reused(actor: Start, options: tuple[str, ...]) -> None:
     server = actor("guarded", tags=["group=1"])
     server("l = listen(80)")

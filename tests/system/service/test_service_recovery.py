@@ -81,7 +81,7 @@ def test_programs_do_not_notice_the_death_of_a_switch_process(switch: Switch, ow
 def test_an_older_epoll_follows_a_socket_that_connects(switch: Switch, own_actor: Start) -> None:
     """nginx registers a socket before it connects to an upstream."""
     own_actor("web")("greet(listen(80), 'hello')")
-    client = own_actor()
+    client = own_actor(options=["--transport", "unix"])  # which replaces its socket
     client("e, address = select.epoll(), gethostbyname('web')")
     kill(switch, "supervisor")
     for _ in range(2):  # in Python, then in the compiled core
