@@ -92,7 +92,8 @@ class Background(Protocol):
 
     Meanwhile the program holds a *placeholder*, a socket that stays in SYN_SENT. `pending_error` answers its SO_ERROR,
     and `connect_again` a repeated connect(). `fail` gives up with an errno. `splice` has the gateway process copy data
-    between the placeholder and the second socket, if that is connected. `close` releases everything.
+    between the placeholder and the second socket, if that is connected. `prepare_for_restart` ends what the next worker
+    could not continue. `close` releases everything.
     """
 
     program: TrappedProgram
@@ -102,6 +103,7 @@ class Background(Protocol):
     def connect_again(self, attempt: Any) -> bool: ...
     def fail(self, code: int) -> None: ...
     def splice(self) -> None: ...
+    def prepare_for_restart(self) -> None: ...
     def close(self) -> None: ...
 
 
