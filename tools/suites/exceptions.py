@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-EPIPE = "When the peer has closed or has shut both directions, poll adds `POLLHUP`; the first send gives `EPIPE`"
+EPIPE = "After the peer's close, the first send gives `EPIPE`, whereas with TCP only the second does."
 ADDRESS = "`sendto()` with an address on a connected socket gives `EISCONN` (TCP ignores the address)."
 ROOM = "`SO_SNDBUF` and `SO_RCVBUF` read back as they were set, and limit nothing"
 
