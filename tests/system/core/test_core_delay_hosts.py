@@ -3,14 +3,17 @@
 import os
 import signal
 from collections import Counter
+from contextlib import closing
 
 import pytest
 
+from support import direct_failover, modes
 from support.delay import slow_link
+from support.hosts import Hosts
 from support.program import wait_until
 from system.core.counting import TIMES, counted
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.skipif(modes.MYSELF.uid != 0, reason="hosts need root")]
 
 CONNECTS = {
     "blocking": "s = socket(); s.connect((web, 80))",
@@ -26,6 +29,15 @@ def restart_workers(host):
     for pid in pids:
         os.kill(pid, signal.SIGKILL)
     wait_until(lambda: pids.isdisjoint(host.processes()), lambda: "new workers")
+
+
+@pytest.fixture(scope="module")
+def pair(appswitch_command, tmp_path_factory, python):
+    """A cluster of two, whose clients get no placeholder: the core leaves those to Python."""
+    environment = direct_failover.environment(tmp_path_factory.mktemp("direct"), python)
+    with closing(Hosts(2, appswitch_command, env=environment)) as lab:
+        lab.up()
+        yield lab
 
 
 @pytest.fixture

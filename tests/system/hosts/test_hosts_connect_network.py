@@ -12,7 +12,7 @@ import pytest
 
 from appswitch.peer.hosts import MAX_LOST_SYNS
 from appswitch.table.codec import host_id
-from support import modes, settings
+from support import direct_failover, modes, settings
 from support.hosts import Host, Hosts
 from support.modes import Person
 from support.program import wait_until
@@ -364,9 +364,12 @@ def test_the_last_error_is_returned_when_all_instances_refuse(
 
 
 @pytest.mark.parametrize("refusals", [1, 3])
-def test_so_error_does_not_wait_for_the_next_instance(ab: Hosts, gone_client: Actor, vip: str, refusals: int) -> None:
-    """The first refuses, the others are slow to answer, and only the last works."""
-    a, b = ab
+def test_so_error_does_not_wait_for_the_next_instance(hosts, actor_on, tmp_path, python, vip, refusals) -> None:
+    """The first refuses, the others are slow to answer, and only the last works. The client has no placeholder."""
+    a, b = lab = hosts(2, env=direct_failover.environment(tmp_path, python))
+    up_all(lab)
+    actor_on(b, ip=vip)("greet(listen(80), 'here')")
+    gone_client = actor_on(a)
     carry(b, a, since=9.0)
     first = refusing(b)
     for name in GONE_FIRST[:refusals]:
@@ -377,6 +380,7 @@ def test_so_error_does_not_wait_for_the_next_instance(ab: Hosts, gone_client: Ac
     assert gone_client("events(s) and [pending_error(s), story(s)[1]]") == [None, [vip, 80]]
     b.namespace.pass_all()
     assert gone_client("s.settimeout(TIMEOUT) or read_all(s)") == "here"
+    assert [flow["copied"] is not None for flow in a.cli("flows", "-o", "json")].count(True) == 1
 
 
 def test_a_local_instance_is_the_fall_back_of_remote_ones(ab: Hosts, actor_on: Start, vip: str, way: str) -> None:

@@ -13,9 +13,10 @@ import struct
 
 _TESTED_EXECUTABLES = ("nginx", "haproxy")
 #: The shared libraries of those programs that open no connection of their own.
-_HARMLESS_LIBRARY = re.compile(
-    r"(?:ld-linux[-\w]*|ld-musl[-\w]*|lib(?:c|m|dl|rt|pthread|resolv|nss_(?:files|dns|compat|systemd)|gcc_s|stdc\+\+|atomic"
-    r"|crypt|ssl|crypto|gcrypt|gpg-error|pcre[-\w]*|z|zstd|lzma|lz4|cap|systemd|jemalloc|lua5\.\d|opentracing[-\w]*))\.so"
+_HARMLESS_LIBRARY = (
+    r"(?:ld-linux[-\w]*|ld-musl[-\w]*"
+    r"|lib(?:c|m|dl|rt|pthread|resolv|nss_(?:files|dns|compat|systemd)|gcc_s|stdc\+\+|atomic|cap|systemd|jemalloc"
+    r"|crypt|ssl|crypto|gcrypt|gpg-error|pcre[-\w]*|z|zstd|lzma|lz4|lua5\.\d|opentracing[-\w]*))\.so"
 )
 _LIBRARY_NAME = re.compile(r"[^/\n]+\.so\b[^/\n]*$", re.MULTILINE)
 #: The type and name of the ELF note with Go's build ID.
@@ -27,7 +28,7 @@ _SECTIONS_OFFSET = struct.Struct("=40xQ")
 def survives_failover(executable: str, memory_map: str, first_page: bytes) -> bool:
     """Return whether a process needs no placeholder, given its executable's path and first page, and /proc/PID/maps."""
     is_tested = executable.rpartition("/")[2] in _TESTED_EXECUTABLES or _is_pure_go(first_page)
-    return is_tested and all(map(_HARMLESS_LIBRARY.match, _LIBRARY_NAME.findall(memory_map)))
+    return is_tested and all(re.match(_HARMLESS_LIBRARY, name) for name in _LIBRARY_NAME.findall(memory_map))
 
 
 def _is_pure_go(first_page: bytes) -> bool:
