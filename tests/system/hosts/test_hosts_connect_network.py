@@ -380,7 +380,7 @@ def test_so_error_does_not_wait_for_the_next_instance(hosts, actor_on, tmp_path,
     assert gone_client("events(s) and [pending_error(s), story(s)[1]]") == [None, [vip, 80]]
     b.namespace.pass_all()
     assert gone_client("s.settimeout(TIMEOUT) or read_all(s)") == "here"
-    assert [flow["copied"] is not None for flow in a.cli("flows", "-o", "json")].count(True) == 1
+    assert [flow["copied"] is not None for flow in a.cli("flows", "-o", "json")].count(True) == (refusals > 1)
 
 
 def test_a_local_instance_is_the_fall_back_of_remote_ones(ab: Hosts, actor_on: Start, vip: str, way: str) -> None:
