@@ -32,7 +32,9 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     the keeper's documents   0.1.0   switch/fd_store.py, switch/registry.py
     the standby's snapshot   0.3.0   switch/standby/snapshot.py
     its policy ID and grants 0.7.0   switch/standby/access.py
+    its holds                0.8.0   switch/standby/holds.py
     service table            0.1.0   table/store.py, table/codec.py
+    holds                    0.8.0   table/holds.py
     grants                   0.4.0   table/outside/grants.py
     injected faults          0.5.0   table/faults.py
     counters                 0.1.0   table/telemetry/counters.py
@@ -82,6 +84,8 @@ Between hosts:
     connection header        0.1.0                       header/connection.py
     datagram header          0.1.0   DATAGRAM            header/datagram.py
     query to connect back    0.7.0                       router/reachability.py
+    query for holds          0.8.0                       router/earlier_holds.py
+    stopped claims           0.8.0                       table/holds.py
     query for open sockets   0.6.0                       relay/other_hosts/socket_queries.py
     refusal leases           0.6.0                       model/cluster/refusal_lease.py
     egress handshake         0.2.0                       header/egress.py

@@ -51,7 +51,7 @@ COMMANDS = {
     "key": "list or rotate the cluster's keys",
     "join": "join the running switch to a cluster",
     "members": "list the cluster's hosts, or remove one",
-    "reservations": "list or release the names of absent hosts",
+    "reservations": "list or release reserved names",
     "leave": "leave the cluster",
     "container": "add the runtime to Docker, Podman or containerd",
     "kubernetes": "run the node agent, or the DaemonSet's installer",

@@ -391,6 +391,19 @@ class ReleaseReservations(ControlRequest, op="release"):
     host: str = ""
 
 
+class ReleaseHolds(ControlRequest, op="release_holds"):
+    """Like `ReleaseReservations`, for this host's reservations of the names of programs that have ended."""
+
+    targets: Sequence[str] = ()
+    host: str = ""
+
+
+class GiveUpNames(ControlRequest, op="give_up_names"):
+    """Says that the ended programs of the application file with the digest `file` were stopped on purpose."""
+
+    file: str
+
+
 class GetToken(ControlRequest, op="token"): ...
 
 

@@ -17,8 +17,9 @@ from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.policy.by_name import verdict_for_any_name
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.egress import OUTSIDE, is_local
-from appswitch.model.secure.reservation import refusal_reason
+from appswitch.model.secure.reservation import Reservation, refusal_reason
 from appswitch.model.service import TCP
+from appswitch.model.telemetry.flow import ENDED
 from appswitch.table.routes import virtual_addresses
 
 _VIRTUAL_IP = "a virtual IP is not outside"
@@ -47,8 +48,10 @@ class EgressPolicy:
             rule = _VIRTUAL_IP
         elif destination in self._virtual_range:
             rule = _VIRTUAL_IP + (_REMEDY if is_v4(destination) else "")
-        elif (reservation := table.reservations.at(vip_behind(destination))) is not None:
-            rule = refusal_reason(reservation.host)
+        elif isinstance(reserved := table.reservation_at(vip_behind(destination)), Reservation):
+            rule = refusal_reason(reserved.host)
+        elif reserved is not None and not reserved.yields_to_real_server:
+            rule = ENDED
         elif (verdict := verdict_for_any_name(table.policy.access(), client, destination, port, proto)).allowed:
             return None
         else:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from appswitch.model.identity import DOMAIN
 from appswitch.model.routing.granting import NOT_LISTED
 from appswitch.model.serving.awaited_service import AwaitedService
-from appswitch.model.telemetry.flow import FAILED, NO_LISTENER, NO_OWNER
+from appswitch.model.telemetry.flow import ENDED, FAILED, NO_LISTENER, NO_OWNER
 from appswitch.switch.api.documents import Flow
 
 Rows = Sequence[Mapping[str, Any]]
@@ -100,7 +100,7 @@ def _has_found_nothing(flow: Flow) -> bool:
     """Return whether the flow has failed for lack of a server, and not by a policy or an injected fault."""
     rule = flow["rule"] or ""
     if flow["port"]:
-        return rule.startswith((NO_LISTENER, NO_OWNER, NOT_LISTED))
+        return rule.startswith((NO_LISTENER, NO_OWNER, ENDED, NOT_LISTED))
     return rule.startswith(NOT_LISTED) or (flow["verdict"] == FAILED and not rule.startswith("injected fault"))
 
 

@@ -10,6 +10,7 @@ When a host joins or restarts, `own_address.py` finds its address, and `joining.
 `policy_gate.py` holds all services back, in both directions, until `switch/policy/store.py` enforces the cluster's
 policy. `members.py` keeps the list of members, and has the supervisor save their addresses. `linux/storage.py` writes
 that file, and every other that must survive a power cut. `reachability.py` has a member connect back, to detect NAT.
+`earlier_holds.py` asks members for the names of programs that have ended recently.
 
 When another host's row arrives by gossip, `replication.py` receives it. `cluster/replica.py` decides whether it is new,
 and `cluster/mirror.py` writes it into the table. This host's changes take the same way in reverse.

@@ -20,6 +20,7 @@ from appswitch.control.requests import (
     ListFlows,
     ListPrograms,
     ListServices,
+    ReleaseHolds,
 )
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
@@ -35,9 +36,10 @@ OPERATIONS = (
     ListServices.op,
     GetTraffic.op,
     GetApp.op,
+    ReleaseHolds.op,
 )
 #: The operations that change the other host. In a secure cluster they need an admin's signature.
-ADMIN_OPERATIONS = (Drain.op, ChangeTags.op)
+ADMIN_OPERATIONS = (Drain.op, ChangeTags.op, ReleaseHolds.op)
 #: Seconds to wait for a host's first response.
 FIRST_RESPONSE_TIMEOUT = 3.0
 #: Seconds to wait for all answers.

@@ -36,7 +36,7 @@ from appswitch.gossip.member import Member, MemberEvent, MemberState
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
 from appswitch.linux.process import vitals
-from appswitch.router import membership, native_ports, reachability
+from appswitch.router import earlier_holds, membership, native_ports, reachability
 from appswitch.router.cluster_keys import ClusterKeys
 from appswitch.router.extension import ClusterSecurity, SecurityContext
 from appswitch.router.failover import Failover
@@ -125,6 +125,7 @@ class Router:
         )
         self._own_address = OwnAddress(settings)
         self._reachability = reachability.Reachability(self._members, self._own_address, self._supervisor.send)
+        self._earlier_holds = earlier_holds.EarlierHolds(self._table, self._members)
         self._serf = self._create_serf_member()
         #: Whether gossip has started.
         self._is_gossiping = False
@@ -159,6 +160,7 @@ class Router:
             self.on_trust_changed(removed_names=[])
             await self._gate.wait()
             self._write_members()
+            await self._earlier_holds.begin(self.spawn)
             self._supervisor.send(messages.Joined())
             await self._stopping.wait()
         log.info("leaving the cluster")
@@ -233,6 +235,8 @@ class Router:
     async def _answer_query(self, host_queries: HostQueries, source: str, question: bytes) -> bytes:
         if question.startswith(reachability.MARKER):
             return await self._reachability.answer(question, source)
+        if question == earlier_holds.QUESTION:
+            return earlier_holds.answer(self._table)
         return await host_queries.answer(question)
 
     async def _secure_gossip(self) -> None:
@@ -472,6 +476,7 @@ class Router:
         if event is not MemberEvent.UPDATED:
             self._members.listing.changed(member.name)
         self._keys.changes.recheck()
+        self._earlier_holds.on_member_change()
         if not self._is_write_scheduled:
             self._is_write_scheduled = True
             asyncio.get_running_loop().call_soon(self._write_members)

@@ -25,6 +25,8 @@ SHARED_CLAIMS = "shared-claims"
 FAULTS = "faults"
 #: The relay of another host has a new endpoint.
 RELAYS = "relays"
+#: A hold was added that expires before all others.
+HOLDS = "holds"
 
 #: Seconds until a process that is out of descriptors tries again to wake the watchers.
 _RETRY_DELAY = 0.1

@@ -55,6 +55,10 @@ class Claims:
         self.on_settled: Callable[[bytes, Sequence[Claim], Any], None] = lambda vip, admitted, txn: None
         #: Called with a virtual IP that no host claims any more, and the transaction.
         self.on_released: Callable[[bytes, Any], None] = lambda vip, txn: None
+        #: Called with a name that a virtual IP has gained, or None if that was unclaimed, the IP and the transaction.
+        self.on_begun: Callable[[str | None, bytes, Any], None] = lambda name, vip, txn: None
+        #: Called with the last claim to a name at its virtual IP, or to a nameless virtual IP, and the transaction.
+        self.on_ended: Callable[[Claim, Any], None] = lambda claim, txn: None
 
     # readers -----------------------------------------------------------------------------------------
 
@@ -95,7 +99,10 @@ class Claims:
         return [bytes(key[:_VIP_SIZE]) for key in keys if key[_VIP_SIZE:] == wanted_id]
 
     def own(self, vip: bytes, txn: Any) -> list[Claim]:
-        value = txn.get(vip + OWN_HOST_ID, db=self._claims)
+        return self._stored("", vip, txn)
+
+    def _stored(self, host: str, vip: bytes, txn: Any) -> list[Claim]:
+        value = txn.get(vip + host_id(host), db=self._claims)
         return [] if value is None else _decode(vip, value)
 
     def hosts(self, txn: Any) -> set[str]:
@@ -105,7 +112,8 @@ class Claims:
 
     def set_own(self, vip: bytes, claims: Sequence[Claim], txn: Any) -> None:
         """Replace this host's claims to a virtual IP. A new claim gets a stamp later than all known ones."""
-        stamps = {(claim.name, claim.uid, claim.derived): claim.stamp for claim in self.own(vip, txn)}
+        replaced = self.own(vip, txn)
+        stamps = {(claim.name, claim.uid, claim.derived): claim.stamp for claim in replaced}
         new_stamp = self._latest_stamp(txn) + 1
         stamped = {
             replace(claim, host="", stamp=stamps.get((claim.name, claim.uid, claim.derived), new_stamp))
@@ -114,7 +122,7 @@ class Claims:
         if any(claim.stamp == new_stamp for claim in stamped):
             txn.put(_STAMP, pack(new_stamp), db=self._meta)
         self._write("", vip, sorted(stamped, key=lambda claim: (claim.stamp, claim.name or "", claim.uid)), txn)
-        self._settle(vip, txn)
+        self._settle(vip, txn, replaced)
 
     def apply(self, changes: Mapping[str, Mapping[bytes, Sequence[Claim]]]) -> None:
         """Write other hosts' claims, given by host and virtual IP, in batches. An empty list releases a virtual IP.
@@ -131,10 +139,12 @@ class Claims:
             with self._storage.transaction() as txn:
                 latest = before = self._latest_stamp(txn)
                 for vip, by_host in batch:
+                    replaced = []
                     for host, claims in by_host.items():
+                        replaced += self._stored(host, vip, txn)
                         latest = max([latest, *(claim.stamp for claim in claims)])
                         self._write(host, vip, claims, txn)
-                    self._settle(vip, txn)
+                    self._settle(vip, txn, replaced)
                 if latest > before:
                     txn.put(_STAMP, pack(latest), db=self._meta)
                 claimed = [vip for vip, by_host in batch if any(by_host.values())]
@@ -164,8 +174,8 @@ class Claims:
         if not host:
             put_or_delete(txn, self._own, vip, b"" if claims else None)
 
-    def _settle(self, vip: bytes, txn: Any) -> None:
-        """Recompute the stored result for a virtual IP from all claims to it."""
+    def _settle(self, vip: bytes, txn: Any, replaced: Sequence[Claim] = ()) -> None:
+        """Recompute the stored result for a virtual IP from all claims to it. `replaced` were just overwritten."""
         self._storage.generations.changed(vip, txn)
         old_names = self.names(vip, txn)
         this_host = self.own_name(txn)
@@ -186,6 +196,12 @@ class Claims:
         elif old_names is not None:
             txn.delete(vip, db=self._owners)
             self.on_released(vip, txn)
+        before: set[str | None] = set() if old_names is None else {None, *old_names}
+        after: set[str | None] = {None, *earliest_by_name} if admitted else set()
+        for gained in after - before:
+            self.on_begun(gained, vip, txn)
+        for ended in {claim.name: claim for claim in replaced if claim.name in before - after}.values():
+            self.on_ended(ended, txn)
 
     def _set_address(self, name: str, vip: bytes, claim: Claim | None, txn: Any) -> None:
         """Add a virtual IP to a name, or remove it if `claim` is None. A name resolves to the one claimed earliest."""

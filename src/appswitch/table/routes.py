@@ -5,6 +5,7 @@ A destination address is one of these:
 - the address that a container engine gave to an *engine namespace*, which is a container's or pod's network namespace;
 - a Kubernetes ClusterIP;
 - the address of one instance of a name, or of another host of the caller's application (`redirects.py`);
+- an address that is held because its program has ended;
 - in a secure cluster, an address that stays reserved for a host that is away;
 - any other address, which is outside AppSwitch.
 
@@ -31,6 +32,7 @@ from appswitch.model.routing.redirect import Redirect, ToHost
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import ByProxy, Decision, GoOutside
 from appswitch.model.routing.route import Caller, Lookup, detour, route, route_address
+from appswitch.model.secure.reservation import Reservation
 from appswitch.model.service import TCP, Service
 from appswitch.table import redirects
 from appswitch.table.containers.neighbour_names import has_only_pods
@@ -185,12 +187,14 @@ class Routes:
         """
         if known or vip_and_destination(caller.identity, address)[0] == caller.identity.vip:  # or the caller itself
             return Lookup(address, port, protocol, self._offered(caller, address, rows), is_vip=True)
-        if (reservation := self._table.reservations.at(vip_behind(address))) is not None:
-            return Lookup(address, port, protocol, reserved_for=reservation.host)
+        if isinstance(reserved := self._table.reservation_at(vip_behind(address)), Reservation):
+            return Lookup(address, port, protocol, reserved_for=reserved.host)
         own = self._table.engine_namespaces.of(caller.container)
         target = self._table.engine_namespaces.at(address, own)
         gateways = self._gateways() if caller.egress == "gateway" else ()
         to = Lookup(address, port, protocol, caller_namespace=own, target=target, gateways=gateways)
+        if reserved is not None and target is None:  # a running container outranks it
+            to = to._replace(hold=reserved)
         if address in self.virtual:
             return to._replace(virtual=True, was_virtual_ip=address in self._table.former_addresses)
         return to

@@ -24,9 +24,11 @@ from appswitch.linux.storage import reserve
 from appswitch.model.address import is_link_local
 from appswitch.model.apps import app_tags
 from appswitch.model.cluster.host_addresses import RealAddresses
+from appswitch.model.holds import Hold
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.instance_address import InstanceAddresses
 from appswitch.model.marks import DRAIN, HOST
+from appswitch.model.secure.reservation import Reservation
 from appswitch.model.service import TCP, PeerEndpoint, Service
 from appswitch.model.telemetry import event
 from appswitch.table import changes as watchers
@@ -52,6 +54,7 @@ from appswitch.table.codec import (
 from appswitch.table.containers.cluster_ips import ClusterIps
 from appswitch.table.containers.engine_namespaces import EngineNamespaceTable
 from appswitch.table.containers.local_services import LocalServiceTable
+from appswitch.table.holds import STOPPED, HoldTable
 from appswitch.table.instance_states import Marks
 from appswitch.table.outside.grants import Grants
 from appswitch.table.outside.recent_addresses import RecentAddresses
@@ -148,6 +151,7 @@ class Table:
         self.local_services = LocalServiceTable(storage)
         self.trust = TrustTable(storage)
         self.reservations = ReservationTable(storage)
+        self.holds = HoldTable(storage, self.records, self._claims, self.policy, self.trust)
         self.own_ports = OwnPorts(storage)
         #: The addresses of single programs, by virtual IP and by those addresses. `table.instances` validates them.
         self.instances = RecordIndex(
@@ -196,6 +200,7 @@ class Table:
 
     def _on_instance_removed(self, instance: InstanceAddresses, txn: Any) -> None:
         self.reservations.keep_addresses(instance, txn)
+        self.holds.keep_hostname(instance, txn)
         for address in instance.addresses:
             self._on_address_released(address, txn)
 
@@ -205,6 +210,9 @@ class Table:
                 watchers.wake(self.directory, watchers.SERVICES)
                 if self._generations.is_all_dirty:
                     watchers.wake(self.directory, watchers.ACCESS)
+                if self.holds.has_new_deadline:
+                    watchers.wake(self.directory, watchers.HOLDS)
+                    self.holds.has_new_deadline = False
                 self._generations.is_dirty = self._generations.is_all_dirty = False
 
     def version(self) -> int:
@@ -221,7 +229,7 @@ class Table:
         """Return the generation of each address that is claimed, reserved, a container's, or in `more`."""
         with self._env.begin() as txn:
             addresses = (*self._claims.all_vips(txn), *self.engine_namespaces.addresses(txn), *more)
-            reserved = self.reservations.addresses(txn)
+            reserved = (*self.reservations.addresses(txn), *self.holds.addresses(txn))
             return {address: self._generations.of(address, txn) for address in {*addresses, *reserved}}
 
     # services -------------------------------------------------------------------------------------
@@ -461,7 +469,8 @@ class Table:
         self.set_own_name("")
         self.trust.put(None, {})
         self.reservations.write(dict.fromkeys(self.reservations.all()))
-        self.records.apply("", {name: None for name in self.records.of_host("") if name[0] == NOTICES})
+        self.holds.end(lambda hold: bool(hold.claim.host) or hold.is_secure)
+        self.records.apply("", {name: None for name in self.records.of_host("") if name[0] in (NOTICES, STOPPED)})
         for kind in (*RECORD_KINDS, HOST_ADDRESSES, SAVE_ERROR, FORGOTTEN):
             if self.records.get(kind, "") is not None:
                 self.records.put(kind, "", None)
@@ -601,6 +610,13 @@ class Table:
         for record in filter(None, records):
             if record.get("options", {}).get("open") or app_tags.file_digests(app_tags.pairs(record.get("tags", ()))):
                 txn.put(_OPENINGS, pack(txn.id()), db=self._meta)
+
+    def reservation_at(self, address: bytes) -> Reservation | Hold | None:
+        """Return what keeps an address that no program has from leading outside."""
+        reservation = self.reservations.at(address)
+        hold = self.holds.at(address)
+        # A reservation outlasts its claim for a moment, although the host is there and the program has merely ended.
+        return hold if reservation is None or (hold and hold.claim.host == reservation.host) else reservation
 
     def vip_of(self, name: str) -> bytes | None:
         with self._env.begin() as txn:

@@ -30,6 +30,10 @@ def main(values: Values) -> int:
     ]
     if host := result.get("reserved_for"):
         summary.append(("reserved", f"for the host {host}, so clients are refused: see `appswitch reservations`"))
+    elif (seconds := result.get("expires_in")) is not None:
+        summary.append(
+            ("reserved", f"for {seconds} s more, because its program has ended: see `appswitch reservations`")
+        )
     elif not ports:
         summary.append(("ports", "none: it has no listener"))
     instances = []
@@ -71,7 +75,8 @@ public address. Without a port it shows those that are listed for the name, or e
 Exit code: 0 if it would connect on at least one port; 1 if not, or if the name is unknown.
 
 JSON: {name, vip (null for an outside name),
-reserved_for (an absent host of a secure cluster, or null), client: {program, name, part, vip, tags: [text]},
+reserved_for (an absent host of a secure cluster, or null), expires_in (the seconds for which the name of a program
+that has ended stays reserved, or null), client: {program, name, part, vip, tags: [text]},
 ports: [{port, decision: allowed | denied | refused | outside | switch, rule, line (of the policy, or null), audit,
 error (what connect() fails with, or null), balance, instances: [{instance, program, host, address,
 transport: unix | tcp | remote, weight}]}]}.""",

@@ -16,6 +16,7 @@ from appswitch.model.cluster.gateway import ALL_DRAINED, NO_EGRESS_GATEWAY
 from appswitch.model.containers import detours, engine_dns, engine_namespace
 from appswitch.model.containers.container import Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
+from appswitch.model.holds import Hold
 from appswitch.model.identity import Identity
 from appswitch.model.options import forwarder_tags
 from appswitch.model.options.proxy import NO_PROXIES, Proxies
@@ -44,7 +45,7 @@ from appswitch.model.routing.sandbox_other_programs import SandboxedClient
 from appswitch.model.secure.reservation import refusal_reason
 from appswitch.model.service import TCP, UDP, Service
 from appswitch.model.stand_ins import is_stand_in
-from appswitch.model.telemetry.flow import NO_LISTENER, NO_OWNER
+from appswitch.model.telemetry.flow import ENDED, NO_LISTENER, NO_OWNER
 
 EGRESS_DENIED = Deny("this program was started with --egress deny", OUTSIDE, outside=True)
 NO_GATEWAY = Deny(NO_EGRESS_GATEWAY, OUTSIDE, outside=True)
@@ -97,6 +98,8 @@ class Lookup(NamedTuple):
     gateways: Sequence[Service] = ()
     #: The host of a secure cluster for which the address stays reserved, if any.
     reserved_for: str = ""
+    #: What keeps the address reserved because its program has ended, if anything.
+    hold: Hold | None = None
     #: The DNS names that the address has for the caller, the most recently used first, if a rule may depend on them.
     names: tuple[str, ...] = ()
     #: The engine namespaces in which `rows` may run.
@@ -140,6 +143,8 @@ def route_address(caller: Caller, to: Lookup, access: Access) -> Decision:
         return _to_virtual_ip(caller, to, access)
     if to.reserved_for:
         return Refuse(refusal_reason(to.reserved_for), errno.EHOSTUNREACH)
+    if to.hold is not None and (not to.hold.yields_to_real_server or (to.virtual and not _is_real(caller, to))):
+        return Refuse(ENDED, service=to.hold.claim.name)
     own = to.caller_namespace
     if own is not None and own.detour == detours.UNCOPIED_RULES and to.protocol == TCP and to.target != own:
         return Deny(detours.EXPLANATIONS[own.detour], OUTSIDE if to.target is None else to.target.name)

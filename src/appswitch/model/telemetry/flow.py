@@ -32,6 +32,7 @@ PASSED = ALLOWED, AUDIT
 #: The default and the maximum number of flows or events in one reply.
 DEFAULT_LIMIT, MAX_LIMIT = 100, 10_000
 NO_LISTENER, NO_OWNER = "no instance is ready at this port", "no program has this address"
+ENDED = "its program has ended"
 #: Transports with `--generator kernel` (BPF): directly between two such programs, or through the switch to or from one.
 KERNEL, FALLBACK = "kernel", "fallback"
 #: The transports of flows to the outside.

@@ -11,9 +11,10 @@ from functools import partial
 from appswitch.dns.answers import Decision, NameDirectory, WithAliases, WithExpectedNames
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model.address import ANY, pack, unpack
+from appswitch.model.holds import Hold
 from appswitch.model.identity import Identity, vip_behind
 from appswitch.relay.program import RelayProgram
-from appswitch.table import instances, names
+from appswitch.table import held_names, instances, names
 from appswitch.table.cluster import reserved_names
 from appswitch.table.store import Table
 
@@ -95,7 +96,7 @@ class _ScopedDirectory:
 
 @dataclass(frozen=True, slots=True)
 class _WithReservedNames:
-    """A directory in which the names that stay reserved for other hosts resolve too, so that no resolver looks outside.
+    """A directory in which the names of absent hosts and ended programs resolve too, so that no resolver looks outside.
 
     Connections to their addresses are refused.
     """
@@ -110,8 +111,11 @@ class _WithReservedNames:
     def names(self, address: str) -> list[str]:
         if known := self.known.names(address):
             return known
-        reservation = self.table.reservations.at(vip_behind(pack(address)))
-        return [reservation.name] if reservation is not None and reservation.name else []
+        reserved = self.table.reservation_at(vip_behind(pack(address)))
+        if not isinstance(reserved, Hold):
+            return [reserved.name] if reserved is not None and reserved.name else []
+        name = reserved.claim.name
+        return [name] if name and reserved_addresses(self.table, self.asker, name) else []
 
     def serves(self, name: str, protocol: int, port: int) -> bool:
         if self.known.serves(name, protocol, port):
@@ -129,7 +133,8 @@ class _WithReservedNames:
 
 
 def reserved_addresses(table: Table, asker: RelayProgram | None, name: str) -> list[str] | None:
-    """Return the address of a name that another host of a secure cluster has, or had when it went away."""
+    """Return the address of a name that another host of a secure cluster has or had, or whose program has ended."""
     identity, container = (asker.identity, asker.container) if asker else (None, None)
     reservation = reserved_names.reserved(table, name, identity or _UNKNOWN_ASKER, container)
-    return None if reservation is None else [unpack(reservation.address)]
+    reserved = reservation or held_names.held(table, name, identity or _UNKNOWN_ASKER, container)
+    return None if reserved is None else [unpack(reserved.address)]

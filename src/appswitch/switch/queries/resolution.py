@@ -17,6 +17,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, pack, show, unpack
+from appswitch.model.holds import Hold
 from appswitch.model.identity import Identity, Refusal, check_name, check_tags, link_local, vip_behind
 from appswitch.model.options import links
 from appswitch.model.policy.verdict import Access
@@ -26,17 +27,19 @@ from appswitch.model.routing.results import Audited, ByEngine, ByGateway, ByProx
 from appswitch.model.routing.route import Caller
 from appswitch.model.secure.reservation import NOWHERE, Reservation, refusal_reason
 from appswitch.model.service import TCP, Service
-from appswitch.model.telemetry.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
+from appswitch.model.telemetry.flow import ALL_DRAINING, ENDED, NO_LISTENER, NO_OWNER
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.switch import short_names
 from appswitch.switch.api import documents
 from appswitch.switch.policy import users
 from appswitch.switch.queries import outside_resolution
+from appswitch.switch.queries.reservations import seconds_left
 from appswitch.switch.queries.rows import ResolutionRow
 from appswitch.switch.queries.view import Row, View, format_endpoint
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import instances, redirects
 from appswitch.table.cluster.reserved_names import reserved
+from appswitch.table.held_names import held
 from appswitch.table.names import matches
 from appswitch.table.outside.dns_servers import is_outside_server
 from appswitch.table.routes import Routes
@@ -89,6 +92,7 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
         return {
             "name": target[0],
             "reserved_for": None,
+            "expires_in": None,
             "vip": None,
             "client": _client_row(client, entry),
             "ports": rows,
@@ -99,7 +103,7 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
     services = table.under(vip_and_destination(client, vip)[0])
     ports = [port] if port else sorted({row.port for row in services if row.proto == TCP})
     if name is None and table.names_of(vip_behind(vip)) is None:
-        reservation = table.reservations.at(vip_behind(vip))
+        reservation = table.reservation_at(vip_behind(vip))
     if name is None and not ports and reservation is None:
         raise SwitchError(f"no service has the address {unpack(vip)}: add a port to see where a connection would go")
     cookies = {row.cookie for row in live}
@@ -112,18 +116,23 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
 
     rows = list(map(resolve_port, ports))
     if reservation is not None and vip == NOWHERE:
-        refusal = _describe(view, Refuse(refusal_reason(reservation.host), errno.ENETUNREACH), client, entry)
+        reason = ENDED if isinstance(reservation, Hold) else refusal_reason(reservation.host)
+        refusal = _describe(view, Refuse(reason, errno.ENETUNREACH), client, entry)
         rows = [{**row, **refusal} for row in rows]
     return {
-        "name": name
-        or ", ".join(table.names_of(vip_behind(vip)) or ())
-        or (reservation.name if reservation else None)
-        or None,
-        "reserved_for": reservation.host if reservation else None,
+        "name": name or ", ".join(table.names_of(vip_behind(vip)) or ()) or _name_of(reservation),
+        "reserved_for": reservation.host if isinstance(reservation, Reservation) else None,
+        "expires_in": seconds_left(reservation) if isinstance(reservation, Hold) else None,
         "vip": unpack(vip),
         "client": _client_row(client, entry),
         "ports": rows,
     }
+
+
+def _name_of(reservation: Reservation | Hold | None) -> str | None:
+    if isinstance(reservation, Hold):
+        return reservation.claim.name
+    return (reservation.name or None) if reservation else None
 
 
 def _client_row(client: Identity, entry: ProgramEntry | None) -> Row:
@@ -178,7 +187,7 @@ def known_names(table: Table, entries: Iterable[ProgramEntry]) -> set[str]:
 
 def _parse_target(
     table: Table, entries: list[ProgramEntry], text: str, client: Identity, entry: ProgramEntry | None
-) -> tuple[str | None, bytes, int, Reservation | None]:
+) -> tuple[str | None, bytes, int, Reservation | Hold | None]:
     """Parse NAME[:PORT], ADDRESS[:PORT] or [ADDRESS]:PORT into (name, virtual IP, port or 0, reservation)."""
     with suppress(ValueError):
         return None, pack(text), 0, None
@@ -200,9 +209,11 @@ def _parse_target(
     name = candidates[0].name if len(candidates) == 1 else short_names.full_name(table, name)
     if (vip := table.vip_of(name)) is not None:
         return name, vip, port, None
-    if (reservation := reserved(table, name, client, entry.container if entry else None)) is None:
+    container = entry.container if entry else None
+    reservation = reserved(table, name, client, container) or held(table, name, client, container)
+    if reservation is None:
         raise unknown_name_error(name, known_names(table, entries))
-    return reservation.name, reservation.address, port, reservation
+    return _name_of(reservation), reservation.address, port, reservation
 
 
 def _find_client(

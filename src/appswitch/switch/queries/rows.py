@@ -19,6 +19,7 @@ class MemberRow(documents.Member):
 
 class ResolutionRow(documents.Resolution):
     reserved_for: str | None
+    expires_in: int | None
 
 
 class ProgramRow(documents.ProgramBase):

@@ -35,7 +35,7 @@ from appswitch.switch import logfile
 from appswitch.switch.fd_store import FdStore, StoredItem, drop, with_prefix
 from appswitch.switch.features import Features
 from appswitch.switch.registry import ProgramEntry, entries_of
-from appswitch.switch.standby import access
+from appswitch.switch.standby import access, holds
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot
 from appswitch.switch.supervisor.programs import attach_messages
@@ -88,7 +88,8 @@ class Standby(WorkerLoop):
 
     def serve(self, snapshot: Snapshot, listener: socket.socket, sigterm_fd: int) -> NoReturn:
         """Attach the snapshot's programs and run the loop. `sigterm_fd` is a signalfd for SIGTERM."""
-        self._fd_store |= {key: item for key, item in snapshot.items.items() if key in ("numbers", access.KEY)}
+        carried_over = "numbers", access.KEY, holds.KEY
+        self._fd_store |= {key: item for key, item in snapshot.items.items() if key in carried_over}
         for entry in entries_of(snapshot.items):
             self._adopt_program(entry, snapshot.for_worker(entry.number))
         self._events.watch(listener.fileno(), lambda _: self._hand_over(listener))

@@ -23,7 +23,7 @@ from appswitch.model.service import TCP
 from appswitch.switch import published_ports
 from appswitch.switch.fd_store import FdStore, StoredItem, descriptors, with_prefix
 from appswitch.switch.registry import ProgramEntry, entries_of
-from appswitch.switch.standby import access
+from appswitch.switch.standby import access, holds
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import read_ends
 from appswitch.table.store import Table
@@ -42,6 +42,7 @@ class Snapshot:
     numbers              the next program number, as in the fd store
     pids                 {"pids"} of the workers, whose connections may still wait in listeners' queues
     access               the ID of the policy, and the grants (access.py)
+    holds                the names of programs that have ended (holds.py)
     program/NUMBER       the program's entry, as in the fd store
     state/NUMBER         {"rows": services, "marks": health, "ends": connections, "threads": with unanswered calls,
                          "touched": the options that were set on unconnected sockets}
@@ -58,6 +59,7 @@ class Snapshot:
         touched = defaultdict(list)
         if table is not None:
             items[access.KEY] = fd_store.get(access.KEY) or StoredItem(access.capture(table))
+            items[holds.KEY] = fd_store.get(holds.KEY) or StoredItem(holds.capture(table))
             pids = memoryview(Path(run_dir.pids).read_bytes()).cast("Q")
             items["pids"] = StoredItem({"pids": [pid for pid in pids if pid]})
             for path in Path(run_dir.state).glob("ends-*"):

@@ -29,7 +29,7 @@ from appswitch.switch.fd_store import descriptors, with_prefix
 from appswitch.switch.features import Features
 from appswitch.switch.registry import entries_of
 from appswitch.switch.settings.effective import Settings
-from appswitch.switch.standby import access, process
+from appswitch.switch.standby import access, holds, process
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot, running
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -195,6 +195,16 @@ def _restore_access(run_dir: RunDir, snapshot: Snapshot) -> None:
         log.error("adopted programs must look up outside names again: %s", error)
 
 
+def _restore_holds(run_dir: RunDir, snapshot: Snapshot) -> None:
+    if (item := snapshot.items.get(holds.KEY)) is None:
+        return
+    try:
+        with closing(Table(run_dir.table)) as table:
+            holds.restore(item.document, table)
+    except OSError as error:
+        log.error("the names of programs that have ended are no longer reserved: %s", error)
+
+
 def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot, settings: Settings) -> set[int]:
     """Store the programs in the keeper, and resume them as after a supervisor's crash. Return their namespaces."""
     keeper, workers = context.keeper, context.roles.workers
@@ -223,6 +233,7 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
     programs.resume()
     programs.sync_table()
     _restore_access(context.run_dir, snapshot)
+    _restore_holds(context.run_dir, snapshot)
     programs.on_relay_start()
     for worker in workers:
         programs.on_worker_start(worker)

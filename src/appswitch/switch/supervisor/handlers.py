@@ -9,7 +9,7 @@ from appswitch import __version__
 from appswitch.control import capabilities, requests
 from appswitch.control.errors import SwitchError
 from appswitch.router import membership, other_hosts
-from appswitch.switch.queries import history, queries, traffic
+from appswitch.switch.queries import history, queries, reservations, traffic
 from appswitch.switch.queries.view import View
 from appswitch.switch.settings.effective import Settings, actual_socket
 from appswitch.switch.supervisor.children.api_sockets import ApiSockets
@@ -62,6 +62,8 @@ def add_core_handlers(
     dispatcher.on(requests.ManageKeys, cluster.manage_keys)
     dispatcher.on(requests.ManageTrust, cluster.manage_trust)
     dispatcher.on(requests.ReleaseReservations, cluster.release_reservations)
+    dispatcher.on(requests.ReleaseHolds, programs.holds.release)
+    dispatcher.on(requests.GiveUpNames, programs.give_up_names)
 
     # These may be slow, so each runs in a process of its own, and returns its result.
     dispatcher.forked(requests.ManagePolicy, policy.answer)
@@ -72,6 +74,7 @@ def add_core_handlers(
     dispatcher.listing(requests.ListServices, queries.services)
     dispatcher.listing(requests.ListMembers, queries.members)
     dispatcher.listing(requests.ListDenials, queries.denials)
+    dispatcher.listing(requests.ListReservations, reservations.reservations)
     dispatcher.listing(requests.GetFlowTotals, traffic.flow_totals)
     dispatcher.query(requests.ListPrograms, queries.ps)
     dispatcher.query(requests.GetAllowLists, allow_lists.show)

@@ -183,6 +183,7 @@ class Supervisor:
             Component(resume=self._await_orphans),
             Component(create=self._policy.restore, start=self._policy.open),
             Component(start=programs.ownership.open),
+            Component(start=programs.holds.open),
             # Before the workers: one that knows this host's address at its start keeps its ports for other hosts.
             Component(resume=self._cluster.resume),
             Component(start=partial(self._children.start, self._roles.relay)),

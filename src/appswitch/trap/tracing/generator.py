@@ -23,7 +23,7 @@ from appswitch.model.address import is_loopback, show
 from appswitch.model.identity import vip_behind
 from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.routing.route import EGRESS_DENIED
-from appswitch.model.telemetry.flow import NO_OWNER
+from appswitch.model.telemetry.flow import ENDED, NO_OWNER
 from appswitch.table.connections.ends import EGRESS, KINDS, REMOTE, End
 from appswitch.trap.calls import dns_connects
 from appswitch.trap.inspection.namespaces import is_nested
@@ -187,7 +187,7 @@ class TracingGenerator:
                 return "denied: a host port is an outside destination"
             if decision.reason.startswith(NO_OWNER):  # a remedy may follow
                 return _REFUSALS[decision.error] + decision.reason.removeprefix(NO_OWNER)
-            return _REFUSALS.get(decision.error, decision.reason)
+            return ENDED if decision.reason == ENDED else _REFUSALS.get(decision.error, decision.reason)
         return "egress"
 
     def _is_nested(self, call: Call) -> bool:

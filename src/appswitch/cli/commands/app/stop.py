@@ -16,7 +16,9 @@ from appswitch.cli.commands.app import hosts, switches
 from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.parsing.options import UsageError, Values
+from appswitch.control import client
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import GiveUpNames
 from appswitch.features.apps import access, diagnosis, discovery, leftovers, plan, readiness, state, status
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.logs import LogLine
@@ -112,6 +114,8 @@ def stop_copy(copy: StateDir, record: CopyRecord, keys: list[str] | None, timeou
             survivors = [pid for pid in survivors if not procfs.is_exiting(pid)]
     else:
         survivors = stop_without_runner(copy, keys, timeout, record)
+    with suppress(SwitchError):  # releases up to 0.7.0 do not know the request
+        client.request(copy.run_dir, GiveUpNames(file=record.digest))
     with suppress(SwitchError):
         for program in readiness.observe(copy.run_dir, record.digest).own_programs(record.digest):
             if not program.managed and keys is None and diagnosis.is_part(program):

@@ -23,6 +23,7 @@ from appswitch.linux.bpf.maps import BpfMap
 from appswitch.linux.network.routes import routed
 from appswitch.model.address import is_loopback, pack
 from appswitch.model.apps import app_tags
+from appswitch.model.holds import Hold
 from appswitch.model.identity import Identity
 from appswitch.model.options.health import COMMAND
 from appswitch.model.routing import egress
@@ -198,8 +199,8 @@ class RouteMaps:
             return self._service_routes(client, vip, found[0].vip, instances(found[0].vip), claimed=True)
         rows = instances(vip)
         claimed = self._table.names_of(vip) is not None
-        if not claimed and self._table.reservations.at(vip) is not None and vip != client.identity.vip:
-            return routes.for_reserved_address(vip)
+        if not claimed and vip != client.identity.vip and (reserved := self._table.reservation_at(vip)) is not None:
+            return routes.for_held_address(vip) if isinstance(reserved, Hold) else routes.for_reserved_address(vip)
         if not (claimed or rows):
             return routes.for_engine_address(vip) if self._table.engine_namespaces.at(vip, None) else {}
         return self._service_routes(client, vip, vip, rows, claimed=claimed)

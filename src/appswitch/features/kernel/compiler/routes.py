@@ -110,6 +110,11 @@ def for_reserved_address(address: bytes) -> RouteEntries:
     return {key(address): layout.plain_route(REFUSE, errno.EHOSTUNREACH)}
 
 
+def for_held_address(address: bytes) -> RouteEntries:
+    """Return the routes for the address of a program that has ended. A worker knows whether a real server has it."""
+    return for_instance_address(address) if is_v4(address) else {key(address): _WORKER}
+
+
 def _route(client: Identity, decision: Decision, gate_id: GateLookup) -> bytes:
     if isinstance(decision, Deny | Refuse):
         return layout.plain_route(REFUSE, decision.error)

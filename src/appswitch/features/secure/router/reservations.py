@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import closing, suppress
 from typing import Any
 
@@ -21,8 +21,7 @@ from appswitch.features.secure.files.reservation_file import SavedReservations
 from appswitch.features.secure.router.member import SecureMember
 from appswitch.features.secure.trust import reservation_notices
 from appswitch.features.secure.trust.reservation_notices import ReservationNotice
-from appswitch.model.address import pack
-from appswitch.model.identity import DOMAIN, vip_behind
+from appswitch.model.holds import Hold, is_target
 from appswitch.model.secure.reservation import MAX_RESERVATIONS, EndedClaims, Reservation, excess, settle
 from appswitch.table.cluster.reservations import KIND
 from appswitch.table.store import Table
@@ -56,6 +55,7 @@ class Reservations:
         self._in_table: dict[Reservation, bool] = {}
         self._saved = SavedReservations({}, [])
         self._published: object = None
+        self._hosts_at_last_check: object = None
         self._changed, self._lock = asyncio.Event(), asyncio.Lock()
         #: Whether `restore` was called, as it is in a secure cluster.
         self.is_active = False
@@ -146,6 +146,7 @@ class Reservations:
                 self._settle(member, claimed)
             wanted = {reservation: reservation not in claimed for reservation in self._reserved}
             try:
+                self._end_holds_of_absent_hosts()
                 self._write_table(
                     dict(wanted.items() - self._in_table.items()) | dict.fromkeys(self._in_table.keys() - wanted.keys())
                 )
@@ -162,6 +163,22 @@ class Reservations:
                     problem = f"cannot save {self._path} ({error.strerror}): free some space there, or make it writable"
             member.set_problem(_WRITE_PROBLEM, problem)
             return problem
+
+    def _end_holds_of_absent_hosts(self) -> None:
+        """End the holds (`model.holds`) that a reservation replaces, and those of removed hosts. Raises OSError."""
+        replica = self._mirror.replica
+        present = {"", *filter(replica.known, replica.versions())}
+        members = {name for name, _ in self._keys} | self._left_out
+        hosts = present, members, {host for host, _ in self._claimed}
+
+        def is_superseded(hold: Hold) -> bool:
+            host = hold.claim.host
+            is_reserved = Reservation(host, hold.claim.name or "", hold.claim.vip) in self._reserved
+            return host not in present and (is_reserved or host not in members)
+
+        if hosts != self._hosts_at_last_check:
+            self._table.holds.end(is_superseded)
+            self._hosts_at_last_check = hosts
 
     def _all_claimed(self) -> set[Reservation]:
         return {reservation for reservations in self._claimed.values() for reservation in reservations}
@@ -240,7 +257,7 @@ class Reservations:
         held = [each for each in self._reserved if each not in claimed and host in ("", each.host.lower())]
         selected = [] if request.targets else held
         for target in request.targets:
-            if not (matching := list(filter(_matcher(target), held))):
+            if not (matching := [each for each in held if is_target(target, each.name, each.address)]):
                 raise SwitchError(f"{target[:80]!r} is not reserved, so nothing was released: {_LISTING_HINT}")
             selected += matching
         if not (selected and (request.targets or host)):
@@ -252,16 +269,6 @@ class Reservations:
             raise SwitchError(f"the release is not complete, and is retried, because this host {problem}")
         log.warning("released reservations of %s: %s", request.host or "any host", ", ".join(request.targets) or "all")
         return {"count": len(set(selected)), "everywhere": member.identity.admin is not None}
-
-
-def _matcher(target: str) -> Callable[[Reservation], bool]:
-    """Return the test for a name or an address, as a user types it."""
-    try:
-        address = vip_behind(pack(target))
-    except ValueError:
-        name = target.lower().rstrip(".").removesuffix(f".{DOMAIN}")
-        return lambda reservation: bool(name) and reservation.name == name
-    return lambda reservation: reservation.address == address
 
 
 def _table_problem(error: OSError) -> str:

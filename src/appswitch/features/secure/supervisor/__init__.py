@@ -4,6 +4,5 @@ Start reading at `extension.py`, which `appswitch.assembly` lists. It imports cr
 processes that sign or verify pay for it.
 
 When a policy is applied on an admin host, `policy_signatures.py` signs it with the authority's key, and the other hosts
-verify that before they adopt it. `trust_query.py` and `reservations_query.py` answer `appswitch trust` and `appswitch
-reservations`.
+verify that before they adopt it. `trust_query.py` answers `appswitch trust`.
 """

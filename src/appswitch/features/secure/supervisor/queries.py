@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 from appswitch.control import requests
-from appswitch.features.secure.supervisor import reservations_query
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.dispatch import Dispatcher
 from appswitch.switch.supervisor.extension import SupervisorExtension
 
 
 class TrustQueries(SupervisorExtension):
-    """Answers which certificates, tokens and reserved names the cluster has."""
+    """Answers which certificates and tokens the cluster has."""
 
     def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
         dispatcher.forked(requests.GetTrustStatus, lambda view, _: _trust_status(view, membership_path))
         dispatcher.measure_before(requests.GetTrustStatus)
-        dispatcher.listing(requests.ListReservations, reservations_query.reservations)
 
 
 def _trust_status(view: View, membership_path: str) -> object:

@@ -20,7 +20,7 @@ from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.cluster import policy_heads
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import AttachDescriptors, RegisterProgram
+from appswitch.control.requests import AttachDescriptors, GiveUpNames, RegisterProgram
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.host import systemd_units
 from appswitch.linux.sockets import wrapped
@@ -53,6 +53,7 @@ from appswitch.switch.supervisor.programs import attach_messages, confinement, c
 from appswitch.switch.supervisor.programs.allow_lists import AllowListChanges
 from appswitch.switch.supervisor.programs.confirmations import Confirmations
 from appswitch.switch.supervisor.programs.device_closer import DeviceCloser
+from appswitch.switch.supervisor.programs.holds import Holds
 from appswitch.switch.supervisor.programs.outside_claims_log import OutsideClaimsLog
 from appswitch.switch.supervisor.programs.ownership import Ownership
 from appswitch.switch.supervisor.programs.proxies import DefaultProxy
@@ -120,6 +121,7 @@ class Programs:
         self.allow_lists = AllowListChanges(context, self.confirmations, self._save)
         self._outside_claims = OutsideClaimsLog(context, outside_claims)
         self.ownership = Ownership(context, self._outside_claims.check_soon)
+        self.holds = Holds(context)
         self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Exited programs that are waiting to be removed.
         self._exited: deque[ProgramEntry] = deque()
@@ -372,6 +374,15 @@ class Programs:
             extension.on_programs_changed([entry])
         log.debug("program %d of user %d is %s", entry.number, entry.identity.uid, entry.identity.label)
 
+    def give_up_names(self, client: ControlClient, request: GiveUpNames) -> None:
+        """Report an application's ended programs as stopped, including those whose exit has not been noticed yet."""
+        parts = (
+            each for each in self._registry.attached() if request.file in app_tags.file_digests(each.identity.tags)
+        )
+        if exited := list(filter(published_ports.has_exited, parts)):
+            self._remove(exited)
+        self.holds.give_up(client, request)
+
     def _on_traced(self, number: int, refusal: str | None) -> None:
         if refusal is None:
             self.starting.on_attached(number, "tracer")
@@ -465,6 +476,7 @@ class Programs:
                 self._remove_sockets(table, {entry.number for entry in self._undeleted})
                 while self._undeleted:
                     entry = self._undeleted[0]
+                    self.holds.on_exit(table, entry)
                     table.delete_program(entry.number)
                     table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
                     instance_addresses.withdraw(table, entry)

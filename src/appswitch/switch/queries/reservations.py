@@ -1,9 +1,13 @@
-"""Answers `appswitch reservations`: the names and addresses that stay reserved for other hosts of a secure cluster."""
+"""Answers `appswitch reservations`: the names and addresses that stay reserved for absent hosts and ended programs."""
 
 from __future__ import annotations
 
+import math
+import time
+
 from appswitch.model import capabilities
 from appswitch.model.address import unpack
+from appswitch.model.holds import Hold
 from appswitch.model.secure.reservation import Reservation
 from appswitch.switch.policy.owners import outdated_members
 from appswitch.switch.queries.view import Row, View
@@ -11,21 +15,41 @@ from appswitch.table.store import Table
 
 
 def reservations(_: View, table: Table) -> Row:
-    """Return the held reservations, and the members that run 0.3.0, which has none."""
+    """Return the held reservations and the holds, and the members that run 0.3.0, which has none."""
     members = table.members()
     held = sorted(reservation for reservation, is_held in table.reservations.all().items() if is_held)
-    rows = [
+    rows: list[Row] = [
         {
             "name": reservation.name or None,
             "address": unpack(reservation.address),
             "host": reservation.host,
             "host_state": members.get(reservation.host, {}).get("state", "failed"),
             "in_use": _is_in_use(table, reservation),
+            "expires_in": None,
         }
         for reservation in held
     ]
+    own_name = table.policy.host()
+    replaced = set(held)
+    rows += [
+        {
+            "name": hold.claim.name,
+            "address": unpack(hold.address),
+            "host": hold.claim.host or own_name,
+            "host_state": members.get(hold.claim.host, {}).get("state", "failed") if hold.claim.host else "alive",
+            "in_use": False,
+            "expires_in": seconds_left(hold),
+        }
+        for hold in table.holds.all()
+        if (as_reservation := Reservation(hold.claim.host, hold.claim.name or "", hold.claim.vip)) not in replaced
+        and not _is_in_use(table, as_reservation)
+    ]
     is_secure = table.trust.authority() is not None
     return {"reservations": rows, "outdated": outdated_members(table, capabilities.RESERVATIONS) if is_secure else []}
+
+
+def seconds_left(hold: Hold) -> int:
+    return max(0, math.ceil(hold.until - time.monotonic()))
 
 
 def _is_in_use(table: Table, reservation: Reservation) -> bool:
