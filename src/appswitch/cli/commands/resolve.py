@@ -31,9 +31,7 @@ def main(values: Values) -> int:
     if host := result.get("reserved_for"):
         summary.append(("reserved", f"for the host {host}, so clients are refused: see `appswitch reservations`"))
     elif (seconds := result.get("expires_in")) is not None:
-        summary.append(
-            ("reserved", f"for {seconds} s more, because its program has ended: see `appswitch reservations`")
-        )
+        summary.append(("reserved", f"for {seconds} s more, as its program has ended: see `appswitch reservations`"))
     elif not ports:
         summary.append(("ports", "none: it has no listener"))
     instances = []

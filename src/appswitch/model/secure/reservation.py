@@ -4,8 +4,8 @@ Without this, a name would go to outside DNS, and an address to the default rout
 host therefore remembers what the others have. A reservation only prevents that: any live program outranks it.
 
 A host's *epoch* identifies one run of its router. A name that a host gives up within the epoch in which it had it is
-only held (`model.holds`), as its program has ended. After a restart, the program may merely not have started yet. A shutdown
-ends the programs before the host leaves, so a name is reserved again if its host goes away soon after giving it up.
+left to `model.holds`, because its program has ended. After a restart, the program may merely not have started yet. A
+shutdown ends the programs before the host leaves, so a name is reserved again if its host goes away soon after that.
 
 If a program of another name takes a reserved name's address, the name resolves to 233.252.0.1, which leads nowhere.
 
