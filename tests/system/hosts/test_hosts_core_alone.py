@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import ListReservations
+from appswitch.control.requests import GetTrustStatus
 from support.hosts import Host
 from support.needs import need
 from support.program import wait_until
@@ -62,4 +62,4 @@ def test_what_needs_a_feature_is_refused(hosts) -> None:
     assert opened.returncode != 0
     assert "this switch runs without opened ports" in opened.stderr
     with pytest.raises(SwitchError, match="without the feature that answers the request"):
-        host.request(ListReservations())
+        host.request(GetTrustStatus())

@@ -95,7 +95,8 @@ def test_dns_lists_the_instances(pair, actor_on):
 
     address = client("gethostbyname('first')")
     named.close()
-    await_value(client, f"outcome('{address}', 80)", "EHOSTUNREACH")
+    await_value(client, f"outcome('{address}', 80)", "ECONNREFUSED")
+    assert client("gethostbyname('first')") == address
     restarted = actor_on(one, "listed", options=["--hostname=first"])
     await_value(client, answers(address), ["second"])
     waiting = actor_on(one, options=["--wait-for=first"])

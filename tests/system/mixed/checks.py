@@ -126,8 +126,9 @@ def _assert_permitted(subject: str, expectation: Expectation, outcome: Outcome) 
 def _judge_lookup(model: Model, probe: Probe, outcome: Outcome) -> str:
     count = expectations.instance_count(model, probe)
     addresses = outcome.get("addresses", [])
-    if model.is_secure and not count and addresses == outcome.get("of_service"):
-        return ""  # see table/cluster/reserved_names.py
+    may_be_reserved = model.is_secure or not expectations.is_claimed(model, probe)
+    if may_be_reserved and not count and addresses == outcome.get("of_service"):
+        return ""  # see table/cluster/reserved_names.py and table/held_names.py
     return "" if len(addresses) == count else f"{probe}: expected {count} instances, but got {outcome}"
 
 

@@ -76,6 +76,12 @@ def instance_count(model: Model, probe: Probe) -> int:
     return sum(model.state_of(server) in ("up", "unhealthy") for server in servers)
 
 
+def is_claimed(model: Model, probe: Probe) -> bool:
+    """Return whether the client's host knows of a program that validly has the name."""
+    known = (server for server in model.select(probe.name) if model.in_contact(_origin(model, probe), server.host))
+    return any(model.state_of(server) != "denied" for server in known)
+
+
 def exit_hosts(model: Model, client: Program) -> set[str]:
     """Return the hosts from which a program's new connections to the outside may leave."""
     hosts = set(GATEWAYS) - model.drained_hosts if client.egress == "gateway" else {client.host}

@@ -16,6 +16,12 @@ def await_held(switch, *wanted):
     wait_until(lambda: held(switch) == set(wanted), lambda: f"{wanted}, not {held(switch)}", PATIENCE)
 
 
+def await_refused(actor, target):
+    """Wait until a connect is refused. The routes of the kernel generator follow the table with a delay."""
+    code = f"reaches('{target}')"
+    wait_until(lambda: actor(code) == REFUSED, lambda: f"a refusal of {target}, not {actor(code)}: {actor.program}", 5)
+
+
 def look_up(actor, name):
     """Return the first address of a name below our domain, or None if it is unknown."""
     actor(f"try: found = getaddrinfo('{name}.appswitch.', 80)[0][4][0]\nexcept gaierror: found = None")

@@ -12,7 +12,7 @@ from appswitch.model.secure.reservation import NOWHERE
 from support import modes, policies
 from support.constants import environment_with
 from support.program import wait_until
-from system.names.ending import REFUSED, await_held, held, look_up, run_to_end
+from system.names.ending import REFUSED, await_held, await_refused, held, look_up, run_to_end
 from system.secure.using import LEAN, await_reached, client, refusal, server
 from system.service.host_directory import HostWithDirectory
 
@@ -176,7 +176,7 @@ def test_each_kind_of_client_and_server(hosts, udp_on, kernel_on):
     for caller in (*callers, client(kernel_on, host)):
         assert [look_up(caller, name) for name in names] == before
         for target in (*names, "six", IN_RANGE):
-            wait_until(lambda c=caller, t=target: c(f"reaches('{t}')") == REFUSED, lambda t=target: t)
+            await_refused(caller, target)
         assert caller("reaches('web'), ask('db', 80)") == [True, REFUSED]
     assert client(udp_on, host, options=["--egress-allow", IN_RANGE])(f"reaches('{IN_RANGE}')") == "ENETUNREACH"
 

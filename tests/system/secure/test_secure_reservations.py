@@ -10,6 +10,7 @@ from appswitch.model.secure.reservation import NOWHERE
 from support.hosts import PATIENCE
 from support.program import wait_until
 from support.released import Versions, use
+from system.names.ending import await_held
 from system.secure import using
 from system.secure.using import LEAN, MARKER, await_reached, client, found, has_marker, join, refusal, server
 from system.service.host_directory import HostWithDirectory
@@ -26,7 +27,9 @@ def send(sock):
 
 
 def reserved(host):
-    return {(row["name"], row["host"], row["in_use"]) for row in host.ask("reservations")["reservations"]}
+    """Return the reservations for absent hosts, without those of programs that have ended."""
+    rows = host.ask("reservations")["reservations"]
+    return {(row["name"], row["host"], row["in_use"]) for row in rows if row["expires_in"] is None}
 
 
 def await_reserved(host, *wanted):
@@ -47,9 +50,10 @@ def test_an_absent_hosts_names_and_addresses_stay_reserved(hosts, udp_on, kernel
     for name in ("db", "cache", "ended"):
         await_reached(plain, name)
         admin.wait_service(name, 80, count=2)
-    ended.close()  # a name that a live host gives up is free
+    ended.close()  # a name that a live host gives up is reserved only for a while
     for host in (admin, member):
-        wait_until(lambda host=host: "unknown name" in refusal(host, "resolve", "ended:1"), host.describe)
+        await_held(host, "ended")
+        await_reserved(host)
     plain(f"{_SEND}\nconversation = datagram_to('{ADDRESS}')")
     assert plain("send(conversation)") == MARKER
     assert not reserved(member)
@@ -67,6 +71,7 @@ def test_an_absent_hosts_names_and_addresses_stay_reserved(hosts, udp_on, kernel
         await_reserved(admin, *both, ("ended", "h2", False))
         admin.cli("reservations", "release", "ended")
         await_reserved(member, *both)
+        await_held(member)
         wait_until(lambda: hooked("reaches('db')") == "EHOSTUNREACH", member.describe)  # its routes follow the table
         assert plain("send(conversation)") == "EHOSTUNREACH"
         check_refused(plain, hooked)

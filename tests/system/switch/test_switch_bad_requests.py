@@ -213,6 +213,7 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
         "may_control_apps": {"cookie": 1},
         "focus": {"file": "x"},
         "inherit_rank": {"file": "", "successor": ""},
+        "give_up_names": {"file": "x"},
         "reserve_names": {"names": []},
         "hosts_running": {"name": "x"},
         "hosts": {"request": {}},

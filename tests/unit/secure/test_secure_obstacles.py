@@ -13,7 +13,7 @@ from appswitch.cluster import policy_heads
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.files import identity_files, reservation_file, trust_file
-from appswitch.features.secure.router import auditing, clones, enrollment, probes, reservations, rotation, trust
+from appswitch.features.secure.router import auditing, clones, enrollment, probes, rotation, trust
 from appswitch.features.secure.router.exchange import LedgerSync
 from appswitch.features.secure.router.identity import HostCredentials, new_keys
 from appswitch.features.secure.router.member import SecureMember
@@ -24,9 +24,7 @@ from appswitch.features.secure.trust.certificates import CertificateRequest
 from appswitch.features.secure.trust.ledger import ENFORCED
 from appswitch.features.secure.trust.signing import Signer
 from appswitch.features.secure.trust.statements import HostEndpoint
-from appswitch.model.address import pack
 from appswitch.model.secure import tunnel
-from appswitch.model.secure.reservation import Reservation
 from appswitch.router import membership
 from appswitch.table.store import Table
 from support.program import DEADLINE
@@ -168,12 +166,6 @@ def test_a_new_token_replaces_an_expired_one_in_a_full_list(monkeypatch):
     monkeypatch.setattr(issued_tokens, "MAX_TOKENS", 2)
     valid, expired, new = (issued_tokens.IssuedToken(str(expiry), expiry, 0, "*") for expiry in (8, 1, 9))
     assert issued_tokens.with_token([valid, expired], new, 5, ()) == [valid, new]
-
-
-def test_a_reservation_can_be_selected_by_its_address():
-    matches = reservations._matcher("100.64.1.2")
-    assert matches(Reservation("b", "db", pack("100.64.1.2")))
-    assert not matches(Reservation("b", "db", pack("100.64.1.3")))
 
 
 def test_a_staged_identity_that_cannot_take_its_place_is_reported(tmp_path):

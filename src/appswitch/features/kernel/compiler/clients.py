@@ -200,7 +200,11 @@ class RouteMaps:
         rows = instances(vip)
         claimed = self._table.names_of(vip) is not None
         if not claimed and vip != client.identity.vip and (reserved := self._table.reservation_at(vip)) is not None:
-            return routes.for_held_address(vip) if isinstance(reserved, Hold) else routes.for_reserved_address(vip)
+            if not isinstance(reserved, Hold):
+                return routes.for_reserved_address(vip)
+            is_real = reserved.yields_to_real_server and vip not in self._decisions.virtual
+            if not (is_real or self._table.engine_namespaces.at(vip, None)):
+                return routes.for_held_address(vip)
         if not (claimed or rows):
             return routes.for_engine_address(vip) if self._table.engine_namespaces.at(vip, None) else {}
         return self._service_routes(client, vip, vip, rows, claimed=claimed)

@@ -111,8 +111,9 @@ def for_reserved_address(address: bytes) -> RouteEntries:
 
 
 def for_held_address(address: bytes) -> RouteEntries:
-    """Return the routes for the address of a program that has ended. A worker knows whether a real server has it."""
-    return for_instance_address(address) if is_v4(address) else {key(address): _WORKER}
+    """Return the routes for the address of a program that has ended."""
+    forms = [address, ULA + address[len(MAPPED) :]] if is_v4(address) else [address]
+    return {key(form): _REFUSED for form in forms}
 
 
 def _route(client: Identity, decision: Decision, gate_id: GateLookup) -> bytes:

@@ -166,26 +166,29 @@ class Reservations:
 
     def _end_holds_of_absent_hosts(self) -> None:
         """End the holds (`model.holds`) that a reservation replaces, and those of removed hosts. Raises OSError."""
-        replica = self._mirror.replica
-        present = {"", *filter(replica.known, replica.versions())}
+        live = self._live_epochs()
         members = {name for name, _ in self._keys} | self._left_out
-        hosts = present, members, {host for host, _ in self._claimed}
+        hosts = live, self._mirror.complete_epochs(), members, {host for host, _ in self._claimed}
 
         def is_superseded(hold: Hold) -> bool:
             host = hold.claim.host
-            is_reserved = Reservation(host, hold.claim.name or "", hold.claim.vip) in self._reserved
-            return host not in present and (is_reserved or host not in members)
+            if (epoch := self._reserved.get(Reservation(host, hold.claim.name or "", hold.claim.vip))) is not None:
+                return epoch != live.get(host)
+            return bool(host) and host not in live and host not in members
 
         if hosts != self._hosts_at_last_check:
             self._table.holds.end(is_superseded)
             self._hosts_at_last_check = hosts
 
+    def _live_epochs(self) -> dict[str, int]:
+        replica = self._mirror.replica
+        return {host: replica.version(host)[0] for host in replica.versions() if replica.known(host)}
+
     def _all_claimed(self) -> set[Reservation]:
         return {reservation for reservations in self._claimed.values() for reservation in reservations}
 
     def _settle(self, member: SecureMember, claimed: set[Reservation]) -> None:
-        replica, epochs, now = self._mirror.replica, self._mirror.complete_epochs(), time.monotonic()
-        live = {host: replica.version(host)[0] for host in replica.versions() if replica.known(host)}
+        live, epochs, now = self._live_epochs(), self._mirror.complete_epochs(), time.monotonic()
         offered = {each: epoch for notice in self._notices for each, epoch in notice.reserved.items()}
         removed = self._removed_hosts(member)
         self._void |= {(each.host, epoch) for each, epoch in self._saved.reserved.items() if each.host in removed}
