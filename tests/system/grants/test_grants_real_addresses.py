@@ -6,6 +6,7 @@ from appswitch.control.requests import ListFlows
 from support.program import wait_until
 from system.grants.world import LINK_LOCAL, OPEN, world
 from system.kernel.using import KERNEL, need_hooks
+from system.names.ending import held
 
 pytestmark = pytest.mark.slow
 
@@ -72,7 +73,10 @@ def test_traffic_for_a_restarting_service_does_not_leave(internet, client_on, ac
     server = actor_on(other, "db", options=["--ip", address])
     wait_until(lambda: client(f"reach({address!r})")[0] == "ECONNREFUSED", host.describe)
     server.close()
-    wait_until(lambda: client(f"reach({address!r})")[0] != "ECONNREFUSED", host.describe)
+    wait_until(lambda: "db" in held(host), host.describe)
+    assert [tcp for tcp, _ in reach_all(client, "db.corp.test", address)] == ["ECONNREFUSED"] * 2
+    assert all("Refused" in udp for _, udp in reach_all(client, "db.corp.test", address))
+    host.cli("reservations", "release", "db")
     assert reach_all(client, "db.corp.test", address) == [CLOSED] * 2
 
 
