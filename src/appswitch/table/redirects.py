@@ -82,4 +82,7 @@ def server_address(table: Table, client: Identity, address: bytes) -> bytes:
 def service_name(table: Table, client: Identity, address: bytes) -> str | None:
     """Return the name of the service at a destination, for the record of a flow that has reached no instance."""
     vip, _ = vip_and_destination(client, address)
-    return next(iter(table.names_of(vip) or [each.name for each in instances.at(table, vip) if each.name]), None)
+    if names := table.names_of(vip) or [each.name for each in instances.at(table, vip) if each.name]:
+        return names[0]
+    hold = table.holds.at(vip)
+    return None if hold is None else hold.claim.name

@@ -119,6 +119,9 @@ def test_commands_show_the_name_but_take_it_for_no_service(switch, udp_on):
     assert 500 < row["expires_in"] <= 600
     assert "refuses clients" in switch.cli("reservations")
     assert (switch.ask("ps"), switch.ask("services")) == ([], [])
+    assert client(udp_on, switch)("reaches('db')") == REFUSED
+    [flow] = wait_until(lambda: switch.cli("flows", "-o", "json"), switch.describe)
+    assert (flow["service"], flow["rule"]) == ("db", "its program has ended")
     assert switch.control("wait", "db:80", "--timeout", "0.2").returncode == 1
     assert "nothing was released" in refusal(switch, "reservations", "release", "db", "typo")
 

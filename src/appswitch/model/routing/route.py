@@ -144,7 +144,7 @@ def route_address(caller: Caller, to: Lookup, access: Access) -> Decision:
     if to.reserved_for:
         return Refuse(refusal_reason(to.reserved_for), errno.EHOSTUNREACH)
     if to.hold is not None and (not to.hold.yields_to_real_server or (to.virtual and not _is_real(caller, to))):
-        return Refuse(ENDED, service=to.hold.claim.name)
+        return Refuse(ENDED)
     own = to.caller_namespace
     if own is not None and own.detour == detours.UNCOPIED_RULES and to.protocol == TCP and to.target != own:
         return Deny(detours.EXPLANATIONS[own.detour], OUTSIDE if to.target is None else to.target.name)
