@@ -115,6 +115,17 @@ static void follow_interruptions(const struct call *call)
         state[GAP_THREAD] = 0;
 }
 
+/* Show a new caller to trap/signals/handler_search.py. Return true if that holds its call. */
+static bool is_held_for_tracer(const struct call *call)
+{
+    enum { TID_BITS = 24 }; /* as in caller_key() of trap/program.py */
+    Object watch = GET(call->program, handler_watch);
+    uint64_t key = call->raw.data.instruction_pointer >> TID_BITS << TID_BITS | call->raw.pid;
+    if (watch == Py_None || lookup(GET(call->program, known_callers), unsigned_integer(key)))
+        return false;
+    return is_true(UPKEEP(watch, on_new_caller, call_object(call)));
+}
+
 static void serve_program(void *argument)
 {
     struct loop *loop = argument;
@@ -135,7 +146,7 @@ static void serve_program(void *argument)
     if (!IS(core.listeners, _sweeping))
         METHOD(core.listeners, sweep_soon);
     follow_interruptions(&call);
-    if (!answer_call(&call))
+    if (!is_held_for_tracer(&call) && !answer_call(&call))
         CALL(loop->answer_in_python, call.program, call_object(&call));
     answers_send();
     core.pending_slots[0] = 0;

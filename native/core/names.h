@@ -18,6 +18,7 @@
     CLASS(GateDialer) X(splice) \
     CLASS(PendingInstalls) X(_map) \
     CLASS(FailedCalls) X(interrupted) X(on_call) X(state) \
+    CLASS(ProgramHandlers) X(on_new_caller) \
     CLASS(Interruptions) X(connects) X(errors) X(expected_until) X(note) \
     CLASS(WakeUps) X(sample) \
     CLASS(Events) X(_idle) X(_on_activity) X(_callbacks) X(_epoll) X(_placeholder) X(_serve_timers) X(_timers) X(guard) \
@@ -27,6 +28,7 @@
         X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
         X(connection_ports) X(network) X(failed_calls) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
         X(landlock_domains) X(direct_until) X(observed_clients) X(diag) X(is_in_host_network) X(hostname_ports) \
+        X(handler_watch) X(known_callers) \
     CLASS(HostnamePorts) X(addresses) X(vip) \
     CLASS(RecordLog) X(_end) X(_map) \
     CLASS(OrderedDict) X(popitem) \

@@ -128,6 +128,12 @@ class CallInterrupted(Message, op="call_interrupted"):
     call: str
 
 
+class HandlerFound(Message, op="handler_found"):
+    """A process of this program handles the signals of children or timers, so a signal tracer should examine it."""
+
+    number: int
+
+
 class CutUnhealthy(Message, op="cut_unhealthy"):
     """A program has been unhealthy for as long as its `--health-cut` says, and these ports have a healthy instance."""
 
@@ -193,6 +199,7 @@ class AttachProgram(Message, op="attach_program"):
     signal_tracer: Fd | None = None  # the socket to its signal tracer
     report: Fd | None = None  # the socket to its reporter of denials (`--egress-report`)
     proxy_password: str = ""  # not among the options, which are listed
+    pid: int = 0  # its first process
 
 
 class AttachSignalTracer(Message, op="attach_signal_tracer"):

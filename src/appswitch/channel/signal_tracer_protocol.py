@@ -24,6 +24,16 @@ DETACH = 3
 WAS_WAITING = 4
 #: From the tracer: this thread is about to repeat its call. `value` is 1 if no handler runs first.
 RESTARTED = 5
+#: From the worker: trace this process if a handler for the signals of children or timers lacks SA_RESTART. The tracer
+#: sends the packet back once it sees the process's signals, or has failed to attach.
+EXAMINE = 6
+#: From the tracer: the result for this process. `value` is the mask of the signals whose handlers have SA_RESTART, and
+#: `call` is 1 if the process stays traced.
+EXAMINED = 7
+#: From the tracer: this process is no longer traced, and may need an examination later.
+RELEASED = 8
+#: From the supervisor: trace the whole program from now on, starting with this thread.
+ATTACH_PROGRAM = 9
 
 
 class TracerPacket(NamedTuple):

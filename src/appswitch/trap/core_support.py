@@ -79,6 +79,7 @@ from appswitch.trap.other_hosts import handshakes, remote_connect
 from appswitch.trap.program import TrappedProgram, as_int, read_options
 from appswitch.trap.recovery.pending_installs import PendingInstalls
 from appswitch.trap.signals.failed_calls import FailedCalls
+from appswitch.trap.signals.handler_search import ProgramHandlers
 from appswitch.trap.signals.interruptions import Interruptions
 from appswitch.trap.slow_paths import SlowPaths
 from appswitch.trap.transports import acceptors, dups, egress_plans, full_queue, remote, unix
@@ -99,7 +100,7 @@ WaitingCall = waiting_calls.WaitingCall
 CLASSES = (
     Worker, Events, TrappedProgram, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, EndIndex, End, Listeners,
-    OptionSets, Interruptions, FailedCalls, PendingInstalls, HostnamePorts, PeerPorts,
+    OptionSets, Interruptions, FailedCalls, ProgramHandlers, PendingInstalls, HostnamePorts, PeerPorts,
     sockets.Listener, BlockedAccepts, AcceptedSockets, waiting_calls.PendingCalls, WaitingCall, Note, handoff.Buffers,
     handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, HeaderKey,
     Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),

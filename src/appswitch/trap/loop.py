@@ -50,9 +50,10 @@ from appswitch.trap.idle import IdleReport
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.listeners.queue_export import QueueExport
-from appswitch.trap.options import PTRACE, ProgramOptions, WorkerSettings
-from appswitch.trap.program import TrappedProgram
+from appswitch.trap.options import ALWAYS, PTRACE, ProgramOptions, WorkerSettings
+from appswitch.trap.program import TrappedProgram, caller_key
 from appswitch.trap.recovery.restart import Recovery
+from appswitch.trap.signals.handler_search import HandlerSearch
 from appswitch.trap.signals.signal_tracer_link import SignalTracerLink
 from appswitch.trap.slow_paths import SlowPaths
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -103,6 +104,7 @@ class WorkerLoop:
         self._worker.listener_checks += [extension.is_program_listener for extension in self._extensions]
         self._monitor = HealthMonitor(self._worker, supervisor)
         self._queue_export = QueueExport(self._worker)
+        self._handler_search = HandlerSearch(self._worker, supervisor)
         self._idle = IdleReport(self._worker, supervisor)
         self._recovery = Recovery(self._worker, supervisor, reactions.arrivals, self._published, self._extensions)
         #: The programs whose calls the main loop reads itself, by the descriptors of their generators.
@@ -164,7 +166,9 @@ class WorkerLoop:
         worker.counters.add("traps")
         worker.listeners.sweep_soon()
         program.failed_calls.on_call(call)
-        self._answer(program, call)
+        watch = program.handler_watch
+        if watch is None or caller_key(call.tid, call.ip) in program.known_callers or not watch.on_new_caller(call):
+            self._answer(program, call)
         self._events.send_answers()
         worker.pending.end()
 
@@ -314,11 +318,12 @@ class WorkerLoop:
         if program.signal_tracer is not None:
             program.signal_tracer.close()
         program.signal_tracer = SignalTracerLink(self._worker, program, link)
+        if program.handler_watch is not None:
+            program.handler_watch.on_tracer_started()
 
     def _on_failed_call(self, program: TrappedProgram, tid: int, name: str) -> None:
-        if program.signal_tracer is None:
-            self._supervisor.send(messages.CallInterrupted(program.number, tid, name))
-        else:  # a debugger has had this thread
+        self._supervisor.send(messages.CallInterrupted(program.number, tid, name))
+        if program.signal_tracer is not None:  # it is selective, or a debugger has had this thread
             program.signal_tracer.attach(tid)
 
     def _generator(self, options: ProgramOptions, message: messages.AttachProgram) -> Generator:
@@ -329,7 +334,9 @@ class WorkerLoop:
         return SeccompGenerator(message.listener)
 
     def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
-        """Start a program's health checks, and accept on its ports of the host."""
+        """Start a program's health checks and the search for its signal handlers, and accept on its ports."""
+        if program.options.allows_signal_tracer and program.options.restart_calls != ALWAYS:
+            self._handler_search.attach(program, message.pid, partial(self._answer, program))
         self._monitor.attach(program, -1 if message.runner is None else message.runner)
         self._open_ports(program, dict(zip(message.places, message.ports, strict=True)))
 
@@ -402,6 +409,7 @@ class WorkerLoop:
 
     def _detach(self, program: TrappedProgram) -> None:
         self._monitor.detach(program)
+        self._handler_search.detach(program)
         for extension in self._extensions:
             extension.detach(program)
         self._worker.forget_program(program)

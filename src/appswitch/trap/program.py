@@ -46,6 +46,7 @@ from appswitch.trap.signals.interruptions import Interruptions
 from appswitch.trap.slow_paths import SlowPaths
 
 _INT_SIZE = 4
+_TID_BITS = 24
 #: The limit on cached descriptors for a program's threads. The oldest is closed.
 _MAX_PIDFDS = 512
 _MAX_CACHED_THREADS = 1 << 14
@@ -100,6 +101,11 @@ class RecentSockets(BoundedDict[int, None]):
         self.pop(cookie, None)
 
 
+def caller_key(tid: int, ip: int) -> int:
+    """Combine a thread with the region of memory from which it calls, which an exec changes, as native/core/ does."""
+    return ip >> _TID_BITS << _TID_BITS | tid
+
+
 class Failure(Exception):
     """Raised by a handler to fail the trapped call with an errno."""
 
@@ -114,6 +120,9 @@ class SignalTracerHandle(Protocol):
     def attach(self, tid: int) -> None:
         """Have it trace this thread's process, if it does not yet."""
 
+    def examine(self, pid: int) -> bool:
+        """Have it trace this process if that has a handler without SA_RESTART. Return False if it cannot be asked."""
+
     def admit_debugger(self, call: Call) -> None:
         """Let a ptrace() call continue when the tracer has detached from its target."""
 
@@ -127,6 +136,26 @@ class SignalTracerHandle(Protocol):
         """Return, once, whether the socket's connect() was restarted only so that it begins before it gives EINTR."""
 
     def close(self) -> None: ...
+
+
+class HandlerWatch(Protocol):
+    """Looks for the signal handlers of a program's processes (`handler_search`)."""
+
+    def on_new_caller(self, call: Call) -> bool:
+        """Look at a caller that is not in `known_callers`. Return True if its call is held, and answered later."""
+
+    def on_tracer_started(self) -> None: ...
+
+    def on_tracer_ended(self) -> None: ...
+
+    def on_attached(self, pid: int) -> None:
+        """Record that the tracer has begun to examine a process."""
+
+    def on_examined(self, pid: int, restarting: int, *, is_traced: bool) -> None:
+        """Record the mask of the signals for which a process's handlers have SA_RESTART."""
+
+    def on_released(self, pid: int) -> None:
+        """Record that a traced process has executed another command."""
 
 
 class TrappedProgram:
@@ -152,10 +181,12 @@ class TrappedProgram:
         "epolls",
         "failed_calls",
         "generator",
+        "handler_watch",
         "hostname_ports",
         "identity",
         "interruptions",
         "is_in_host_network",
+        "known_callers",
         "landlock_domains",
         "number",
         "observed_clients",
@@ -261,6 +292,9 @@ class TrappedProgram:
         #: The user whose privileges apply when options are set for the program.
         self.acting_uid = identity.uid
         self.signal_tracer: SignalTracerHandle | None = None
+        self.handler_watch: HandlerWatch | None = None
+        #: The `caller_key` of each thread that `handler_watch` has lately seen.
+        self.known_callers: dict[int, None] = {}
 
     @property
     def caller(self) -> Caller:

@@ -14,7 +14,10 @@ from typing import NamedTuple
 STAT_PARENT = 4
 STAT_FLAGS = 9
 STAT_CPU_TIMES = (14, 15, 16, 17)
+STAT_THREADS = 20
 STAT_START_TIME = 22
+STAT_CODE_START = 26
+STAT_STACK_START = 28
 STAT_SIGIGNORE = 33
 STAT_SIGCATCH = 34
 STAT_ARG_START = 48
@@ -22,6 +25,8 @@ STAT_ARG_END = 49
 STAT_EXIT_CODE = 52
 #: What the kernel appends to a link in /proc whose file was removed.
 DELETED = " (deleted)"
+#: The bit of STAT_FLAGS for a process that has not called execve(2) since its fork.
+PF_FORKNOEXEC = 0x40
 _PF_EXITING = 0x4
 _NO_LOGIN = 0xFFFFFFFF
 _MAX_MAP_SIZE = 256 << 10

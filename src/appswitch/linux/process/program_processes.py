@@ -16,8 +16,6 @@ from appswitch.linux.isolation.program_cgroup import namespace_of
 from appswitch.linux.process import procfs, signalling
 from appswitch.linux.process.procfs import STAT_CPU_TIMES, STAT_FLAGS, STAT_PARENT, STAT_SIGIGNORE, STAT_START_TIME
 
-_PF_FORKNOEXEC = 0x40
-
 
 class ProcessInfo(NamedTuple):
     """A snapshot of one process. `started` is in clock ticks since boot.
@@ -133,5 +131,5 @@ def find(pid: int) -> ProcessInfo | None:
                 fields = STAT_PARENT, STAT_FLAGS, STAT_START_TIME, STAT_SIGIGNORE
                 parent, flags, started, ignored = procfs.stat_numbers(pid, *fields)
                 ignores = bool(ignored & 1 << signal.SIGTERM - 1)
-                return ProcessInfo(pid, started, parent, thread, namespace, bool(flags & _PF_FORKNOEXEC), ignores)
+                return ProcessInfo(pid, started, parent, thread, namespace, bool(flags & procfs.PF_FORKNOEXEC), ignores)
     return None

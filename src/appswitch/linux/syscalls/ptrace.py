@@ -6,6 +6,7 @@ import ctypes
 import os
 import signal
 
+from appswitch.linux.arch import AUDIT_ARCH
 from appswitch.linux.libc import last_error
 
 TRACEME = 0
@@ -13,6 +14,7 @@ _GETEVENTMSG = 0x4201
 CONT, DETACH, SYSCALL = 7, 17, 24
 GETSIGINFO, GETREGSET, SETREGSET, SEIZE, INTERRUPT, LISTEN = 0x4202, 0x4204, 0x4205, 0x4206, 0x4207, 0x4208
 _SETSIGINFO, _GETSIGMASK, _SETSIGMASK, _GET_SYSCALL_INFO = 0x4203, 0x420A, 0x420B, 0x420E
+SETOPTIONS = 0x4200
 O_TRACESYSGOOD, O_TRACEFORK, O_TRACEVFORK, O_TRACECLONE = 0x1, 0x2, 0x4, 0x8
 O_TRACEEXEC, O_TRACESECCOMP, O_EXITKILL = 0x10, 0x80, 0x100000
 #: The status of a stop is a signal number, with one of these events in its second byte.
@@ -24,6 +26,7 @@ SYSCALL_STOP = signal.SIGTRAP | 0x80
 #: The flag __WALL of wait(2), which includes threads.
 WALL = 0x40000000
 _SYS_SECCOMP = 1
+_SYSCALL_INFO_ENTRY = 1
 
 _ptrace = ctypes.CDLL(None, use_errno=True).ptrace
 _ptrace.argtypes = (ctypes.c_long, ctypes.c_long, ctypes.c_void_p, ctypes.c_void_p)
@@ -70,6 +73,13 @@ def seccomp_data(tid: int) -> int | None:
     request(GETSIGINFO, tid, 0, ctypes.addressof(info))
     _, data, code = info[:3]  # si_signo, si_errno, si_code
     return data if code == _SYS_SECCOMP else None
+
+
+def is_entering_native_call(tid: int) -> bool:
+    """Return whether a thread has stopped at the entry of a system call, and not of a 32-bit one."""
+    info = (ctypes.c_uint32 * 2)()  # the start of struct ptrace_syscall_info: op and arch
+    request(_GET_SYSCALL_INFO, tid, ctypes.sizeof(info), ctypes.addressof(info))
+    return bool(info[0] & 0xFF == _SYSCALL_INFO_ENTRY and info[1] == AUDIT_ARCH)
 
 
 def saved_first_argument(tid: int) -> int:

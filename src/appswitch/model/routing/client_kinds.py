@@ -31,12 +31,17 @@ def survives_failover(executable: str, memory_map: str, first_page: bytes) -> bo
     return is_tested and all(re.match(_HARMLESS_LIBRARY, name) for name in _LIBRARY_NAME.findall(memory_map))
 
 
+def is_go(first_page: bytes) -> bool:
+    """Return whether an executable that starts with these bytes was built by Go."""
+    return _GO_NOTE in first_page
+
+
 def _is_pure_go(first_page: bytes) -> bool:
     """Return whether Go's own linker made an executable, which it does only if no package but Go's own has C code.
 
     Unlike other linkers, it puts the section headers at the start of the file.
     """
-    if _GO_NOTE not in first_page or len(first_page) < _SECTIONS_OFFSET.size:
+    if not is_go(first_page) or len(first_page) < _SECTIONS_OFFSET.size:
         return False
     [sections_offset] = _SECTIONS_OFFSET.unpack_from(first_page)
     return bool(0 < sections_offset < len(first_page))

@@ -113,7 +113,7 @@ class Standby(WorkerLoop):
         self._attach(message)
 
     def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
-        """Do nothing: on standby, no health checks run and no ports are published."""
+        """Do nothing: on standby, no health checks run, no tracer starts and no ports are published."""
 
     def _refuse_packet(self, entry: ProgramEntry, _events: int) -> None:
         """Answer a datagram with an ICMP error, so that DNS and UDP clients fail immediately."""

@@ -54,6 +54,9 @@ class SignalTracerLink:
     def attach(self, tid: int) -> None:
         protocol.send(self._link, TracerPacket(protocol.ATTACH, tid))
 
+    def examine(self, pid: int) -> bool:
+        return protocol.send(self._link, TracerPacket(protocol.EXAMINE, pid))
+
     def admit_debugger(self, call: Call) -> None:
         target = 0 if call.a0 == ptrace.TRACEME else as_int(call.a1)
         request = TracerPacket(protocol.DETACH, call.tid, target, next(self._serials))
@@ -88,11 +91,14 @@ class SignalTracerLink:
             self._on_detached(request)
 
     def _on_readable(self) -> None:
+        watch = self._program.handler_watch
         for _ in range(_MAX_BATCH):
             try:
                 packet = protocol.receive(self._link)
             except EOFError:
                 self.close()
+                if watch is not None:
+                    watch.on_tracer_ended()
                 return
             match packet:
                 case None:
@@ -105,6 +111,12 @@ class SignalTracerLink:
                         self._worker.pending.keep_deadline(tid)
                 case TracerPacket(protocol.DETACH):
                     self._on_detached(packet)
+                case TracerPacket(protocol.EXAMINE, pid) if watch is not None:
+                    watch.on_attached(pid)
+                case TracerPacket(protocol.EXAMINED, pid, restarting, call=is_traced) if watch is not None:
+                    watch.on_examined(pid, restarting, is_traced=bool(is_traced))
+                case TracerPacket(protocol.RELEASED, pid) if watch is not None:
+                    watch.on_released(pid)
 
     def _on_detached(self, request: TracerPacket) -> None:
         if (waiting := self._debuggers.get(request)) is not None:

@@ -14,6 +14,7 @@ import stat
 import struct
 import time
 from collections import deque
+from collections.abc import Sequence
 from contextlib import AbstractContextManager, suppress
 from socket import SO_RCVTIMEO, SO_SNDTIMEO, SOL_SOCKET
 from typing import NamedTuple
@@ -98,6 +99,14 @@ def interruption_of(tid: int, call: Registers) -> int:
                 timeout = view(fd).getsockopt(SOL_SOCKET, option, len(MIN_TIMEOUT))
                 return -errno.EINTR if any(timeout) and timeout != MIN_TIMEOUT else -ERESTARTSYS
     return -ERESTARTNOINTR
+
+
+def is_timed_wait(number: int, arguments: Sequence[int]) -> bool:
+    """Return whether a call waits for an event with a timeout, which would start again if the call were repeated."""
+    name = _NAMES.get(number, "")
+    if name not in _WAITS or (index := _WAITS[name][0]) is None:
+        return False
+    return as_int(arguments[index]) >= 0 if name in _IN_MILLISECONDS else arguments[index] != 0
 
 
 def timeout_of(tid: int, call: Registers) -> CallTimeout | None:

@@ -22,6 +22,9 @@ class Debuggers:
         self._pids: set[int] = set()
         self._timer = Timer(timers, self._check)
 
+    def __bool__(self) -> bool:
+        return bool(self._pids)
+
     def add(self, caller: int, *, is_traceme: bool) -> None:
         """Record the debugger of a thread's ptrace() call. For PTRACE_TRACEME, that is the caller's parent."""
         self._pids.update(program_processes.status_numbers(caller, b"PPid:" if is_traceme else b"Tgid:"))

@@ -111,6 +111,13 @@ class HeldCall:
             raise OSError(-result, os.strerror(-result))
         return result
 
+    def return_to_entry(self) -> None:
+        """Leave the thread stopped at the entry of its own call, as it was before any `execute`."""
+        if self._mask is not None:
+            self._enter(self.registers.number, self.registers.arguments)
+            self._entering = True
+            self._restore()
+
     def _execute_nothing(self) -> None:
         """Make the thread execute a call that has no effect, and the same first argument as its own."""
         with suppress(OSError):
@@ -149,9 +156,12 @@ class HeldCall:
             ptrace.request(ptrace.SYSCALL, self.tid, 0, 0 if event else number)
 
     def _resume(self, how: int) -> None:
+        self._restore()
+        ptrace.request(how, self.tid)
+
+    def _restore(self) -> None:
         if self._mask is not None:
             ptrace.set_signal_mask(self.tid, self._mask)
             self._mask, self._discarded = None, 0
         if self._missed_stop:
             ptrace.request(ptrace.INTERRUPT, self.tid)
-        ptrace.request(how, self.tid)

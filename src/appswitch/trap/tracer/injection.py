@@ -37,7 +37,7 @@ def install(call: HeldCall, ours: int, target: int | None, cloexec: bool) -> int
 
 def _install(call: HeldCall, ours: int, target: int | None, cloexec: bool, limit: int | None) -> int:
     """Make one attempt. `limit` is the program's own RLIMIT_NOFILE while that is raised, and otherwise None."""
-    with _scratch(call) as address:
+    with scratch(call) as address:
         rights_address, pair_address = address + _HEADER.size, address + _HEADER.size + _RIGHTS.size
         procmem.write_unchecked(call.tid, address, _HEADER.pack(rights_address, _RIGHTS.size) + bytes(_RIGHTS.size))
         call.execute(NR.socketpair, socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC, 0, pair_address)
@@ -88,7 +88,7 @@ def _close(call: HeldCall, numbers: list[int]) -> None:
 
 
 @contextmanager
-def _scratch(call: HeldCall) -> Iterator[int]:
+def scratch(call: HeldCall) -> Iterator[int]:
     """Borrow memory next to the stack pointer. It is restored, because x86-64 programs keep data just below it."""
     address = call.registers.sp - _SCRATCH_SIZE
     try:
@@ -119,7 +119,7 @@ def _raised_limit(call: HeldCall) -> Iterator[int]:
 
 def _exchange_limit(call: HeldCall, new: tuple[int, int] | None) -> tuple[int, int]:
     """Have the thread set its RLIMIT_NOFILE, unless `new` is None. Returns the previous one."""
-    with _scratch(call) as address:
+    with scratch(call) as address:
         procmem.write_unchecked(call.tid, address, _LIMIT.pack(*new or (0, 0)))
         call.execute(NR.prlimit64, 0, resource.RLIMIT_NOFILE, address if new else 0, address)
         soft, hard = _LIMIT.unpack(procmem.read(call.tid, address, _LIMIT.size))

@@ -77,8 +77,15 @@ class Restarts:
             return False
         return self._begin(tid, _Restart(call))
 
-    def on_syscall(self, tid: int) -> None:
-        """Handle the stop of a followed thread at the entry or exit of its call, and resume it."""
+    def is_in_transfer(self, tid: int) -> bool:
+        """Return whether a thread executes the rest of a transfer."""
+        return tid in self._by_thread and bool(self._by_thread[tid].done)
+
+    def on_syscall(self, tid: int, afterwards: int = ptrace.CONT) -> None:
+        """Handle the stop of a followed thread at the entry or exit of its call, and resume it.
+
+        `afterwards` is the request that resumes it when the call has ended.
+        """
         restart = self._by_thread[tid]
         if not restart.entered:
             restart.entered = True
@@ -93,7 +100,7 @@ class Restarts:
         self.cancel(tid)
         if restart.done or result == -errno.EINTR:
             restart.call.finish(restart.done or restart.timeout.result)
-        ptrace.request(ptrace.CONT, tid)
+        ptrace.request(afterwards, tid)
 
     def interrupt(self, tid: int) -> bool:
         """End a followed call, as a signal would, at the stop for its exit. Returns False at the stop for its entry."""

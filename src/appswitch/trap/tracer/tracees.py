@@ -18,7 +18,8 @@ from appswitch.linux.process.program_processes import status_numbers
 from appswitch.linux.syscalls import ptrace
 
 # Without EXITKILL, the kernel resumes all threads when the tracer dies.
-_OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEFORK | ptrace.O_TRACEVFORK | ptrace.O_TRACECLONE | ptrace.O_TRACEEXEC
+_SINGLE_THREAD_OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEEXEC
+_OPTIONS = _SINGLE_THREAD_OPTIONS | ptrace.O_TRACEFORK | ptrace.O_TRACEVFORK | ptrace.O_TRACECLONE
 _SECCOMP_MODE_FILTER = 2
 #: How often threads and processes are listed, because those that are not traced yet may start others.
 _MAX_ROUNDS = 8
@@ -47,17 +48,17 @@ class Scope(NamedTuple):
 
 
 class Tracees:
-    """The threads that this process traces."""
+    """The threads that this process traces. With `is_selective`, they are not meant to be the whole program."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: Scope, *, is_selective: bool = False) -> None:
         self._scope = scope
+        self.is_selective = is_selective
         self.threads: set[int] = set()
 
     def attach_process(self, tid: int) -> None:
         """Attach to a thread and the others of its process, without stopping them. Raises OSError."""
         pid = pidfd.thread_group(tid)
-        if not self._scope.allows(tid):
-            raise PermissionError(errno.EPERM, "the process is not part of the program")
+        self._check_scope(tid)
         self._attach(tid)
         tried = {tid}
         for _ in range(_MAX_ROUNDS):
@@ -67,6 +68,17 @@ class Tracees:
             for thread in new:
                 with suppress(OSError):  # it has exited, or is already traced
                     self._attach(thread)
+
+    def attach_thread(self, tid: int) -> None:
+        """Attach to one thread, and not to those that it starts, so that it is easy to detach again. Raises OSError."""
+        self._check_scope(tid)
+        ptrace.request(ptrace.SEIZE, tid, 0, _SINGLE_THREAD_OPTIONS)
+        self.threads.add(tid)
+
+    def extend_to_process(self, tid: int) -> None:
+        """Turn `attach_thread` into `attach_process`, while that thread is stopped. Raises OSError."""
+        ptrace.request(ptrace.SETOPTIONS, tid, 0, _OPTIONS)
+        self.attach_process(tid)
 
     def attach_program(self) -> None:
         """Attach to all of the program's processes that have no debugger."""
@@ -92,6 +104,10 @@ class Tracees:
         if depth <= 1:
             return self.threads & {number}
         return {tid for tid in self.threads if status_numbers(tid, b"NSpid:")[depth - 1 : depth] == [number]}
+
+    def _check_scope(self, tid: int) -> None:
+        if not self._scope.allows(tid):
+            raise PermissionError(errno.EPERM, "the process is not part of the program")
 
     def _attach(self, tid: int) -> None:
         if tid not in self.threads:

@@ -62,6 +62,7 @@ def to_worker(entry: ProgramEntry, *, again: bool) -> AttachProgram:
         tcp_tables=entry.fds.get("tcp_tables", ()),
         signal_tracer=_optional(entry, SIGNAL_TRACER),
         proxy_password=entry.proxy_password,
+        pid=entry.pid,
     )
 
 

@@ -368,8 +368,7 @@ class Programs:
             extension.when_applied(partial(self.starting.on_attached, entry.number, name))
         self._attach_to_relay(entry)
         self._attach_to_worker(entry, again=False)
-        if entry.wants_signal_tracer:
-            self._signal_tracers.start(entry)
+        self._signal_tracers.on_attach(entry)
         for extension in self.extensions:
             extension.on_programs_changed([entry])
         log.debug("program %d of user %d is %s", entry.number, entry.identity.uid, entry.identity.label)
@@ -557,6 +556,8 @@ class Programs:
                 self.takeovers.on_claim(entry)
             case messages.CallInterrupted(number, tid, call) if entry := self._registry.entries.get(number):
                 self._signal_tracers.on_interrupted(entry, tid, call)
+            case messages.HandlerFound(number) if entry := self._registry.entries.get(number):
+                self._signal_tracers.on_handler_found(entry)
             case messages.Keep(_, [], number) if entry := self._registry.entries.get(number):
                 entry.lacks_copies = True
             case messages.Keep(key, fds, number) if entry := self._registry.entries.get(number):

@@ -1,0 +1,65 @@
+"""Reads from /proc which signals of children and timers a process handles, and what it runs."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from appswitch.linux.process import image, procfs
+from appswitch.model.serving import signal_handlers
+
+#: The children of further threads are not listed.
+_MAX_THREADS = 16
+_FIELDS = (
+    procfs.STAT_PARENT,
+    procfs.STAT_FLAGS,
+    procfs.STAT_THREADS,
+    procfs.STAT_CODE_START,
+    procfs.STAT_STACK_START,
+    procfs.STAT_SIGCATCH,
+)
+
+
+class Handlers(NamedTuple):
+    """The mask of the recurring signals that a process handles, and two addresses that an exec changes.
+
+    A process and its forks have equal values until one of them handles another signal.
+    """
+
+    signals: int
+    code: int
+    stack: int
+
+
+class Process(NamedTuple):
+    """A snapshot of a process. `is_fork` means that it has not called execve(2) yet."""
+
+    pid: int
+    parent: int
+    threads: int
+    is_fork: bool
+    handlers: Handlers
+
+    def children(self) -> list[int]:
+        """Return its children, the oldest first."""
+        threads = procfs.threads(self.pid) if 1 < self.threads <= _MAX_THREADS else [self.pid]
+        return [child for tid in threads for child in procfs.children(tid)]
+
+    def is_exempt(self) -> bool:
+        executable, _, first_page = image.read(self.pid)
+        return signal_handlers.is_exempt(executable, next(iter(procfs.command(self.pid)), ""), first_page)
+
+    def can_wait_for_tracer(self) -> bool:
+        has_children = bool(procfs.children(self.pid))
+        return signal_handlers.can_wait_for_tracer(self.handlers.signals, self.threads, has_children=has_children)
+
+
+def read(pid: int) -> Process | None:
+    """Return a snapshot of a process, or None if it has exited or cannot be inspected."""
+    try:  # the process's own file takes longer, because it sums up all threads
+        parent, flags, threads, code, stack, handled = procfs.stat_numbers(f"{pid}/task/{pid}", *_FIELDS)
+    except OSError:
+        return None
+    if not stack:  # it has no memory, during its exit or an exec
+        return None
+    handlers = Handlers(handled & signal_handlers.RECURRING, code, stack)
+    return Process(pid, parent, threads, bool(flags & procfs.PF_FORKNOEXEC), handlers)
