@@ -47,7 +47,7 @@ from appswitch.trap.addresses.peer_ports import PeerPorts
 from appswitch.trap.addresses.port_claims import PortClaims
 from appswitch.trap.addresses.source_ports import SourcePorts
 from appswitch.trap.answering.table_waiters import TableWaiters
-from appswitch.trap.answering.waiting_calls import PendingBinds, PendingCalls
+from appswitch.trap.answering.waiting_calls import PendingBinds, PendingCalls, WaitingCall
 from appswitch.trap.answering.wake_ups import WakeUps
 from appswitch.trap.decisions import Decisions, ProgramBalancer
 from appswitch.trap.events import Events
@@ -181,6 +181,8 @@ class Worker:
             changed=partial(reactions.row_changed, self),
         )
         self.listeners.on_sweep.append(MemoryReclaimer(self.events, self.ends, supervisor).schedule)
+        #: The clients whose TCP connections wait for queue space, by cookie, each with its repeated connect() calls.
+        self.unqueued: Final[dict[int, list[WaitingCall]]] = {}
         self.backlog_waiters: Final = BacklogWaiters(self.events)  # connects that wait for space in an accept queue
         self.table_waiters: Final = TableWaiters(self.events, self.table)  # connects that wait for a service to exist
         self.connecting: Final[dict[int, Connecting]] = {}  # by the cookie of the client's socket

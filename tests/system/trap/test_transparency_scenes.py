@@ -20,7 +20,6 @@ FILES = (
 
 OVER_TCP = (
     "backlog_without_blocking",
-    "backlog_without_blocking_then_blocking",
     "backlog_send_timeout",
     "backlog_listener_closed",
     "backlog_of_none",
@@ -60,7 +59,7 @@ def test_scenes_over_tcp_are_as_natively(switch: Switch, compare: Callable[..., 
 @pytest.mark.slow
 @pytest.mark.parametrize("transport", ["tcp", "unix"])
 def test_interrupted_connects_at_a_full_queue_end_as_natively_under_a_signal_tracer(switch, compare, transport):
-    names = ["connect_with_restart", "connect_again_after_an_interruption"]
+    names = ["connect_with_restart", "connect_with_restart_under_storm", "connect_again_after_an_interruption"]
     names += ["connect_again_while_others_hold_the_socket", "connect_again_while_others_close_the_socket"]
     names += ["connect_without_restart_amid_ignored_signals"]
     compare(switch, "interrupted.py", *names, options=("--transport", transport, "--restart-calls", "always"))

@@ -18,7 +18,7 @@ from appswitch.trap.addresses import bound_ports
 from appswitch.trap.calls import restarts
 from appswitch.trap.calls.disconnect import disconnect, mark_closed
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram
-from appswitch.trap.transports import egress, remote
+from appswitch.trap.transports import egress, full_queue, remote
 from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address, raw_connect
 from appswitch.trap.worker import Worker
 
@@ -32,6 +32,8 @@ def answer(attempt: Attempt, *, is_connect: bool) -> bool:
     end = attempt.previous_end
     lost_result = program.interruptions.take_connect(call)
     was_started = attempt.cookie in program.refused if end is None else not end.closed
+    if is_connect and end is not None and lost_result != errno.EINTR and full_queue.wait_again(attempt, end):
+        return True
     if lost_result is not None and is_connect and was_started:
         program.fail(call, lost_result)
         return True

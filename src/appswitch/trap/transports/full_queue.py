@@ -6,7 +6,8 @@ the server's listener, and an `End` is the worker's record of the client's socke
 
 A TCP socket cannot be held back in its handshake with an acceptor. So a non-blocking `connect()` succeeds immediately,
 while the connection waits in the switch for room in the queue. A blocking `connect()` waits. If a signal interrupts it,
-the program has to call it again, unless calls are restarted. A Unix pair looks as if it were connecting meanwhile.
+the program has to call it again, unless calls are restarted. A repeated blocking `connect()` waits too, even if the
+first one has left its connection waiting in the switch. A Unix pair looks as if it were connecting meanwhile.
 """
 
 from __future__ import annotations
@@ -18,21 +19,23 @@ import socket
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from socket import SOL_SOCKET
 
+from appswitch.linux.sockets.sockopt import TCP_ESTABLISHED
 from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
-from appswitch.peer.tcp import reset_on_close
+from appswitch.peer.tcp import reset_on_close, state_of
 from appswitch.table.connections.ends import TCP, UNIX, End
 from appswitch.trap.answering import answers
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
 from appswitch.trap.transports import tcp, unix
-from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address, raw_connect
 from appswitch.trap.transports.local_failover import CLOSED, replacement
 from appswitch.trap.worker import Worker
 
@@ -72,12 +75,7 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
                 on_failure.pop_all()
                 return
     if nonblocking or interrupt or not attempt.program.generator.valid(attempt.call):
-        tcp.connect(
-            attempt,
-            lambda fd, note: _deliver_later(worker, row, os.dup(fd), note, attempt.program),
-            note,
-            interrupt=interrupt,
-        )
+        tcp.connect(attempt, partial(_hold_connection, attempt, row), note, interrupt=interrupt)
     else:
         if tracer is not None:
             tracer.on_full_queue(attempt.cookie)
@@ -86,6 +84,39 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
             parked, attempt.cookie, deadline_of(attempt.sock, socket.SO_SNDTIMEO), errno.EINPROGRESS
         )
         worker.backlog_waiters.wait(row.cookie, lambda: parked.resume(retry))
+
+
+def _hold_connection(attempt: Attempt, row: Service, server_fd: int, note: Note) -> None:
+    """Keep the caller's new TCP connection until the queue has space, and then answer the calls of `wait_again`."""
+    worker, cookie = attempt.worker, attempt.cookie
+
+    def on_queued() -> None:
+        for waiting in list(worker.unqueued.pop(cookie, ())):
+            if waiting.is_pending():
+                waiting.answer()
+                if (end := worker.ends.get(cookie)) is not None:
+                    end.in_progress = False
+
+    _deliver_later(worker, row, os.dup(server_fd), note, attempt.program, on_queued)
+    worker.unqueued[cookie] = []
+
+
+def wait_again(attempt: Attempt, end: End) -> bool:
+    """Park a repeated blocking connect() if its TCP connection still waits for queue space, and return whether so."""
+    worker, sock = attempt.worker, attempt.sock
+    blocked_calls = worker.unqueued.get(end.cookie)
+    if blocked_calls is None or not os.get_blocking(sock.fileno()) or state_of(sock) != TCP_ESTABLISHED:
+        return False
+    # After a non-blocking connect(), the kernel would report success once more. This call takes that.
+    raw_connect(sock.fileno(), loopback_address(end.family, CLOSED_PORT, v4=end.family == socket.AF_INET))
+    end.in_progress = True
+    if (tracer := attempt.program.signal_tracer) is not None:
+        tracer.on_full_queue(end.cookie)
+    waiting = worker.pending.park(attempt.program, attempt.call)
+    worker.pending.time_out(waiting, end.cookie, deadline_of(sock, socket.SO_SNDTIMEO), errno.EALREADY)
+    waiting.at_end(lambda: blocked_calls.remove(waiting))
+    blocked_calls.append(waiting)
+    return True
 
 
 def _connecting_pair() -> tuple[socket.socket, socket.socket]:
@@ -182,14 +213,24 @@ def put(worker: Worker, row: Service, fd: int, note: Note, client: TrappedProgra
         pass  # the listener has just closed, so the client sees the connection end immediately
 
 
-def _deliver_later(worker: Worker, row: Service, fd: int, note: Note, client: TrappedProgram | None) -> None:
-    """Take ownership of the server's socket, and put it into the listener's queue when there is space."""
+def _deliver_later(
+    worker: Worker,
+    row: Service,
+    fd: int,
+    note: Note,
+    client: TrappedProgram | None,
+    then: Callable[[], None] = lambda: None,
+) -> None:
+    """Take ownership of the server's socket, and put it into the listener's queue when there is space.
+
+    `then` is called when it no longer waits for this listener.
+    """
 
     def retry() -> None:
         try:
             carrier = None if _has_given_up(fd) else handoff.open_carrier(row.listener)
         except BlockingIOError:
-            _deliver_later(worker, row, fd, note, client)
+            _deliver_later(worker, row, fd, note, client, then)
             return
         except OSError:  # the listener has closed; without another, the client sees a reset or an end of file
             carrier = None
@@ -200,6 +241,7 @@ def _deliver_later(worker: Worker, row: Service, fd: int, note: Note, client: Tr
             answers.send_carrier(carrier, fd, note)
         finally:
             os.close(fd)
+            then()
 
     if note.kind == TCP:
         reset_on_close(view(fd))  # as in the queue itself (`handoff.send`)

@@ -1,8 +1,6 @@
 """Signals in the middle of calls. The C library's calls are used as they are: Python would repeat them."""
 
-import contextlib
 import ctypes
-import functools
 import os
 import select
 import signal
@@ -294,33 +292,8 @@ def full() -> tuple[socket.socket, list[socket.socket]]:
     return server, [socket.create_connection(server.getsockname()) for _ in range(2)]
 
 
-class ConnectedEarly(Exception):
-    """A connect() has succeeded while the queue was still full."""
-
-
-def retried_if_early(play: Callable[..., object]) -> Callable[..., object]:
-    """Repeat a scene whose connect() has not waited. It fails if that happens in all of eight attempts.
-
-    If a signal arrives just while the worker retries a full queue, a TCP connection goes on by itself, and the next
-    connect() finds it established (trap/transports/full_queue.py).
-    """
-
-    @functools.wraps(play)
-    def retry(**options: object) -> object:
-        for _ in range(7):
-            with contextlib.suppress(ConnectedEarly):
-                return play(**options)
-        return play(**options)
-
-    return retry
-
-
 def connect_when_there_is_room(late: socket.socket, server: socket.socket, signals: int = 0) -> object:
-    """Connect while a child sends so many signals and then makes room in the queue.
-
-    Over TCP, a connect() that a signal tracer has restarted does not wait for that (trap/transports/full_queue.py).
-    Another scene's signal can attach such a tracer at any moment.
-    """
+    """Connect while a child sends so many signals and then makes room in the queue."""
     parent, returned = os.getpid(), os.eventfd(0)
 
     def make_room() -> bool:
@@ -337,10 +310,7 @@ def connect_when_there_is_room(late: socket.socket, server: socket.socket, signa
     child = Child(make_room)
     result = raw("connect", late.fileno(), packed(server), 16)
     os.eventfd_write(returned, 1)
-    with open("/proc/self/status") as status:
-        is_traced = "TracerPid:\t0\n" not in status.read()
-    if child.answer() is not True and result == 0 and not is_traced:
-        raise ConnectedEarly
+    assert child.answer() is True, "connect() has not waited"
     return result
 
 
@@ -359,7 +329,6 @@ def connect_without_restart() -> object:
     return found, server.accept()[0].recv(10).decode()
 
 
-@retried_if_early
 def connect_twice(is_shared: bool, after_signal: Callable[[socket.socket], object] | None = None) -> object:
     """Let a signal interrupt a connect() to a full queue, and repeat that. `is_shared`: the sender has the socket too.
 
@@ -425,7 +394,6 @@ def connect_without_restart_amid_ignored_signals() -> object:
 
 
 @scene
-@retried_if_early
 def connect_with_restart() -> object:
     server, _ = full()
     seen = handle(signal.SIGUSR1, RESTART)
@@ -433,6 +401,27 @@ def connect_with_restart() -> object:
     found = [connect_when_there_is_room(late, server, signals=3), bool(seen)]
     late.sendall(b"late")
     return found, server.accept()[0].recv(10).decode()
+
+
+@scene
+def connect_with_restart_under_storm() -> object:
+    """Some of these signals arrive just while the switch examines the queue."""
+    server, _ = full()
+    storm = Storm(RESTART, 0.5, 5000)
+    returned = os.eventfd(0)
+
+    def make_room() -> bool:
+        has_waited = not select.select([returned], [], [], 0.5)[0]
+        server.accept(), server.accept()
+        return has_waited
+
+    child = Child(make_room)
+    late = socket.socket()
+    found = [raw("connect", late.fileno(), packed(server), 16)]
+    os.eventfd_write(returned, 1)
+    storm.end()
+    late.sendall(b"late")
+    return found, child.answer(), server.accept()[0].recv(10).decode()
 
 
 @scene
