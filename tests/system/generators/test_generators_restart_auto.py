@@ -1,4 +1,4 @@
-"""`run --restart-calls auto` traces the programs whose calls fail after a signal, and no others."""
+"""`run --restart-calls auto` traces the programs whose calls fail after a signal that it has not foreseen."""
 
 import shutil
 import socket
@@ -16,7 +16,7 @@ from appswitch.trap.signals.interruptions import Interruptions
 from support.needs import need
 from support.program import wait_until
 from system.generators.signalling import SOURCES, Signalled
-from system.generators.under import SECCOMP, Generator, GeneratorSwitch, tracer_of
+from system.generators.under import SECCOMP, Generator, GeneratorSwitch, tracer_of, tracers_for
 
 pytestmark = pytest.mark.slow
 
@@ -41,9 +41,17 @@ def interrupted_call(switch: GeneratorSwitch, pid: int) -> str | None:
     return program["interrupted_call"]
 
 
+def examined_with_sa_restart(switch: GeneratorSwitch, python: str) -> Signalled:
+    program = Signalled(switch, python, has_sa_restart=True)
+    wait_until(lambda: program.call("getsockname") and tracers_for(program.pid), switch.describe)
+    wait_until(lambda: not tracers_for(program.pid), switch.describe)
+    return program
+
+
 @pytest.mark.extended
 def test_a_program_is_traced_once_its_calls_have_failed(shared: GeneratorSwitch, python: str) -> None:
-    program = Signalled(shared, python)
+    program = examined_with_sa_restart(shared, python)
+    program.call("clear_sa_restart")
 
     def fail_a_call() -> bool:
         program.call("getsockname")
@@ -58,14 +66,14 @@ def test_a_program_is_traced_once_its_calls_have_failed(shared: GeneratorSwitch,
 
 @pytest.mark.extended
 def test_a_program_with_sa_restart_is_not_traced(shared: GeneratorSwitch, python: str) -> None:
-    program = Signalled(shared, python)
-    program.call("set_sa_restart")
+    program = examined_with_sa_restart(shared, python)
     assert {program.signal_before_the_answer("bind") for _ in range(6)} == {"ok"}
     assert interrupted_call(shared, program.pid) is None
 
 
 def test_an_interrupted_wait_is_no_failure(shared: GeneratorSwitch, python: str) -> None:
-    program = Signalled(shared, python)
+    program = examined_with_sa_restart(shared, python)
+    program.call("clear_sa_restart")
     assert {program.signal_while_waiting(call) for call in ("accept", "connect_full", "accept")} == {"EINTR"}
     program.call("bind")
     assert interrupted_call(shared, program.pid) is None
@@ -101,11 +109,11 @@ def test_a_received_call_has_failed_if_the_next_is_for_another_socket() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("interpreter", "script"), SCRIPTS)
-@pytest.mark.parametrize(("when", "tolerated"), [("always", 0), ("auto", 15)])
+@pytest.mark.parametrize(("when", "tolerated"), [("always", 0), ("auto", 3)])
 def test_scripts_that_start_children(
     shared: GeneratorSwitch, url: str, interpreter: str, script: str, when: str, tolerated: int
 ) -> None:
-    """`auto` usually loses up to three requests. On busy cores, more fail while the tracer starts."""
+    """Perl installs its handler just before its first request, so `auto` can lose some while the tracer starts."""
     command = [need(interpreter), shutil.copy(SOURCES / script, shared.work), url, "300"]
     result = shared.check(command, options=["--restart-calls", when], status=0)
     assert int(result.stdout) <= tolerated, result.stderr

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from appswitch.linux.process import procfs
 from support.hosts import Namespace
 from support.modes import MODES, Mode, Person
 from support.program import Program
@@ -86,6 +87,11 @@ def actors_of(switch: Switch, actor_file: Path, python: str) -> Iterator[Actors]
     finally:
         for actor in reversed(started):
             actor.close()
+
+
+def tracers_for(pid: int) -> list[int]:
+    """Return the tracers that were started for the program with this first process."""
+    return [each for each in procfs.processes() if procfs.command(each)[:1] == [f"appswitch-trace {pid}"]]
 
 
 def tracer_of(pid: int) -> int:

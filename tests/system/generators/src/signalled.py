@@ -1,5 +1,7 @@
 """Makes each call that a line of its input names, with a handler for SIGALRM that lacks SA_RESTART.
 
+With the argument "restart", the handler has that flag at first.
+
 It prints "NAME ready", makes the call after a further line, and prints the result. Unlike Python's own functions, those
 of the C library do not repeat a call after EINTR.
 """
@@ -71,11 +73,14 @@ CALLS = {
     "connect_full": lambda: connect(listener(clients=4, backlog=0)),
     "connect_unix_full": lambda: connect(listener(socket.AF_UNIX, clients=2, backlog=0)),
     "epoll_wait": lambda: (libc.epoll_wait, select.epoll(), BUFFER, 1, 300),
-    "set_sa_restart": lambda: (libc.siginterrupt, signal.SIGALRM, 0),
+    "clear_sa_restart": lambda: (libc.siginterrupt, signal.SIGALRM, 1),
     "send_on_last": lambda: (libc.send, kept[-1], BUFFER, 1, socket.MSG_DONTWAIT),
 }
 
-signal.signal(signal.SIGALRM, lambda *_: None)
+if sys.argv[1:] == ["restart"]:
+    libc.signal(signal.SIGALRM, libc.getpid)
+else:
+    signal.signal(signal.SIGALRM, lambda *_: None)
 for line in sys.stdin:
     name = line.strip()
     function, *arguments = CALLS[name]()
