@@ -115,7 +115,7 @@ static void follow_interruptions(const struct call *call)
         state[GAP_THREAD] = 0;
 }
 
-/* Show a new caller to trap/signals/handler_search.py. Return true if that holds its call. */
+/* Show a new caller to trap/signals/program_handlers.py. Return true if that holds its call. */
 static bool is_held_for_tracer(const struct call *call)
 {
     enum { TID_BITS = 24 }; /* as in caller_key() of trap/program.py */

@@ -34,6 +34,9 @@ EXAMINED = 7
 RELEASED = 8
 #: From the supervisor: trace the whole program from now on, starting with this thread.
 ATTACH_PROGRAM = 9
+#: From the worker: set this thread's signal mask to `serial`, and examine its process `value`. The tracer sends the
+#: packet back when the mask is set, with 1 in `call`, or when it cannot attach.
+TAKE_OVER = 10
 
 
 class TracerPacket(NamedTuple):

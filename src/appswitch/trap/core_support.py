@@ -79,8 +79,8 @@ from appswitch.trap.other_hosts import handshakes, remote_connect
 from appswitch.trap.program import TrappedProgram, as_int, read_options
 from appswitch.trap.recovery.pending_installs import PendingInstalls
 from appswitch.trap.signals.failed_calls import FailedCalls
-from appswitch.trap.signals.handler_search import ProgramHandlers
 from appswitch.trap.signals.interruptions import Interruptions
+from appswitch.trap.signals.program_handlers import ProgramHandlers
 from appswitch.trap.slow_paths import SlowPaths
 from appswitch.trap.transports import acceptors, dups, egress_plans, full_queue, remote, unix
 from appswitch.trap.transports.attempt import Attempt

@@ -123,6 +123,9 @@ class SignalTracerHandle(Protocol):
     def examine(self, pid: int) -> bool:
         """Have it trace this process if that has a handler without SA_RESTART. Return False if it cannot be asked."""
 
+    def take_over(self, tid: int, pid: int, mask: int) -> bool:
+        """Like `examine`, for a thread whose signal mask it must first set to this one (`held_threads`)."""
+
     def admit_debugger(self, call: Call) -> None:
         """Let a ptrace() call continue when the tracer has detached from its target."""
 
@@ -139,10 +142,10 @@ class SignalTracerHandle(Protocol):
 
 
 class HandlerWatch(Protocol):
-    """Looks for the signal handlers of a program's processes (`handler_search`)."""
+    """Looks for the signal handlers of a program's processes (`program_handlers`)."""
 
     def on_new_caller(self, call: Call) -> bool:
-        """Look at a caller that is not in `known_callers`. Return True if its call is held, and answered later."""
+        """Look at a caller that is not in `known_callers`. Return True if its call must not be answered now."""
 
     def on_tracer_started(self) -> None: ...
 
@@ -150,6 +153,8 @@ class HandlerWatch(Protocol):
 
     def on_attached(self, pid: int) -> None:
         """Record that the tracer has begun to examine a process."""
+
+    def on_taken_over(self, tid: int, *, has_succeeded: bool) -> None: ...
 
     def on_examined(self, pid: int, restarting: int, *, is_traced: bool) -> None:
         """Record the mask of the signals for which a process's handlers have SA_RESTART."""

@@ -5,13 +5,17 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from appswitch.linux.process import procfs
-from support.needs import need
+from support.modes import MODES, Person
+from support.needs import need, sandboxes
 from support.program import Program, wait_until
+from support.switch import Switch
 from system.generators.signalling import SOURCES, Signalled, stopped, workers_of
 from system.generators.under import KERNEL, SECCOMP, Generator, GeneratorSwitch, tracer_of, tracers_for
 
@@ -35,8 +39,8 @@ def handling(c_program: Callable[..., Path]) -> Path:
     return c_program("handling")
 
 
-def start(switch: GeneratorSwitch, *command: str | Path, options: tuple[str, ...] = ()) -> Program:
-    program = switch.run(command, options=options, stdin=subprocess.PIPE)
+def start(switch: Switch, *command: str | Path, **run: Any) -> Program:
+    program = switch.run(command, stdin=subprocess.PIPE, **run)
     program.wait_output("ready")
     return program
 
@@ -46,11 +50,11 @@ def send_line(program: Program) -> None:
     program.stdin.flush()
 
 
-def await_tracer(pid: int) -> int:
-    return wait_until(lambda: tracer_of(pid), lambda: f"a tracer of process {pid}")
+def supervisor_of(switch: Switch) -> int:
+    return next(each["pid"] for each in switch.ask("status")["processes"] if each["role"] == "supervisor")
 
 
-def await_verdict(switch: GeneratorSwitch, pid: int) -> None:
+def await_verdict(switch: Switch, pid: int) -> None:
     """Return once the tracer has decided to keep a process. Before that, it may be there only to examine it."""
     wait_until(lambda: f"process {pid} of program" in switch.cli("logs"), switch.describe)
 
@@ -77,15 +81,44 @@ def test_the_first_signal_fails_no_call(shared: GeneratorSwitch, python: str) ->
     assert not tracers_for(untraced.pid)
 
 
-@pytest.mark.parametrize("options", [(), ("--sandbox",)], ids=["plain", "sandbox"])
-def test_a_parent_is_traced_before_its_resolver_can_exit(
-    shared: GeneratorSwitch, handling: Path, options: tuple[str, ...]
-) -> None:
-    command = shutil.copy(handling, shared.work)
-    for restart_calls, expected in (("auto", "traced"), ("never", "untraced")):
-        program = start(shared, command, "plain", "resolver", options=(*options, "--restart-calls", restart_calls))
+def parent_of_resolver(switch: Switch, handling: str | Path, **run: Any) -> str:
+    program = start(switch, handling, "plain", "resolver", **run)
+    send_line(program)
+    return program.wait_output(r"the parent is (\w+)")[1]
+
+
+def test_a_parent_is_traced_before_its_resolver_can_exit(shared: GeneratorSwitch, handling: Path) -> None:
+    assert parent_of_resolver(shared, handling) == "traced"
+    assert parent_of_resolver(shared, handling, options=NEVER) == "untraced"
+
+
+def test_a_caller_in_a_sandbox_is_traced(appswitch_command: Callable[[Person], Path], handling: Path) -> None:
+    sandboxes()
+    with closing(Switch(MODES[1], appswitch_command)) as switch:
+        switch.up()
+        project = switch.work / "project"
+        project.mkdir()
+        switch.mode.program_owner.give(project)
+        program = start(switch, shutil.copy(handling, project), "plain", "caller", options=["--sandbox"], cwd=project)
         send_line(program)
-        assert program.wait_output(r"the parent is (\w+)")[1] == expected
+        await_verdict(switch, program.pid)
+        assert program.wait_output(r"call gives (.*)\n")[1] == "0, and blocks only SIGUSR1"
+
+
+def test_a_signal_fails_no_call_while_the_tracer_starts(shared: GeneratorSwitch, handling: Path) -> None:
+    program = start(shared, handling, "plain", "caller")
+    with stopped(supervisor_of(shared)):
+        send_line(program)
+        wait_until(lambda: procfs.is_stopped_by_tracer(program.pid), lambda: str(program))
+        program.send_signal(signal.SIGCHLD)
+    assert program.wait_output(r"call gives (.*)\n")[1] == "0, and blocks only SIGUSR1"
+
+
+def test_a_caller_continues_if_no_tracer_comes(shared: GeneratorSwitch, handling: Path) -> None:
+    program = start(shared, handling, "plain", "caller")
+    with stopped(supervisor_of(shared)):
+        send_line(program)
+        assert program.wait_output(r"call gives (.*)\n")[1] == "0, and blocks only SIGUSR1"
 
 
 @pytest.mark.parametrize("generator", [SECCOMP, KERNEL], ids=str)
@@ -135,7 +168,8 @@ def test_a_process_with_sa_restart_is_released(shared: GeneratorSwitch, handling
 @pytest.mark.parametrize("flags", ["plain", "restart"])
 def test_the_examination_disturbs_no_call(shared: GeneratorSwitch, handling: Path, flags: str) -> None:
     writer = start(shared, handling, flags, "write")
-    await_tracer(writer.pid)
+    wait_until(lambda: tracers_for(writer.pid), lambda: "a tracer")
+    wait_until(lambda: tracer_of(writer.pid) or not tracers_for(writer.pid), lambda: "the examination")
     send_line(writer)
     assert writer.wait_output(r"wrote (-?\d+)")[1] == str(1 << 20)
     assert shared.check([handling, flags, "epoll"], status=0).stdout == "epoll_wait gives 0 after 1 s\n"

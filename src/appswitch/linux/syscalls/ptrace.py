@@ -5,6 +5,8 @@ from __future__ import annotations
 import ctypes
 import os
 import signal
+from collections.abc import Callable
+from contextlib import suppress
 
 from appswitch.linux.arch import AUDIT_ARCH
 from appswitch.linux.libc import last_error
@@ -97,15 +99,20 @@ def saved_first_argument(tid: int) -> int:
     return int(info[-1])
 
 
+def seize(tid: int) -> bool:
+    """Attach to a thread without stopping it. Return False if it has exited or is already traced."""
+    return bool(_ptrace(SEIZE, tid, None, None) >= 0)
+
+
 def interrupt(tid: int) -> bool:
     """Interrupt a thread's blocking call; `release` must follow. Return False if it has exited or is already traced."""
-    return bool(_ptrace(SEIZE, tid, None, None) >= 0 and _ptrace(INTERRUPT, tid, None, None) >= 0)
+    return seize(tid) and bool(_ptrace(INTERRUPT, tid, None, None) >= 0)
 
 
-def release(tid: int) -> bool:
+def release(tid: int, while_stopped: Callable[[], None] = lambda: None) -> bool:
     """Detach from an interrupted thread, so that it restarts its call. Return False if it has not stopped yet.
 
-    A thread that waits for memory stops only after that wait.
+    A thread that waits for memory stops only after that wait. `while_stopped` is called just before it continues.
     """
     try:
         stopped, status = os.waitpid(tid, WALL | os.WNOHANG)
@@ -113,6 +120,8 @@ def release(tid: int) -> bool:
         return True  # it has exited
     if not stopped:
         return False
+    with suppress(ProcessLookupError):  # it has exited
+        while_stopped()
     is_for_signal = os.WIFSTOPPED(status) and not status >> 16  # one arrived first, and must not be lost
     _ptrace(DETACH, tid, None, os.WSTOPSIG(status) if is_for_signal else None)
     return True

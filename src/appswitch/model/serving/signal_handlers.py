@@ -7,32 +7,26 @@ from __future__ import annotations
 
 import re
 import signal
-
-from appswitch.model.routing.client_kinds import is_go
+from collections.abc import Sequence
 
 #: The signals of children and timers. Unlike others, they arrive in the ordinary course of a program.
 RECURRING_SIGNALS = (signal.SIGCHLD, signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF)
 RECURRING = sum(1 << each - 1 for each in RECURRING_SIGNALS)
-_CHILD = 1 << signal.SIGCHLD - 1
+BUSYBOX = "busybox"
 _SHELLS = re.compile(r"-?(?:a|ba|da|c|tc|fi|hu|k|mk|ya|z)?sh(?:-static|[-0-9.]*)")
 _NGINX = re.compile(r"nginx(?:-debug)?")
 
 
-def is_exempt(executable: str, first_argument: str, first_page: bytes) -> bool:
-    """Return whether a process is not worth examining. It is still traced once one of its calls has failed.
+def is_exempt(name: str) -> bool:
+    """Return whether the command with this name is not worth examining. It is still traced once a call has failed.
 
     Shells start many children and leave the network to them. nginx blocks these signals in the only process that has
-    children, and Go's handlers always have SA_RESTART.
+    children.
     """
-    name = executable.rpartition("/")[2]
-    if name == "busybox":
-        name = first_argument.rpartition("/")[2]
-    return bool(_SHELLS.fullmatch(name) or _NGINX.fullmatch(name)) or is_go(first_page)
+    return bool(_SHELLS.fullmatch(name) or _NGINX.fullmatch(name))
 
 
-def can_wait_for_tracer(handled: int, threads: int, *, has_children: bool) -> bool:
-    """Return whether a process's call can be held without the risk that a recurring signal interrupts it meanwhile.
-
-    A handler for a timer's signal rules that out, because the kernel does not show whether the timer is running.
-    """
-    return handled & RECURRING == _CHILD and threads == 1 and not has_children
+def busybox_applet(arguments: Sequence[str]) -> str:
+    """Return the name of the command that BusyBox runs for these arguments."""
+    names = (argument.rpartition("/")[2] for argument in arguments[:2])
+    return next((name for name in names if name != BUSYBOX), BUSYBOX)

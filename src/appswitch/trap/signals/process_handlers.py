@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import signal
 from typing import NamedTuple
 
 from appswitch.linux.process import image, procfs
+from appswitch.model.routing.client_kinds import is_go
 from appswitch.model.serving import signal_handlers
 
 #: The children of further threads are not listed.
@@ -38,6 +40,8 @@ class Process(NamedTuple):
     threads: int
     is_fork: bool
     handlers: Handlers
+    #: Whether it handles SIGURG, as every Go program does.
+    handles_urgent: bool
 
     def children(self) -> list[int]:
         """Return its children, the oldest first."""
@@ -45,12 +49,15 @@ class Process(NamedTuple):
         return [child for tid in threads for child in procfs.children(tid)]
 
     def is_exempt(self) -> bool:
-        executable, _, first_page = image.read(self.pid)
-        return signal_handlers.is_exempt(executable, next(iter(procfs.command(self.pid)), ""), first_page)
+        """Return whether its executable needs no examination. Go's handlers always have SA_RESTART."""
+        name = image.executable_of(self.pid).rpartition("/")[2]
+        if name == signal_handlers.BUSYBOX:
+            name = signal_handlers.busybox_applet(procfs.command(self.pid))
+        return signal_handlers.is_exempt(name) or (self.handles_urgent and is_go(image.read(self.pid).start))
 
-    def can_wait_for_tracer(self) -> bool:
-        has_children = bool(procfs.children(self.pid))
-        return signal_handlers.can_wait_for_tracer(self.handlers.signals, self.threads, has_children=has_children)
+    def is_current(self) -> bool:
+        """Return whether it still runs the same command with the same handlers."""
+        return (again := read(self.pid)) is not None and again.handlers == self.handlers
 
 
 def read(pid: int) -> Process | None:
@@ -62,4 +69,6 @@ def read(pid: int) -> Process | None:
     if not stack:  # it has no memory, during its exit or an exec
         return None
     handlers = Handlers(handled & signal_handlers.RECURRING, code, stack)
-    return Process(pid, parent, threads, bool(flags & procfs.PF_FORKNOEXEC), handlers)
+    return Process(
+        pid, parent, threads, bool(flags & procfs.PF_FORKNOEXEC), handlers, bool(handled >> signal.SIGURG - 1 & 1)
+    )

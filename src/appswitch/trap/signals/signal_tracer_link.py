@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import itertools
 import socket
 import time
@@ -56,6 +57,9 @@ class SignalTracerLink:
 
     def examine(self, pid: int) -> bool:
         return protocol.send(self._link, TracerPacket(protocol.EXAMINE, pid))
+
+    def take_over(self, tid: int, pid: int, mask: int) -> bool:
+        return protocol.send(self._link, TracerPacket(protocol.TAKE_OVER, tid, pid, ctypes.c_int64(mask).value))
 
     def admit_debugger(self, call: Call) -> None:
         target = 0 if call.a0 == ptrace.TRACEME else as_int(call.a1)
@@ -113,6 +117,8 @@ class SignalTracerLink:
                     self._on_detached(packet)
                 case TracerPacket(protocol.EXAMINE, pid) if watch is not None:
                     watch.on_attached(pid)
+                case TracerPacket(protocol.TAKE_OVER, tid, call=has_succeeded) if watch is not None:
+                    watch.on_taken_over(tid, has_succeeded=bool(has_succeeded))
                 case TracerPacket(protocol.EXAMINED, pid, restarting, call=is_traced) if watch is not None:
                     watch.on_examined(pid, restarting, is_traced=bool(is_traced))
                 case TracerPacket(protocol.RELEASED, pid) if watch is not None:
