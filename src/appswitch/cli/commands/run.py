@@ -471,8 +471,9 @@ traffic. An allow list must name that port, as in 192.0.2.53:53, and the server'
 --generator kernel makes new connections without a trap, between programs that both use it. It is for root and for
 trusted services, because the program keeps the host's network namespace.
 
---restart-calls: a signal handler without SA_RESTART can make a trapped call fail with EINTR. A tracer prevents that,
-from the start (always) or after the first such failure (auto). Debuggers cannot attach from outside while it does.
+--restart-calls: a signal handler without SA_RESTART can make a trapped call fail with EINTR. A tracer prevents that
+in the whole program (always), or in processes with such a handler for children or timers, and everywhere after a
+failure (auto). Debuggers cannot attach from outside to a traced process.
 
 --allow-renames is for programs that confine their own files with Landlock, as coding agents do. Without it, moving or
 linking a file to another folder fails there with EXDEV. With it, nothing in the program can mount, as bubblewrap does.

@@ -193,7 +193,7 @@ class ProgramSpec:
     )
     restart_calls = OneOf(
         "WHEN",
-        "restart trapped calls that a signal interrupts: auto (once one has failed), always or never",
+        "restart trapped calls that a signal interrupts: auto (where that is likely), always or never",
         ("auto", "always", "never"),
     )
 

@@ -5,8 +5,9 @@ reading at `process`, which has its loop. `stops` reads the threads' stops. `hel
 `injection` installs a descriptor in that thread. `restarts` hides the signals that the program ignores from the calls
 in `blocking_calls`.
 
-A *signal tracer* (`signal_tracer`, `tracees`, `interrupted_calls`, `debuggers`) serves `--restart-calls` under the
-other generators. It shares `stops` and `restarts`, and so the effects of ignored signals below.
+A *signal tracer* (`signal_tracer`, `tracees`, `interrupted_calls`, `debuggers`, `handler_probes`) serves
+`--restart-calls` under the other generators. It shares `stops` and `restarts`, and so the effects of ignored signals
+below.
 
 Only the supervisor starts a tracer, because a tracer tells a worker which thread's memory to write. It attaches with
 the rights of the program's user, so the kernel refuses any other user's process. It outlives upgrades. If it is slow
