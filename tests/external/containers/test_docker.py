@@ -64,6 +64,21 @@ def test_a_container_and_its_execs_get_signal_tracers(docker: Machine) -> None:
     docker.sh("docker rm -f traced")
 
 
+@pytest.mark.extended
+def test_a_containers_process_is_traced_if_its_timers_handler_lacks_sa_restart(docker: Machine) -> None:
+    handlers = {"plain": "signal.signal(14, print)", "restart": "libc.signal(14, libc.getpid)"}
+    is_traced = {}
+    for name, handler in handlers.items():
+        script = f"import ctypes, signal; libc = ctypes.CDLL(None); {handler}; signal.pause()"
+        docker.sh(f"{RUN} -d --name {name} -u 1000 {GROUP}=1 {BOX} python3 -c '{script}'")
+        pid = docker.sh(f"docker inspect -f {{{{.State.Pid}}}} {name}")
+        docker.until(f"pgrep -f '^appswitch-trace {pid}'")
+        docker.until(f"appswitch logs | grep 'process {pid} of program' || ! pgrep -f '^appswitch-trace {pid}'")
+        is_traced[name] = docker.sh(f"grep TracerPid /proc/{pid}/status").split()[1] != "0"
+        docker.sh(f"docker rm -f {name}")
+    assert is_traced == {"plain": True, "restart": False}
+
+
 def test_ps_shows_the_containers_own_process(docker: Machine) -> None:
     pid = int(docker.sh("docker inspect -f {{.State.Pid}} web"))
     [row] = [row for row in json.loads(docker.sh("appswitch ps -o json")) if row["pid"] == pid]

@@ -53,7 +53,7 @@ class Process(NamedTuple):
         name = image.executable_of(self.pid).rpartition("/")[2]
         if name == signal_handlers.BUSYBOX:
             name = signal_handlers.busybox_applet(procfs.command(self.pid))
-        return signal_handlers.is_exempt(name) or (self.handles_urgent and is_go(image.read(self.pid).start))
+        return signal_handlers.is_exempt(name) or (self.handles_urgent and is_go(image.read(self.pid).first_page))
 
     def is_current(self) -> bool:
         """Return whether it still runs the same command with the same handlers."""
@@ -64,7 +64,7 @@ def read(pid: int) -> Process | None:
     """Return a snapshot of a process, or None if it has exited or cannot be inspected."""
     try:  # the process's own file takes longer, because it sums up all threads
         parent, flags, threads, code, stack, handled = procfs.stat_numbers(f"{pid}/task/{pid}", *_FIELDS)
-    except OSError:
+    except (OSError, IndexError):
         return None
     if not stack:  # it has no memory, during its exit or an exec
         return None
