@@ -30,8 +30,8 @@ from appswitch.trap.worker import Worker
 #: Seconds from a new command to the next scan. The interval then grows, and the scans end when it passes the maximum.
 _FIRST_INTERVAL, _MAX_INTERVAL = 0.005, 0.75
 _INTERVAL_GROWTH = 1.5
-#: After a scan, the worker makes no other for this multiple of its processor time, which limits their share.
-_PAUSE_FACTOR = 50
+#: The share of a worker's time that scans may take, and the seconds over which they can save that up.
+_SHARE, _SAVING_PERIOD = 0.003, 3.0
 
 
 class HandlerSearch:
@@ -102,7 +102,8 @@ class HandlerSearch:
             started = time.thread_time()
             with suppress(OSError):  # the worker lacks descriptors
                 self._programs[number].scan()
-            self._paused_until = time.monotonic() + _PAUSE_FACTOR * (time.thread_time() - started)
+            pause = (time.thread_time() - started) / _SHARE
+            self._paused_until = max(self._paused_until, time.monotonic() - _SAVING_PERIOD) + pause
             if self._intervals[number] <= _MAX_INTERVAL:
                 self._schedule(number)
         self._start_timer()

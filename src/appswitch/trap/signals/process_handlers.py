@@ -50,14 +50,19 @@ class Process(NamedTuple):
 
     def is_exempt(self) -> bool:
         """Return whether its executable needs no examination. Go's handlers always have SA_RESTART."""
-        name = image.executable_of(self.pid).rpartition("/")[2]
-        if name == signal_handlers.BUSYBOX:
-            name = signal_handlers.busybox_applet(procfs.command(self.pid))
-        return signal_handlers.is_exempt(name) or (self.handles_urgent and is_go(image.read(self.pid).first_page))
+        return has_exempt_name(self.pid) or (self.handles_urgent and is_go(image.read(self.pid).first_page))
 
     def is_current(self) -> bool:
         """Return whether it still runs the same command with the same handlers."""
         return (again := read(self.pid)) is not None and again.handlers == self.handlers
+
+
+def has_exempt_name(tid: int) -> bool:
+    """Return whether a thread runs a shell or nginx. This is much quicker than `read`."""
+    name = image.executable_of(tid).rpartition("/")[2]
+    if name == signal_handlers.BUSYBOX:
+        name = signal_handlers.busybox_applet(procfs.command(tid))
+    return signal_handlers.is_exempt(name)
 
 
 def read(pid: int) -> Process | None:

@@ -95,6 +95,9 @@ class ProgramHandlers:
             return True
         if call.nr == NR.ptrace:  # a debugger needs its threads untraced
             return False
+        if process_handlers.has_exempt_name(call.tid):  # every bash makes a trapped call, and must start quickly
+            self._search.add_caller(self._program, caller_key(call.tid, call.ip))
+            return False
         try:
             pid = self._program.group(call.tid)
         except OSError:  # the thread was killed
