@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.table.codec import host_id
-from appswitch.trap.transports.background import USED_BEFORE_ASKING
+from appswitch.trap.transports.background import SHARED, USED_BEFORE_ASKING
 from appswitch.trap.transports.remote import MAX_SLOW_HANDSHAKES
 from support import modes
 from support.constants import environment_with
@@ -163,6 +163,24 @@ def test_a_socket_that_another_host_has_refused_connects_locally_by_tcp(lab, act
     client("poll = select.poll(); poll.register(sock, select.POLLRDHUP)")
     assert client("poll.poll(TIMEOUT * 1000)[0][1] == select.POLLRDHUP"), "a Unix pair would add POLLHUP"
     assert client("sock.recv(99).decode()") == "last words"
+
+
+def test_a_fork_during_the_connect_leaves_both_processes_a_working_socket(lab, actor_on):
+    port, client = lab.service("working"), actor_on(lab.near)
+    client(f"sock, _ = begin_call({VIP!r}, {port}); events(sock)")
+    client("in_child(lambda: pending_error(sock))")
+    client("sock.settimeout(TIMEOUT); sock.sendall(b'GET / HTTP/1.0')")
+    assert "served" in client("read_all(sock)")
+    assert lab.copy_reasons(port) == [SHARED]
+
+
+def test_a_socket_keeps_sending_sigio(lab, actor_on):
+    port, client = lab.service("working"), actor_on(lab.near)
+    client("import signal; _ = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGIO])")
+    client(f"sock, _ = begin_call({VIP!r}, {port}); events(sock); fcntl.fcntl(sock, fcntl.F_SETOWN, os.getpid())")
+    assert client("pending_error(sock)") is None
+    client("fcntl.fcntl(sock, fcntl.F_SETFL, os.O_ASYNC); sock.sendall(b'GET / HTTP/1.0')")
+    assert client("signal.sigtimedwait([signal.SIGIO], TIMEOUT) is not None")
 
 
 def test_a_client_that_was_seen_to_ask_may_ask_late(lab):

@@ -48,6 +48,24 @@ def test_each_service_can_have_as_many_connections_as_there_are_ports(start):
         server("for sock in (*listeners, *accepted): sock.close()")
 
 
+def test_binding_only_an_address_leaves_the_port_to_the_connect(start):
+    server, client = start(), start()
+    server(f"listeners = [listen(port, backlog={RANGE_SIZE}) for port in {SERVICES}]")
+    client(f"narrow_ports(50000, {RANGE_SIZE}); web = gethostbyname('web')")
+    for address in ("'0.0.0.0'", "web"):
+        client(f"sockets = [bound_without_port({address}) for _ in range({len(SERVICES) * RANGE_SIZE // 2})]")
+        client(f"for number, sock in enumerate(sockets): sock.connect((web, {SERVICES}[number % {len(SERVICES)}]))")
+        assert client("{sock.getsockname()[0] for sock in sockets} == {web}")
+    client("sock = bound_without_port(web); sock.listen()")
+    assert client("sock.getsockname()[0] == web and sock.getsockname()[1] >= 50000")
+
+
+def test_the_ports_of_closed_sockets_can_be_bound_again(start):
+    client = start()
+    client("narrow_ports(50000, 100)")
+    client("for _ in range(300): sock = socket(); sock.bind(('', 0)); sock.close()")
+
+
 def test_a_range_of_one_port_serves_several_connections(start):
     server, client = start(), start()
     server(f"listeners = [listen(port) for port in {SERVICES}]")

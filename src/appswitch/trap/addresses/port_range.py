@@ -9,8 +9,9 @@ import fcntl
 import os
 import random
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import filterfalse
 from socket import IPPROTO_IP
 
 from appswitch.linux import libc
@@ -22,7 +23,8 @@ from appswitch.linux.sockets.view import View
 #: An open file shows the range of the namespace in which it was opened.
 _RANGE_FILE = "/proc/sys/net/ipv4/ip_local_port_range"
 LOCAL_PORT_RANGE = (IPPROTO_IP, IP_LOCAL_PORT_RANGE)
-MAX_TRIES = 64
+#: The ports that are tried for one bind(), which then fails with EADDRINUSE. The first ones are not recently used.
+_MAX_TRIES, _FIRST_TRIES = 1024, 64
 
 
 def open_range(socket_fd: int) -> int:
@@ -58,10 +60,8 @@ def bounds(file: int, sock: View, narrowed: bool) -> tuple[int, int]:
     return first, last
 
 
-def candidates(first: int, last: int) -> Iterator[int]:
-    """Yield random ports to try. In a small range, each port is yielded once."""
-    if last - first < MAX_TRIES:
-        yield from random.sample(range(first, last + 1), last + 1 - first)
-    else:
-        for _ in range(MAX_TRIES):
-            yield random.randint(first, last)
+def candidates(first: int, last: int, is_recent: Callable[[int], bool]) -> Iterator[int]:
+    """Yield random ports to try. Recently used ones come only after others. Of a small range, every port comes."""
+    ports = range(first, last + 1)
+    yield from filterfalse(is_recent, (random.choice(ports) for _ in range(_FIRST_TRIES)))
+    yield from random.sample(ports, min(len(ports), _MAX_TRIES))

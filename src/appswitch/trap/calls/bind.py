@@ -17,6 +17,7 @@ from socket import (
     AF_INET,
     AF_INET6,
     AF_UNIX,
+    IPPROTO_IP,
     IPPROTO_IPV6,
     IPPROTO_TCP,
     IPPROTO_UDP,
@@ -32,7 +33,7 @@ from appswitch.linux import libc
 from appswitch.linux.process import capabilities
 from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.ports import is_taken_on_loopback
-from appswitch.linux.sockets.sockopt import DNS_PORT, SO_PROTOCOL
+from appswitch.linux.sockets.sockopt import DNS_PORT, IP_BIND_ADDRESS_NO_PORT, SO_PROTOCOL
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_any
 from appswitch.model.cluster.refusal_lease import ServicePort
@@ -85,6 +86,9 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
             if (reserved := worker.listeners.reserved_ports).is_held(program, port):
                 reserved.when_free(program, port, call, lambda: worker.handle(bind, program, call))
                 return
+        elif raw == given and _leaves_port_open(program, sock, raw):
+            program.fail(call, raw_bind(sock.fileno(), raw))
+            return
         if not _was_bound_earlier(worker, program, sock, cookie):
             is_left_over = port != 0 and _is_only_left_over(worker, program, call, sock, raw)
             # The kernel would read the address that the program gave, and we would not learn the result.
@@ -102,6 +106,17 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
                     raise Failure(code)
         note_address(worker, program, IPPROTO_TCP, given, sock)
         restarts.answer_bind(worker, program, call, cookie)
+
+
+def _leaves_port_open(program: TrappedProgram, sock: Borrowed, raw: bytes) -> bool:
+    """Return whether a bind() to port 0 leaves the choice of the port to connect(), as proxies do to save ports.
+
+    A socket without a port connects like an unbound one. So this applies only to the addresses that such a one has.
+    """
+    if not sock.getsockopt(IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT):
+        return False
+    address, _ = sockaddr.decode(raw)
+    return is_any(address) or address == program.identity.vip
 
 
 def note_address(worker: Worker, program: TrappedProgram, protocol: int, given: bytes, sock: Borrowed) -> None:
@@ -298,10 +313,9 @@ def bind_ephemeral(
     recent = worker.pending_binds.recent_ports
     narrowed = bool(program.touched) and port_range.LOCAL_PORT_RANGE in program.touched.get(cookie_of(sock), ())
     first, last = port_range.bounds(program.port_range(), sock, narrowed)
-    is_large_range = last - first >= port_range.MAX_TRIES
     code = errno.EADDRINUSE
-    for port in port_range.candidates(first, last):
-        if (is_large_range and (vip, port) in recent) or port in taken or worker.table.lookup(vip, port)[0]:
+    for port in port_range.candidates(first, last, lambda port: (vip, port) in recent):
+        if port in taken or worker.table.lookup(vip, port)[0]:
             continue
         if worker.bound_clients.reserves(program, sock, (address, port)):
             continue

@@ -293,20 +293,29 @@ class Attempt:
         self._owns = False
         return self.worker.last_reference.close_and_check(self.sock.fileno())
 
-    def exchange(self, new: _socket.socket) -> None:
-        """Like `swap`, for a TCP socket, but unconditionally. Closes our copy of the old socket only if `is_native`."""
+    def exchange(self, new: _socket.socket) -> bool:
+        """Like `swap`, for a TCP socket, but unconditionally. Closes our copy of the old socket only if `is_native`.
+
+        Returns True if the old socket is certainly closed. Otherwise another process may still have it.
+        """
         program, call, ours = self.program, self.call, new.fileno()
         if not self.is_native:
             program.exchange(call, self.number, self.sock.fileno(), ours)
-            return
+            return False
         program.replace(call, ours, self.number, bool(self.open_flags() & os.O_CLOEXEC))
         is_unused = self.previous_end is None and not self.bound_port
         if is_unused and program.epolls.should_probe(call, self.number) and program.owns(self.sock):
             program.epolls.probe_and_move(call, self.number, self.sock, ours)
         else:
             program.epolls.move(call, self.number, self.sock.fileno(), ours)
-        if not self._close_last():
+        if not (was_last := self._close_last()):
             dups.exchange(program, call, self._description, ours)
+        return was_last
+
+    def undo_exchange(self, new: _socket.socket, old: int) -> None:
+        """Give the caller its native socket back after `exchange`. Takes ownership of `old`, a new copy of it."""
+        self.sock, self._owns = view(old), True
+        self.program.exchange(self.call, self.number, new.fileno(), old)
 
     def connect_native(self, address: bytes) -> int:
         """Connect the caller's own socket to an address of its namespace. Returns the errno, or 0."""

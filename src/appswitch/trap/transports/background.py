@@ -9,7 +9,7 @@ the result of a non-blocking one: getsockopt(SO_ERROR), and another connect(). A
 *held* for a moment, so that a program which never asks gets the real socket in that very call. An `End` is the worker's
 record of the program's socket, and a `Note` has the connection's virtual addresses.
 
-If the program forks in the meantime, only the process that asks keeps the connection.
+Only the process that asks could get the real socket. So the data is also copied if the program has forked meanwhile.
 
 Besides proxies, egress gateways and hidden failovers, two cases need this. One is a port that is not in the table yet,
 if other hosts have the destination's name (`calls.unknown_port`). The other is a header that cannot travel in the SYN:
@@ -64,6 +64,8 @@ EXTENDED_HANDOVER_TIMEOUT = 0.5
 #: The reasons for copying a connection's data, as its flow shows them.
 USED_BEFORE_ASKING = "the client used the socket before it read SO_ERROR"
 NOT_ASKED_IN_TIME = "the client did not read SO_ERROR in time"
+SHARED = "another process of the client has the socket too"
+SENDS_SIGNALS = "the client has asked for SIGIO or SIGURG"
 WORKER_RESTARTED = "the switch restarted before the client read SO_ERROR"
 #: Seconds for which the errno of a failure is kept. After that the kernel reports ECONNRESET.
 ERROR_LIFETIME = 60.0
@@ -290,6 +292,9 @@ class BackgroundConnect(DetachedConnect):
         if handoff.poll_now(self._peer.fileno()) or (self._readers | self._finder.readers()) - {attempt.call.tid}:
             self.splice()  # the program is using the placeholder
             return None
+        if fcntl.fcntl(attempt.sock.fileno(), fcntl.F_GETOWN):  # if we set the owner, signals would have our rights
+            self.splice(SENDS_SIGNALS)
+            return None
         if code := self.veto():
             self.fail(code)
             return None
@@ -305,7 +310,12 @@ class BackgroundConnect(DetachedConnect):
         )
         if old.leads_outside:
             self.worker.ends.mark_as_outside(end.cookie)
-        attempt.exchange(real)
+        if not attempt.exchange(real) and (shared := self._finder.copy()) >= 0:
+            attempt.undo_exchange(real, shared)
+            self.worker.ends.forget(end.cookie)
+            fcntl.fcntl(real, fcntl.F_SETFL, os.O_NONBLOCK)
+            self.splice(SHARED)
+            return None
         self.close(reset=False)
         return end
 

@@ -34,7 +34,7 @@ from appswitch.linux.arch import NUMBERS
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sockaddr
-from appswitch.linux.sockets.sockopt import SO_PROTOCOL
+from appswitch.linux.sockets.sockopt import IP_BIND_ADDRESS_NO_PORT, SO_PROTOCOL
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import ANY, ANY4, is_any
 from appswitch.model.service import KERNEL_LISTENER, TCP, Service
@@ -54,7 +54,6 @@ from appswitch.trap.sockets import name_of
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Handler, Worker
 
-_IP_BIND_ADDRESS_NO_PORT = 24
 #: Marks the sockets that this extension passes to the next worker.
 _PENDING_CONNECT = "kernel-connect"
 _OnHost = Callable[[TrappedProgram, Call, Borrowed, Hooks], None]
@@ -246,7 +245,7 @@ class KernelCalls(WorkerExtension):
             address, port = program.hostname_ports.shown(TCP, name_of(twin))
         bound = layout.BOUND_PORT if is_any(address) else layout.BOUND_ADDRESS
         new_state = state._replace(local=address, local_port=port, bound=bound)
-        if wanted_port or not sock.getsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT):
+        if wanted_port or not sock.getsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT):
             bound_sockets.add(call, sock, new_state)
         elif hooks.can_defer_port:
             new_state = new_state._replace(local_port=0)
