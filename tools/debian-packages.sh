@@ -52,6 +52,8 @@ openssh-client  ssh
 caddy           caddy
 squid           squid
 vsftpd          vsftpd
+stunnel4        stunnel4
+ldap-utils      ldapwhoami
 serf            serf
 libpython3.11-testsuite  -
 docker.io       dockerd
@@ -82,7 +84,7 @@ systemd         systemd-analyze
 services='caddy nginx redis-server iperf3 serf postgresql haproxy apache2 apache-htcacheclean mariadb
   memcached nats-server ssh rsync vsftpd named inetutils-inetd epmd docker containerd podman podman-restart podman-auto-update
   cni-dhcp pgbouncer prometheus prometheus-alertmanager nftables squid stunnel4 php8.2-fpm php8.3-fpm php8.4-fpm
-  phpsessionclean'
+  phpsessionclean lighttpd'
 
 say() { printf '%s\n' "$*" >&2; }
 

@@ -71,6 +71,8 @@ PACKAGES = {
     "caddy": "caddy",
     "squid": "squid",
     "vsftpd": "vsftpd",
+    "stunnel4": "stunnel4",
+    "ldapwhoami": "ldap-utils",
     "serf": "serf",
     "pg_ctlcluster": "postgresql",
     "psql": "postgresql",

@@ -46,8 +46,8 @@ def _one_host(command: Command, *options: str) -> Iterator[Place]:
 
 
 @contextlib.contextmanager
-def _tcp(command: Command) -> Iterator[Place]:
-    with _one_host(command, "--transport", "tcp") as place:
+def _unix(command: Command) -> Iterator[Place]:
+    with _one_host(command, "--transport", "unix") as place:
         yield place
 
 
@@ -61,11 +61,11 @@ def _two_hosts(command: Command) -> Iterator[Place]:
         hosts.close()
 
 
-NATIVE, FORCED_TCP = "native", "one host, tcp"
+NATIVE, ONE_HOST, UNIX_PAIR, TWO_HOSTS = "native", "one host", "one host, unix", "two hosts"
 LANES: dict[str, Callable[[Command], contextlib.AbstractContextManager[Place]]] = {
     NATIVE: _native,
-    "one host": _one_host,
-    FORCED_TCP: _tcp,
-    "two hosts": _two_hosts,
+    ONE_HOST: _one_host,
+    UNIX_PAIR: _unix,
+    TWO_HOSTS: _two_hosts,
 }
 """By name. Native: every name has a network namespace and an address on a bridge, as a container would."""

@@ -7,7 +7,7 @@ import pkgutil
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from .lanes import FORCED_TCP, LANES
+from .lanes import LANES, UNIX_PAIR
 from .scene import Scene
 
 Act = Callable[[Scene], None]
@@ -34,7 +34,7 @@ class Case:
     @property
     def lanes(self) -> list[str]:
         """Those that it can be tried in."""
-        return [lane for lane in LANES if not (self.udp and lane == FORCED_TCP)]
+        return [lane for lane in LANES if not (self.udp and lane == UNIX_PAIR)]
 
 
 @dataclass

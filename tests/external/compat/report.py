@@ -22,11 +22,11 @@ def markdown(programs: Sequence[Program], results: Results, versions: Versions, 
     parts = [
         HEAD.format(origin=origin),
         _counted(results),
-        _table(["program", "version", "cases", "runs that pass"], rows),
-        _section("What failed", [f"{number}. {text}" for number, text in enumerate(notes, 1)]),
-        _section("Further figures", [f"- {fact}" for fact in _facts(results)]),
-        _section("Not tried", [f"- {lack}" for case in cases if (lack := _lack(case, versions))]),
-        CANNOT.replace("ROWS", _table(["what", "call", "error"], _impossible())),
+        table(["program", "version", "cases", "runs that pass"], rows),
+        section("What failed", [f"{number}. {text}" for number, text in enumerate(notes, 1)]),
+        section("Further figures", [f"- {fact}" for fact in _facts(results)]),
+        section("Not tried", [f"- {lack}" for case in cases if (lack := _lack(case, versions))]),
+        CANNOT.replace("ROWS", table(["what", "call", "error"], _impossible())),
     ]
     return "\n\n".join(part.strip() for part in parts if part) + "\n"
 
@@ -89,11 +89,13 @@ def _counted(results: Results) -> str:
     return f"{len(cases)} cases were tried. Under AppSwitch {len(good)} of {len(under)} runs pass."
 
 
-def _section(title: str, lines: Sequence[str]) -> str:
+def section(title: str, lines: Sequence[str]) -> str:
+    """Return a subsection, or "" if it has no lines."""
     return "\n".join([f"### {title}", "", *lines]) if lines else ""
 
 
-def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    """Return a Markdown table."""
     cells = [list(head), *([cell.replace("|", "\\|") for cell in line] for line in rows)]
     lines = ["| " + " | ".join(line) + " |" for line in cells]
     return "\n".join([lines[0], "|" + "---|" * len(head), *lines[1:]])

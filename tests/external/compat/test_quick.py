@@ -15,12 +15,12 @@ pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 LESS = Effort(one_after_the_other=10, at_once=5)
 IN_CI = ("nginx", "memcached")
 CHOSEN = [
-    ("nginx", "reload under load, curl", "one host", ["nginx", "curl"]),
-    ("HAProxy", "HTTP mode with health checks, curl", "one host, tcp", ["haproxy", "nginx", "curl"]),
+    ("nginx", "reload under load, curl", "one host, unix", ["nginx", "curl"]),
+    ("HAProxy", "HTTP mode with health checks, curl", "one host", ["haproxy", "nginx", "curl"]),
     ("OpenSSH", "sshd, scp", "one host", ["sshd", "ssh"]),
     ("vsftpd", "passive (EPSV and PASV), curl", "two hosts", ["vsftpd", "curl"]),
     ("memcached", "no request is trapped", "one host", ["memcached"]),
-    ("memcached", "no request is trapped", "one host, tcp", ["memcached"]),
+    ("memcached", "no request is trapped", "one host, unix", ["memcached"]),
     ("memcached", "no request is trapped", "two hosts", ["memcached"]),
 ]
 
@@ -37,7 +37,7 @@ def test_a_program_works_as_natively(program: str, case: str, lane: str, command
     log = tmp_path / "log"
     result = play(_find(program, case), lane, tmp_path, LESS, log)
     assert not result.reason, f"{result.reason}\n{log.read_text()}"
-    wanted = {"one host": "unix", "one host, tcp": "tcp", "two hosts": "remote"}[lane]
+    wanted = {"one host": "tcp", "one host, unix": "unix", "two hosts": "remote"}[lane]
     assert wanted in result.transports or not result.transports
 
 

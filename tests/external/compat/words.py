@@ -6,7 +6,7 @@ HEAD = """
 {origin}
 
 Each program has one or more cases, such as a reload under load, which `tests/external/compat/programs` defines. A case
-runs natively, and in three ways under root's switch: on one host, on one host with `--transport tcp` (unless it uses
+runs natively, and in three ways under root's switch: on one host, on one host with `--transport unix` (unless it uses
 UDP), and on two hosts of a cluster. A run passes if all of this holds:
 
 - The client receives 1 MiB or more with the right digest: in most cases once, then over 100 connections in sequence,

@@ -53,15 +53,7 @@ def active(scene: Scene) -> None:
     scene.stop(server)
 
 
-LFTP = (
-    "lftp's resolver is a child process whose SIGCHLD can interrupt lftp's connect() before it has started, and lftp "
-    "then polls instead of calling it again: "
-    "see [Signals](../reference/generators.md#restarting-interrupted-calls). "
-    "Use `--restart-calls always`"
-)
-
-
-@VSFTPD.case("active from port 20, lftp with a name", "deb:lftp", remark=LFTP)
+@VSFTPD.case("active from port 20, lftp with a name", "deb:lftp")
 def active20(scene: Scene) -> None:
     server = scene.server("ftp", _vsftpd(scene, "YES"), 21)
     script = "set ftp:passive-mode no; set net:max-retries 1; open ftp://ftp; cat blob"

@@ -1,0 +1,4 @@
+"""Many programs in the situations in which a switch could add errors: `make compat COMPAT_ARGS=--situations`.
+
+`programs.py` lists the programs, `trial.py` the situations, and `stages.py` arranges each of them.
+"""
