@@ -76,7 +76,7 @@ TRIALS = [
     *client("Erlang", "deb:erlang-base", "escript get.erl"),
     *client("gawk", "deb:gawk", "env GAWK_SOCK_RETRIES=1 gawk -f get.awk"),
     *client("GLib", "deb:gir1.2-glib-2.0 deb:python3-gi", f"{PYTHON} get_glib.py"),
-    *client("Guile", "deb:guile-3.0", "guile-3.0 --no-auto-compile get.scm"),
+    *client("Guile", "deb:guile-3.0", "guile-3.0 --no-auto-compile get.scm", downloads=False),
     *client("lftp", "deb:lftp", LFTP.replace("-c '", "-c 'debug 5; ")),
     *client(
         "libevent",
