@@ -6,6 +6,7 @@ import contextlib
 import shutil
 import subprocess
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
@@ -23,8 +24,8 @@ SOURCES = Path(__file__).with_name("src")
 PORTS = (22, 80, 389, 1883, 3306, 6379)
 DELAY = 0.05
 """Seconds that packets take to the failed instance, so that its refusal arrives after connect() has returned."""
-TRIES = 5
-"""How often a run may miss the failed instance."""
+SEARCH = 5.0
+"""Seconds for which runs that miss the failed instance are repeated. An abandoned connect hides it briefly."""
 
 Stage = Callable[[Run], str]
 """Performs a run in the situation, and returns its result."""
@@ -66,11 +67,13 @@ def _failed_instance(situation: Situation, tools: Path) -> Iterator[Stage]:
         failed.namespace.drop(f"tcp dport {{ {ports} }} tcp flags == syn", verdict=verdict)
 
         def meet_it(run: Run) -> str:
-            for _ in range(TRIES):
+            deadline = None
+            while deadline is None or time.monotonic() < deadline:
                 before = failed.namespace.dropped()
                 result = run(scene)
                 if result or failed.namespace.dropped() > before:
                     return result
+                deadline = deadline or time.monotonic() + SEARCH
             return "it never tried the failed instance"
 
         with delaying(failed.namespace, DELAY, DELAY):
