@@ -65,7 +65,7 @@ def _run_situations(options: argparse.Namespace, page: Path) -> bool:
     if lacking := install(packages, BUILD):
         print(f"The situations were not tried, because these could not be installed: {', '.join(sorted(lacking))}")
         return False
-    started = origin("make compat COMPAT_ARGS=--situations")
+    started = origin(f"make compat COMPAT_ARGS='--situations{' --quick' if options.quick else ''}'")
     outcomes = survey(chosen, BUILD, 2 * options.jobs, quick=options.quick)  # half of the stages mostly wait
     heading, _, text = situations_report.markdown(outcomes, versions(packages, BUILD), started).partition("\n")
     page.write_text(replace_section(page.read_text(), heading, text, before="## CPython"))
