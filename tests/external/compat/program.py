@@ -26,6 +26,8 @@ class Case:
     """Whether its data go by datagrams: there is no transport of a connection to choose then."""
     remark: str = ""
     """What is known of why it fails."""
+    needs_tcp: bool = False
+    """Whether it tests one of the documented differences between TCP and a Unix pair."""
 
     @property
     def all_packages(self) -> tuple[str, ...]:
@@ -34,7 +36,7 @@ class Case:
     @property
     def lanes(self) -> list[str]:
         """Those that it can be tried in."""
-        return [lane for lane in LANES if not (self.udp and lane == UNIX_PAIR)]
+        return [lane for lane in LANES if lane != UNIX_PAIR or not (self.udp or self.needs_tcp)]
 
 
 @dataclass
@@ -48,11 +50,13 @@ class Program:
     def __init__(self, name: str, *packages: str) -> None:
         self.name, self.packages, self.cases = name, packages, []
 
-    def case(self, name: str, *packages: str, udp: bool = False, remark: str = "") -> Callable[[Act], Act]:
+    def case(
+        self, name: str, *packages: str, udp: bool = False, remark: str = "", needs_tcp: bool = False
+    ) -> Callable[[Act], Act]:
         """Declares a case: `NGINX.case("static files", "deb:curl")`."""
 
         def declare(act: Act) -> Act:
-            self.cases.append(Case(self, name, act, packages, udp, remark))
+            self.cases.append(Case(self, name, act, packages, udp, remark, needs_tcp))
             return act
 
         return declare

@@ -7,7 +7,7 @@ HEAD = """
 
 Each program has one or more cases, such as a reload under load, which `tests/external/compat/programs` defines. A case
 runs natively, and in three ways under root's switch: on one host, on one host with `--transport unix` (unless it uses
-UDP), and on two hosts of a cluster. A run passes if all of this holds:
+UDP or tests what only TCP does), and on two hosts of a cluster. A run passes if all of this holds:
 
 - The client receives 1 MiB or more with the right digest: in most cases once, then over 100 connections in sequence,
   then over 10 at once. UDP clients never retry, so no datagram may be lost.

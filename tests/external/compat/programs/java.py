@@ -25,7 +25,7 @@ def nio(scene: Scene) -> None:
     scene.stop(server)
 
 
-@JAVA.case("SocketChannel, started by a script, to a server that sends one line and closes")
+@JAVA.case("SocketChannel, started by a script, to a server that sends one line and closes", needs_tcp=True)
 def quick_reply(scene: Scene) -> None:
     command = [scene.python, scene.source("reply_and_close.py"), "7000", scene.client_work / "closed"]
     server = scene.server("greeter", command, 7000)
