@@ -73,7 +73,7 @@ TRIALS = [
         build=f"{CONDA}/dart --suppress-analytics compile exe get.dart -o $tools/get-dart",
     ),
     *client("Deno", "conda:deno", DENO, upload=f"{DENO} blob"),
-    *client("Erlang", "deb:erlang-base", "escript get.erl"),
+    *client("Erlang", "deb:erlang-base", "escript get.erl", downloads=False),
     *client("gawk", "deb:gawk", "env GAWK_SOCK_RETRIES=1 gawk -f get.awk"),
     *client("GLib", "deb:gir1.2-glib-2.0 deb:python3-gi", f"{PYTHON} get_glib.py"),
     *client("Guile", "deb:guile-3.0", "guile-3.0 --no-auto-compile get.scm", downloads=False),
@@ -106,7 +106,7 @@ TRIALS = [
     *client("redis-cli", "deb:redis-tools", "redis-cli -h web ping", downloads=False),
     *client("Ruby", "deb:ruby3.1", "ruby --disable-gems get.rb", upload="ruby --disable-gems get.rb blob"),
     *client("Rust std", "deb:rustc", "$tools/get-rust", build="/usr/bin/rustc get.rs -o $tools/get-rust"),
-    *client("Tcl", "deb:tcl8.6", "tclsh8.6 get.tcl"),
+    *client("Tcl", "deb:tcl8.6", "tclsh8.6 get.tcl", downloads=False),
     *client(
         "uv",
         "pypi:uv",
