@@ -18,7 +18,8 @@ pytestmark = pytest.mark.slow
 #: linux/sockets/sockopt.py.
 ALWAYS_PRESENT = {
     "fcntl": """
-        F_DUPFD_CLOEXEC F_GETFL F_RDLCK F_SETFL F_SETPIPE_SZ F_UNLCK F_WRLCK LOCK_EX LOCK_NB LOCK_SH fcntl flock ioctl
+        F_DUPFD_CLOEXEC F_GETFL F_GETOWN F_RDLCK F_SETFL F_SETPIPE_SZ F_UNLCK F_WRLCK LOCK_EX LOCK_NB LOCK_SH
+        fcntl flock ioctl
         lockf
     """,
     "mmap": "MAP_PRIVATE PAGESIZE PROT_READ mmap",

@@ -175,6 +175,19 @@ def test_the_exit_of_a_child_is_no_request_to_exit(actor: Start, ending: int) ->
 
 
 @pytest.mark.slow
+def test_an_interruption_without_a_handler_is_no_request_to_exit(actor: Start) -> None:
+    """A traced thread is also woken by the signals that it ignores, and by its tracer."""
+    client = actor(options=["--wait-for", "never-up", "--restart-calls", "always"])
+    client("import signal; signal.signal(signal.SIGTERM, lambda *_: None)")
+    client.begin("begin_call(gethostbyname('never-up'), 80)[1]")
+    assert held(client)
+    os.kill(client.pid, signal.SIGWINCH)
+    assert client.still_busy(1)
+    os.kill(client.pid, signal.SIGTERM)
+    assert client.end() in ("EINPROGRESS", "EINTR")
+
+
+@pytest.mark.slow
 @pytest.mark.extended
 @pytest.mark.skipif(os.geteuid() != 0, reason="real-time scheduling needs root")
 def test_the_exit_of_a_child_is_remembered_until_its_parent_runs(actor: Start) -> None:

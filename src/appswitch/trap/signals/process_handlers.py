@@ -32,7 +32,7 @@ class Handlers(NamedTuple):
     stack: int
 
 
-class Process(NamedTuple):
+class InspectedProcess(NamedTuple):
     """A snapshot of a process. `is_fork` means that it has not called execve(2) yet."""
 
     pid: int
@@ -65,7 +65,7 @@ def has_exempt_name(tid: int) -> bool:
     return signal_handlers.is_exempt(name)
 
 
-def read(pid: int) -> Process | None:
+def read(pid: int) -> InspectedProcess | None:
     """Return a snapshot of a process, or None if it has exited or cannot be inspected."""
     try:  # the process's own file takes longer, because it sums up all threads
         parent, flags, threads, code, stack, handled = procfs.stat_numbers(f"{pid}/task/{pid}", *_FIELDS)
@@ -74,6 +74,6 @@ def read(pid: int) -> Process | None:
     if not stack:  # it has no memory, during its exit or an exec
         return None
     handlers = Handlers(handled & signal_handlers.RECURRING, code, stack)
-    return Process(
+    return InspectedProcess(
         pid, parent, threads, bool(flags & procfs.PF_FORKNOEXEC), handlers, bool(handled >> signal.SIGURG - 1 & 1)
     )

@@ -15,7 +15,7 @@ from appswitch.linux.process import program_processes
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.program import TrappedProgram, caller_key
 from appswitch.trap.signals import held_threads, process_handlers
-from appswitch.trap.signals.process_handlers import Handlers, Process
+from appswitch.trap.signals.process_handlers import Handlers, InspectedProcess
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
@@ -71,7 +71,7 @@ class ProgramHandlers:
         self._asked = BoundedDict[int, Handlers](_MAX_CACHED)
         self._unattached = BoundedDict[int, None](_MAX_CACHED)
         #: The threads that the worker holds until then, and those that it has passed on to the tracer.
-        self._held: dict[int, tuple[Call, Process]] = {}
+        self._held: dict[int, tuple[Call, InspectedProcess]] = {}
         self._passed: dict[int, _Passed] = {}
         self._timeout = Timer(worker.events, self._release_held)
         self._has_logged = False
@@ -111,7 +111,7 @@ class ProgramHandlers:
             self._callers.append(pid)
         return is_held
 
-    def _note_command(self, process: Process) -> bool:
+    def _note_command(self, process: InspectedProcess) -> bool:
         """Return whether a process runs a new command, and then keep scanning, because that may install handlers."""
         command = process.handlers.code, process.handlers.stack
         if command in self._commands:
@@ -120,7 +120,7 @@ class ProgramHandlers:
         self._search.restart(self._program.number)
         return True
 
-    def _is_suspect(self, process: Process) -> bool:
+    def _is_suspect(self, process: InspectedProcess) -> bool:
         """Return whether a process has handlers of which nothing is known."""
         if not process.handlers.signals or process.handlers in self._harmless:
             return False
@@ -130,14 +130,14 @@ class ProgramHandlers:
             self._harmless[process.handlers] = None
         return False
 
-    def _consider(self, process: Process) -> None:
+    def _consider(self, process: InspectedProcess) -> None:
         """Have the tracer examine a process, unless that is unnecessary."""
         if self._asked.get(process.pid) == process.handlers or not self._is_suspect(process):
             return
         if program_processes.status_numbers(process.pid, b"TracerPid:") == [0] and process.is_current():
             self._ask(process)
 
-    def _hold(self, process: Process, call: Call) -> bool:
+    def _hold(self, process: InspectedProcess, call: Call) -> bool:
         """Stop a caller that the tracer should examine, and return whether it was stopped."""
         is_overdue = bool(self._unattached) and not self._timeout.pending
         is_settled = self._asked.get(process.pid) == process.handlers and process.pid not in self._unattached
@@ -154,7 +154,7 @@ class ProgramHandlers:
 
     # the tracer -------------------------------------------------------------------------------------
 
-    def _ask(self, process: Process) -> None:
+    def _ask(self, process: InspectedProcess) -> None:
         if not self._unattached:
             self._timeout.start(_HOLD_TIMEOUT)
             if self._program.signal_tracer is None:
@@ -190,7 +190,7 @@ class ProgramHandlers:
         for tid in [tid for tid, (_, process) in self._held.items() if process.pid == pid]:
             held_threads.pass_on(self._worker.events, tid, partial(self._pass_on, *self._held.pop(tid)))
 
-    def _pass_on(self, call: Call, process: Process, mask: int) -> None:
+    def _pass_on(self, call: Call, process: InspectedProcess, mask: int) -> None:
         tid, tracer = call.tid, self._program.signal_tracer
         if tracer is not None and tracer.take_over(tid, process.pid, mask):
             self._passed[tid] = _Passed(mask, process.handlers)

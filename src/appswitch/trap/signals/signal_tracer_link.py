@@ -113,6 +113,7 @@ class SignalTracerLink:
                     self._program.failed_calls.on_restart(tid)
                     if is_ignored:
                         self._worker.pending.keep_deadline(tid)
+                        self._worker.table_waiters.unanswered.pop((self._program.number, tid), None)  # no exit request
                 case TracerPacket(protocol.DETACH):
                     self._on_detached(packet)
                 case TracerPacket(protocol.EXAMINE, pid) if watch is not None:
