@@ -45,6 +45,13 @@ CAUSES = (
         [restarts calls](../reference/generators.md#restarting-interrupted-calls) only after one has failed with
         `EINTR`. Use `--restart-calls always`.""",
     ),
+    Cause(
+        SIGNALS,
+        ("Perl: children end, listen", "Perl: children end, requests", "Python: children end, requests"),
+        """These scripts install a handler, start a child that exits at once, and open a socket, all within a
+        millisecond or two. The signal can then come before the switch has
+        [found the handler](../reference/generators.md#restarting-interrupted-calls). Use `--restart-calls always`.""",
+    ),
 )
 
 

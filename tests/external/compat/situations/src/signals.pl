@@ -25,4 +25,5 @@ for (1 .. 20) {
         $reply->{success} or die $reply->{content};
     }
 }
+$SIG{ $handled{$source} } = "IGNORE";    # Perl removes its handlers before it exits
 print "complete\n";
