@@ -33,7 +33,7 @@ CAUSES = (
     ),
     Cause(
         UPLOAD,
-        ("Dart", "Perl HTTP::Tiny", "Ruby", "wget", "xh"),
+        ("curl", "Dart", "Perl HTTP::Tiny", "Ruby", "wget", "xh"),
         """The unread body causes a reset, and these clients do not read the reply after a failed write. They pass only
         if they have written the whole body before the reset arrives. Natively too, that depends on which process runs
         first, and on the size of the socket's buffer.""",
@@ -47,7 +47,12 @@ CAUSES = (
     ),
     Cause(
         SIGNALS,
-        ("Perl: children end, listen", "Perl: children end, requests", "Python: children end, requests"),
+        (
+            "Perl: children end, listen",
+            "Perl: children end, requests",
+            "PHP: children end, listen",
+            "Python: children end, requests",
+        ),
         """These scripts install a handler, start a child that exits at once, and open a socket, all within a
         millisecond or two. The signal can then come before the switch has
         [found the handler](../reference/generators.md#restarting-interrupted-calls). Use `--restart-calls always`.""",
