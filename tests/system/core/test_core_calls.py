@@ -8,6 +8,7 @@ import pytest
 from appswitch.linux.record_log import read_records
 from appswitch.trap.recovery import touched_log
 from support import modes
+from support.constants import environment_with
 from support.program import wait_until
 from support.switch import Switch
 from system.core import sanitizers
@@ -33,8 +34,10 @@ def switch(appswitch_command, sanitized):
 
 
 @pytest.fixture
-def two_workers(appswitch_command, sanitized):
-    yield from _switch(appswitch_command, sanitized, "2")
+def two_workers(appswitch_command, sanitized, tmp_path):
+    """Each worker waits long for the other's connection, which on a busy machine would otherwise be left to Python."""
+    folder = environment_with(tmp_path, {"peer.handoff.ARRIVAL_MS": 2000})["PYTHONPATH"]
+    yield from _switch(appswitch_command, sanitized | {"PYTHONPATH": f"{sanitized['PYTHONPATH']}:{folder}"}, "2")
 
 
 @pytest.mark.parametrize("transport", ["unix", "tcp"])
