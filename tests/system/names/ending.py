@@ -1,6 +1,5 @@
 """What the tests of the names of ended programs share."""
 
-from support.hosts import PATIENCE
 from support.program import wait_until
 
 REFUSED = "ECONNREFUSED"
@@ -13,7 +12,7 @@ def held(switch):
 
 
 def await_held(switch, *wanted):
-    wait_until(lambda: held(switch) == set(wanted), lambda: f"{wanted}, not {held(switch)}", PATIENCE)
+    wait_until(lambda: held(switch) == set(wanted), lambda: f"{wanted}, not {held(switch)}")
 
 
 def await_refused(actor, target):

@@ -18,7 +18,7 @@ from support.program import wait_until
 from ..scene import Scene
 from .trial import Run
 
-PATIENCE = 20.0
+RUN_TIMEOUT = 20.0
 """Seconds after which a run counts as hanging."""
 COMPLETE = r"(?m)^complete$"
 
@@ -66,9 +66,9 @@ def _serving(scene: Scene, name: str, command: str, port: int, at: str) -> Itera
 
 def _judge(program: Running, pattern: str) -> str:
     try:
-        program.wait(PATIENCE)
+        program.wait(RUN_TIMEOUT)
     except AssertionError:
-        return f"it did not end within {PATIENCE:g} s"
+        return f"it did not end within {RUN_TIMEOUT:g} s"
     finally:
         program.stop(grace=0)
     said = f"{program.output()}\n{program.errors()}"
