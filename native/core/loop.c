@@ -94,6 +94,8 @@ static void run_callback(void *argument)
             METHOD(core.events, guard, callback, integer(loop->event.events));
     } else if (loop->event.data.fd == core.handshakes_epoll) {
         handshakes_serve();
+    } else if (loop->event.data.fd == core.placeholders_epoll) {
+        placeholders_serve();
     }
     answers_send();
     if (python_entries != entries)

@@ -13,7 +13,7 @@
         X(counters) X(decide) X(decisions) X(ends) X(events) X(failed) X(flows) X(handshakes) X(hosts) \
         X(is_only_worker) X(last_reference) X(listeners) \
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
-        X(wake_ups) X(pending_installs) X(epoll_reader) X(gate_dialer) X(peer_ports) \
+        X(wake_ups) X(pending_installs) X(epoll_reader) X(gate_dialer) X(peer_ports) X(core_placeholders) \
     CLASS(PeerPorts) X(assign) \
     CLASS(GateDialer) X(splice) \
     CLASS(PendingInstalls) X(_map) \
@@ -27,8 +27,9 @@
         X(acceptor_index) X(port_parity) X(copy) \
         X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
         X(connection_ports) X(network) X(failed_calls) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
-        X(landlock_domains) X(direct_until) X(observed_clients) X(diag) X(is_in_host_network) X(hostname_ports) \
-        X(handler_watch) X(known_callers) \
+        X(landlock_domains) X(diag) X(is_in_host_network) X(hostname_ports) \
+        X(handler_watch) X(known_callers) X(failover_clients) \
+    CLASS(FailoverClients) X(_placeholder_until) X(_reads_error) X(direct_until) X(observed) \
     CLASS(HostnamePorts) X(addresses) X(vip) \
     CLASS(RecordLog) X(_end) X(_map) \
     CLASS(OrderedDict) X(popitem) \
@@ -80,10 +81,13 @@
     CLASS(Peers) X(_pids) \
     CLASS(Receiver) X(_postpone) X(apply_reset) X(is_connection) X(receive) \
     CLASS(Hosts) X(_peers) X(_sender) X(_silent) X(ring) \
-    CLASS(Peer) X(_next_check_at) X(_lost) X(_plain_until) X(unanswered) \
+    CLASS(Peer) X(_next_check_at) X(_lost) X(_plain_until) X(slow_handshakes) X(unanswered) \
     CLASS(Handshakes) X(by_cookie) X(check_soon) X(checking) X(escalate) X(fd) \
     CREATED(Handshake) X(timestamp) X(call) X(end) X(fd) X(inode) X(owner) X(process) X(program) X(reach) X(rows) \
         X(started) X(translation) X(waiter) \
+    CLASS(CorePlaceholders) X(check_soon) X(checking) X(fd) X(is_enabled) \
+    CREATED(CorePlaceholder) X(call) X(end) X(escalate) X(inode) X(owner) X(peer) X(port) X(process) X(program) \
+        X(reach) X(readers) X(ready_since) X(real) X(rows) X(started) X(successor) X(timestamp) X(translation) \
     CLASS(RemoteConnects) X(_by_cookie) \
     CLASS(Sender) X(_counters) X(_id) \
     CLASS(KeyRing) X(first) \
@@ -112,10 +116,11 @@
         X(COUNTERS) X(SPECIAL_OPTIONS) X(EPOLL_LARGE) X(MAX_EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
         X(SEND_BUFFER) X(MIN_TIMEOUT) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \
         X(avoid_crowding) X(wrap_socket) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) \
-        X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
+        X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(read_touched) X(swap_dups) \
         X(deliver_established) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \
         X(CROWDED) X(MANY_EPOLLS) X(SLOW_EPOLLS) X(SLOW_EPOLL_SEARCH) X(correct_registration) X(may_dial_gates) \
-        X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue) X(queued_answers) X(take_back) X(Translate)
+        X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue) X(queued_answers) X(take_back) X(Translate) \
+        X(CorePlaceholder) X(MAX_HOLD) X(NOT_COPIED) X(blocked_readers) X(finish_hand_over)
 
 /* The same for the relay, whose classes are in CLASSES of relay/other_hosts/core_forwarder.py. */
 #define RELAY_LAYOUT(CLASS, X, AT) \

@@ -57,30 +57,32 @@ bool handle_setsockopt(struct call *call)
     return true;
 }
 
-/* Return whether the kernel's SO_ERROR is correct: the connect() is not held, failing over or running in the
- * background.
- */
-static bool error_is_native(const struct call *call)
+/* Handle SO_ERROR. The kernel's value is correct unless the connect() is held, failing over or in the background. */
+static bool handle_error(const struct call *call)
 {
     if (contains(GET(GET(call->program, interruptions), errors), caller_thread(call)))
         return false;
-    Object observed = GET(call->program, observed_clients); /* trap/inspection/failover_clients.py */
+    Object observed = GET(GET(call->program, failover_clients), observed);
     if (length(observed) && contains(observed, caller_process(call)))
         return false;
     Object held = FINAL(GET(GET(core.worker, table_waiters), held)),
            remote = FINAL(GET(GET(core.worker, remote_connects), _by_cookie)),
            background = FINAL(GET(core.worker, background));
     if (!length(held) && !length(remote) && !length(background) && !length(FINAL(GET(core.handshakes, by_cookie))))
-        return true;
+        return leave_to_kernel(call);
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     Object cookie = cookie_of(sock);
-    return !contains(held, cookie) && !contains(background, cookie) && handshake_settle(cookie, sock);
+    if (contains(held, cookie))
+        return false;
+    if (contains(background, cookie))
+        return placeholder_hand_over(call, sock, cookie);
+    return handshake_settle(cookie, sock) && leave_to_kernel(call);
 }
 
 bool handle_getsockopt(struct call *call)
 {
     if (INT_ARGUMENT(call, 1) == SOL_SOCKET && INT_ARGUMENT(call, 2) == SO_ERROR)
-        return error_is_native(call) && leave_to_kernel(call);
+        return handle_error(call);
     if (INT_ARGUMENT(call, 1) != IPPROTO_TCP)
         return false;
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));

@@ -84,26 +84,41 @@ bool attempt_close_last(struct attempt *attempt)
     return false;
 }
 
-/* Replace the caller's socket with our TCP socket, and return the new end. */
-Object attempt_exchange(struct attempt *attempt, int ours)
+/* Install our TCP socket in the caller, and return its new end. attempt_retire_old() must follow. */
+Object attempt_install(const struct attempt *attempt, int ours, Object cookie, Object options)
 {
-    const struct call *call = attempt->call;
-    Object cookie = cookie_of(ours), end = attempt_add_end(attempt, cookie, NULL);
+    Object end = attempt_add_end(attempt, cookie, options);
     epoll_change(attempt, EPOLL_CTL_ADD, ours);
-    int error = call_replace(call, ours, attempt->number, attempt->cloexec);
+    int error = call_replace(attempt->call, ours, attempt->number, attempt->cloexec);
     if (error) {
         METHOD(core.ends, forget, cookie);
         errno = error;
         checked(-1);
     }
+    return end;
+}
+
+/* Remove the old socket from the caller's epolls and duplicates, and close it. Return true if it is certainly gone. */
+bool attempt_retire_old(struct attempt *attempt, int ours)
+{
+    const struct call *call = attempt->call;
     epoll_correct(attempt, ours);
     epoll_change(attempt, EPOLL_CTL_DEL, attempt->sock);
     if (attempt->epolls_to_probe)
         epoll_probe_and_move(attempt, ours);
     if (attempt->touched)
         discard(GET(call->program, touched), attempt->cookie);
-    if (!attempt_close_last(attempt))
-        PYTHON(exchange_dups, call->program, call_object(call), keep(PyBytes_FromString(attempt->description)),
-               integer(ours));
+    if (attempt_close_last(attempt))
+        return true;
+    PYTHON(exchange_dups, call->program, call_object(call), keep(PyBytes_FromString(attempt->description)),
+           integer(ours));
+    return false;
+}
+
+/* Replace the caller's socket with our TCP socket, and return the new end. */
+Object attempt_exchange(struct attempt *attempt, int ours)
+{
+    Object end = attempt_install(attempt, ours, cookie_of(ours), NULL);
+    attempt_retire_old(attempt, ours);
     return end;
 }

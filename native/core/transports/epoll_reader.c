@@ -29,6 +29,15 @@ static struct reading read_file(int fd)
     return reading;
 }
 
+/* Return the number of references to a file, or 0 if that is unknown. */
+long reference_count(int fd)
+{
+    if (core.epoll_reader < 0)
+        return 0;
+    struct reading reading = read_file(fd);
+    return reading.count == UNRELIABLE ? 0 : (long)reading.references;
+}
+
 /* Return whether a link in /proc, relative to `directory`, is that of an epoll. */
 bool is_epoll(int directory, const char *name)
 {

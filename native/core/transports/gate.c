@@ -100,8 +100,7 @@ static bool dial(const struct attempt *attempt, int ours, const struct gate_link
     struct caller caller = {.real_port = (uint16_t)link->port};
     if (!announce(attempt, ours, arrivals, &caller))
         return false;
-    if (attempt->touched)
-        PYTHON(remote_options, attempt->touched, integer(attempt->sock), integer(ours));
+    touched_apply_to_remote(touched_read(attempt), ours);
     union address to;
     socklen_t size = name_encode(&to, attempt->family, loopback(1, caller.real_port));
     bool has_connected = (!connect(ours, &to.any, size) || errno == EINPROGRESS) && is_connected(ours);

@@ -9,11 +9,12 @@ enum { MAX_EVENTS = 64 };
 
 static Object handshakes_by_cookie(void) { return FINAL(GET(core.handshakes, by_cookie)); }
 
-static Object peer_of(Object row) { return lookup(FINAL(GET(core.hosts, _peers)), item(GET(row, real), 0)); }
+Object peer_of(Object row) { return lookup(FINAL(GET(core.hosts, _peers)), item(GET(row, real), 0)); }
 
 /* Return whether no host is suspected, so that a success would not change Python's view of the hosts. */
-static bool hosts_are_healthy(Object peer)
+bool hosts_are_healthy(Object row)
 {
+    Object peer = peer_of(row);
     return peer && !length(FINAL(GET(core.hosts, _silent))) && !IS(peer, _lost) && !IS(peer, unanswered);
 }
 
@@ -65,13 +66,12 @@ static Object watch_handshake(const struct attempt *attempt, Object end, int our
 /* Answer or park a connect() whose SYN has been sent. Return false to leave that to Python. */
 bool handshake_begin(const struct attempt *attempt, Object end, int ours)
 {
-    Object peer = peer_of(attempt->row);
-    if (!hosts_are_healthy(peer))
+    if (!hosts_are_healthy(attempt->row))
         return false;
     if (attempt->nonblocking) {
         /* With one instance there is no failover, so Python only samples a connect from time to time. */
         if (attempt_can_fail_over(attempt) ? !watch_handshake(attempt, end, ours)
-                                           : now() >= as_float(GET(peer, _next_check_at)))
+                                           : now() >= as_float(GET(peer_of(attempt->row), _next_check_at)))
             return false;
         answer_connected(attempt, ours);
         return true;
@@ -95,7 +95,7 @@ bool handshake_park(const struct attempt *attempt, Object end, int ours)
 static bool has_succeeded(Object handshake, int sock)
 {
     Object rows = GET(handshake, rows);
-    return is_connected(sock) && (!length(rows) || hosts_are_healthy(peer_of(item(rows, 0))));
+    return is_connected(sock) && (!length(rows) || hosts_are_healthy(item(rows, 0)));
 }
 
 /* Finish a handshake when the program asks for its result. Return true if the kernel's answer is final: no failover is

@@ -1,5 +1,5 @@
-/* Connects to another host, with the header in the SYN. handshakes.c waits for the reply, and Python handles failover
- * to the next instance (trap/transports/remote.py).
+/* Connects to another host, with the header in the SYN. handshakes.c or placeholders.c waits for the reply, and Python
+ * handles failover to the next instance (trap/transports/remote.py).
  */
 #include "transports.h"
 
@@ -10,7 +10,7 @@ static bool is_healthy_host(Object address)
     return peer && now() >= as_float(GET(peer, _plain_until)) && !contains(FINAL(GET(core.hosts, _silent)), address);
 }
 
-static int open_socket(const struct attempt *attempt, int family)
+static int open_socket(const struct attempt *attempt, int family, Object options)
 {
     Object program = attempt->call->program;
     int ours = own(socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0));
@@ -18,21 +18,30 @@ static int open_socket(const struct attempt *attempt, int family)
     if (uid != core.uid)
         checked(fchown(ours, uid, (gid_t)-1)); /* for `ss`, and for routing rules by user */
     attempt_copy_options(attempt, ours);
-    if (attempt->touched)
-        PYTHON(remote_options, attempt->touched, integer(attempt->sock), integer(ours));
+    touched_apply_to_remote(options, ours);
     set_int_option(ours, IPPROTO_TCP, TCP_FASTOPEN_NO_COOKIE, 1);
     return ours;
 }
 
-/* Return whether Python must decide if the caller gets a placeholder (trap/inspection/failover_clients.py). */
-static bool may_need_placeholder(const struct attempt *attempt)
+/* How a connect is served while it may still fail over (trap/inspection/failover_clients.py). */
+enum way { DIRECTLY, BY_PLACEHOLDER, AS_PYTHON_DECIDES };
+
+static bool is_valid_for(Object deadlines, Object client)
+{
+    Object until = lookup(deadlines, client);
+    return until && now() < as_float(until);
+}
+
+static enum way choose_way(const struct attempt *attempt)
 {
     if (!attempt->nonblocking || !attempt_can_fail_over(attempt))
-        return false;
+        return DIRECTLY;
     const struct call *call = attempt->call;
+    Object clients = GET(call->program, failover_clients);
     Object client = TUPLE(caller_process(call), unsigned_integer(call->raw.data.instruction_pointer));
-    Object until = lookup(GET(call->program, direct_until), client);
-    return !until || now() >= as_float(until);
+    if (is_valid_for(GET(clients, _placeholder_until), client))
+        return lookup(GET(clients, _reads_error), client) == Py_True ? BY_PLACEHOLDER : AS_PYTHON_DECIDES;
+    return is_valid_for(GET(clients, direct_until), client) ? DIRECTLY : AS_PYTHON_DECIDES;
 }
 
 bool connect_remote(struct attempt *attempt)
@@ -55,13 +64,19 @@ bool connect_remote(struct attempt *attempt)
     size_t size = header_write(header, attempt);
     if (!size)
         return false;
-    int ours = open_socket(attempt, to.any.sa_family);
+    Object options = touched_read(attempt);
+    int ours = open_socket(attempt, to.any.sa_family, options);
     ssize_t sent = sendto(ours, header, size, MSG_FASTOPEN | MSG_DONTWAIT | MSG_NOSIGNAL, &to.any, to_size);
     if (sent < 0)
         return false;
     attempt_count_turn(attempt);
     int state = tcp_state(ours);
-    if (state == TCP_CLOSE || (size_t)sent < size || (state == TCP_SYN_SENT && may_need_placeholder(attempt))) {
+    enum way way = state == TCP_SYN_SENT ? choose_way(attempt) : DIRECTLY;
+    if (state == TCP_CLOSE || (size_t)sent < size)
+        way = AS_PYTHON_DECIDES;
+    if (way == BY_PLACEHOLDER && placeholder_begin(attempt, ours, options))
+        return true;
+    if (way != DIRECTLY) {
         Object object = call_object(call), note = note_object(&attempt->note);
         Object unsent = bytes_of(header + sent, size - (size_t)sent);
         Object given = name_object(attempt->cluster_ip);

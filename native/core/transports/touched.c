@@ -62,21 +62,51 @@ static bool are_all_of_tcp(Object keys)
     return true;
 }
 
+static bool can_read(Object keys) { return length(keys) <= MAX_COPIED && are_all_of_tcp(keys); }
+
+/* Return the values of these options of TCP's level, as read_options() does. */
+static Object read_tcp_options(int sock, Object keys)
+{
+    Object options = keep(PyDict_New());
+    for (Py_ssize_t at = 0; at < length(keys); at++) {
+        Object key = item(keys, at);
+        char value[MAX_VALUE_SIZE];
+        socklen_t size = sizeof value;
+        if (!getsockopt(sock, IPPROTO_TCP, (int)as_int(item(key, 1)), value, &size))
+            store(options, key, bytes_of(value, size < sizeof value ? size : sizeof value));
+    }
+    return options;
+}
+
+/* Return the values of the options that the caller has set on its socket, or NULL if it has set none. */
+Object touched_read(const struct attempt *attempt)
+{
+    if (!attempt->touched)
+        return NULL;
+    Object keys = keep(PySequence_List(attempt->touched));
+    return can_read(keys) ? read_tcp_options(attempt->sock, keys) : PYTHON(read_touched, keys, integer(attempt->sock));
+}
+
+/* Apply the result of touched_read() to a socket of the host, as sockets.copy_to_remote() does. */
+void touched_apply_to_remote(Object options, int ours)
+{
+    Object option, value;
+    for (Py_ssize_t at = 0; options && PyDict_Next(options, &at, &option, &value);) {
+        size_t size;
+        const char *data = as_bytes(value, &size);
+        if (!contains(SUPPORT(NOT_COPIED), option))
+            option_apply(ours, option, data, (socklen_t)size);
+    }
+}
+
 /* Copy the options of the caller's socket to its Unix replacement, and return those that must be emulated. */
 Object touched_copy_to_unix(const struct attempt *attempt, int ours)
 {
     Object program = attempt->call->program, keys = keep(PySequence_List(attempt->touched));
-    if (length(keys) > MAX_COPIED || !are_all_of_tcp(keys))
+    if (!can_read(keys))
         return PYTHON(unix_options, program, attempt->cookie, integer(attempt->sock), integer(ours));
-    Object options = keep(PyDict_New());
-    for (Py_ssize_t at = 0; at < length(keys); at++) {
-        Object key = item(keys, at);
-        int name = (int)as_int(item(key, 1));
-        char value[MAX_VALUE_SIZE];
-        socklen_t size = sizeof value;
-        if (name != TCP_QUICKACK && !getsockopt(attempt->sock, IPPROTO_TCP, name, value, &size))
-            store(options, key, bytes_of(value, size < sizeof value ? size : sizeof value));
-    }
+    Object options = read_tcp_options(attempt->sock, keys);
+    discard(options, TUPLE(integer(IPPROTO_TCP), integer(TCP_QUICKACK)));
     discard(GET(program, touched), attempt->cookie);
     return options;
 }

@@ -46,6 +46,8 @@ void attempt_copy_carried(const struct attempt *, int ours);
 void attempt_copy_options(const struct attempt *, int ours);
 Object attempt_add_end(const struct attempt *, Object cookie, Object options);
 bool attempt_close_last(struct attempt *);
+Object attempt_install(const struct attempt *, int ours, Object cookie, Object options);
+bool attempt_retire_old(struct attempt *, int ours);
 Object attempt_exchange(struct attempt *, int ours);
 
 /* balance.c */
@@ -66,6 +68,7 @@ void epoll_change(const struct attempt *, int operation, int fd);
 void epoll_probe_and_move(struct attempt *, int ours);
 
 /* epoll_reader.c */
+long reference_count(int fd);
 bool is_epoll(int directory, const char *name);
 int epoll_copy(const struct attempt *, long number);
 enum registered epoll_find_by_reader(struct attempt *, Object epolls, bool is_required);
@@ -73,15 +76,24 @@ void epoll_correct(const struct attempt *, int ours);
 
 /* touched.c */
 void touched_add(Object program, Object cookie, int name);
+Object touched_read(const struct attempt *);
+void touched_apply_to_remote(Object options, int ours);
 Object touched_copy_to_unix(const struct attempt *, int ours);
 
 /* handshakes.c */
+Object peer_of(Object row);
+bool hosts_are_healthy(Object row);
 void answer_connected(const struct attempt *, int ours);
 bool handshake_begin(const struct attempt *, Object end, int ours);
 bool handshake_park(const struct attempt *, Object end, int ours);
 bool handshake_settle(Object cookie, int sock);
 bool handshake_connect_again(const struct attempt *, Object end);
 void handshakes_serve(void);
+
+/* placeholders.c */
+bool placeholder_begin(struct attempt *, int real, Object options);
+bool placeholder_hand_over(const struct call *, int sock, Object cookie);
+void placeholders_serve(void);
 
 /* gate.c */
 struct gate_link {

@@ -128,3 +128,16 @@ void end_connected(Object end)
     if (slot >= 0)
         record_at(slot)->flags = 0;
 }
+
+/* Remove the end of a socket that has been closed, as Ends.forget() does. */
+void end_forget(Object end)
+{
+    Object cookie = GET(end, cookie), slot = GET(end, slot);
+    if (lookup(core.ends_by_cookie, cookie) != end)
+        return;
+    delete(core.ends_by_cookie, cookie);
+    if (as_int(slot) >= 0) {
+        record_at(as_int(slot))->cookie = 0;
+        no_exception(PyList_Append(FINAL(GET(core.ends, _free)), slot));
+    }
+}

@@ -21,6 +21,7 @@ void worker_attach(Object worker, Object support)
     core.hosts = GET(worker, hosts);
     core.handshakes = GET(worker, handshakes);
     core.handshakes_epoll = (int)GET_INT(core.handshakes, fd);
+    core.placeholders_epoll = (int)GET_INT(GET(worker, core_placeholders), fd);
     core.epoll = (int)as_int(C_METHOD(GET(core.events, _epoll), fileno));
     uint64_t *counters = words_of(GET(GET(worker, counters), _values));
     for (int which = 0; which < COUNTER_COUNT; which++)

@@ -39,7 +39,7 @@ extern struct core {
     Object handshakes;
     uint64_t *counters[COUNTER_COUNT], *pending_slots;
     struct timeval min_timeout;
-    int buffer_option, buffer_size, placeholder_fd, epoll, handshakes_epoll;
+    int buffer_option, buffer_size, placeholder_fd, epoll, handshakes_epoll, placeholders_epoll;
     int epoll_reader; /* the descriptor of that BPF program, or -1 */
     bool pass_rights;
     pid_t pid;
@@ -103,6 +103,7 @@ Object end_add(Object program, Object cookie, int family, bool server, const str
 void end_set_option(Object end, Object key, Object value);
 void end_allow_rebinding(Object end, int sock);
 void end_connected(Object end);
+void end_forget(Object end);
 
 /* handoff.c */
 Object note_object(const struct note *);

@@ -29,6 +29,8 @@ CORE, LAUNCHER = "core", "launcher"
 #: Fast paths of the worker (trap/inspection/epoll_probe.py and features/kernel/worker/direct.py).
 EPOLL_PROBE = "epoll-probe"
 KERNEL_DIRECT = "kernel-direct"
+#: The compiled core's fast path for connects that may fail over (trap/other_hosts/core_placeholders.py).
+CORE_PLACEHOLDER = "core-placeholder"
 #: Fast paths for datagrams between hosts (relay/other_hosts/). The second builds on the first.
 UDP_BATCHES = "udp-batches"
 UDP_CORE = "udp-core"
@@ -107,7 +109,7 @@ FEATURES = {
 }
 #: Features that can be disabled, but are reported separately or not at all.
 _UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE, KERNEL_DIRECT})
-_UNREPORTED |= {UDP_BATCHES, UDP_CORE, DNS_REPEATS}
+_UNREPORTED |= {UDP_BATCHES, UDP_CORE, DNS_REPEATS, CORE_PLACEHOLDER}
 _left_out: frozenset[str] = frozenset()
 
 

@@ -27,7 +27,7 @@ from appswitch.header import connection
 from appswitch.header.keys import HeaderKey, KeyRing
 from appswitch.header.window import Windows
 from appswitch.linux.bpf.epoll_reader.reader import EpollReader, Registration
-from appswitch.linux.process import epoll
+from appswitch.linux.process import epoll, sleepers
 from appswitch.linux.record_log import RecordLog
 from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.view import view
@@ -71,11 +71,12 @@ from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inspection import epolls
 from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
 from appswitch.trap.inspection.epolls_by_reader import EpollsByReader
+from appswitch.trap.inspection.failover_clients import FailoverClients
 from appswitch.trap.listeners.accepting import BlockedAccepts
 from appswitch.trap.listeners.listeners import Listeners
 from appswitch.trap.network import ProgramNetwork
 from appswitch.trap.option_oracle import OptionOracle
-from appswitch.trap.other_hosts import handshakes, remote_connect
+from appswitch.trap.other_hosts import core_placeholders, handshakes, remote_connect
 from appswitch.trap.program import TrappedProgram, as_int, read_options
 from appswitch.trap.recovery.pending_installs import PendingInstalls
 from appswitch.trap.signals.failed_calls import FailedCalls
@@ -84,10 +85,12 @@ from appswitch.trap.signals.program_handlers import ProgramHandlers
 from appswitch.trap.slow_paths import SlowPaths
 from appswitch.trap.transports import acceptors, dups, egress_plans, full_queue, remote, unix
 from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.background import BackgroundConnect
 from appswitch.trap.worker import GateDialer, Worker
 
 ByEngine = results.ByEngine
 Call = seccomp.Call
+CorePlaceholder = core_placeholders.CorePlaceholder
 Direct = results.Direct
 End = ends.End
 Handshake = handshakes.Handshake
@@ -108,7 +111,8 @@ CLASSES = (
     OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket,
     worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp, CachedDecision,
     EgressPlan, NameDependency, Stamp, Grants, ByEngine, ProgramNetwork, RecordLog, OrderedDict, WakeUps,
-    EpollsByReader, EpollReader, SlowPaths, GateDialer,
+    EpollsByReader, EpollReader, SlowPaths, GateDialer, CorePlaceholder, core_placeholders.CorePlaceholders,
+    FailoverClients,
 )  # fmt: skip
 
 #: The counters' indexes, in the order of `enum counter` in native/core/worker/worker.h.
@@ -134,6 +138,8 @@ MANY_DESCRIPTORS = epolls.MANY_DESCRIPTORS
 MAX_FDINFO_FILES = trapped_program.MAX_FDINFO_FILES
 MAX_TRACKED_SOCKETS = trapped_program.MAX_TRACKED_SOCKETS
 MAX_EPOLLS_SEARCHED = epolls.MAX_EPOLLS_SEARCHED
+MAX_HOLD = remote.MAX_HOLD
+NOT_COPIED = sockets.NOT_COPIED
 RECEIVE_BUFFER = SOL_SOCKET, SO_RCVBUF
 SEND_BUFFER = handoff.SEND_BUFFER
 MIN_TIMEOUT = listen.MIN_TIMEOUT
@@ -141,6 +147,7 @@ TCP_ONLY = unix.TCP_ONLY
 
 acceptor_for = acceptors.acceptor_for
 avoid_crowding = acceptors.avoid_crowding
+blocked_readers = sleepers.readers
 wrap_socket = socket_of
 exchange_dups = dups.exchange
 host_family = remote_connect.host_family
@@ -180,9 +187,9 @@ def unix_options(program: TrappedProgram, cookie: int, old: int, new: int) -> Op
     return unix.copy_options(program.touched_options(cookie, view(old)), view(new))
 
 
-def remote_options(touched: Iterable[tuple[int, int]], old: int, new: int) -> None:
-    """Copy a program's options to the socket that connects to another host."""
-    sockets.copy_to_remote(read_options(view(old), touched), view(new))
+def read_touched(touched: Iterable[tuple[int, int]], sock: int) -> Options:
+    """Return the values of the options that a program has set on this socket."""
+    return read_options(view(sock), touched)
 
 
 def scope_of(program: TrappedProgram, sock: int) -> int:
@@ -252,6 +259,14 @@ def continue_remote(
         if code := instances.try_trapped(attempt, reach, rows, note):
             failed = cluster_ip.Choice(reach.destination, note.server_port, reach)
             dispatch.fail_over(attempt, attempt.cluster_ip or (failed.address, failed.port), failed, code)
+
+
+def finish_hand_over(connect: CorePlaceholder, call: Call, end: End) -> None:
+    """Finish the core's replacement of a placeholder that still has other references."""
+    background = connect.escalate()
+    assert isinstance(background, BackgroundConnect)
+    if (shared := background.finish_hand_over(connect.program, call, end)) >= 0:
+        os.close(shared)
 
 
 def follow_remote(

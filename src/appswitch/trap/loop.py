@@ -82,6 +82,7 @@ class ListenerReactions:
         self.row_changed = self.published.changed
         self.on_late_note = accept.await_late_note
         self.handshake_escalated = remote.take_over
+        self.placeholder_escalated = remote.take_over_placeholder
 
 
 class WorkerLoop:

@@ -182,7 +182,6 @@ class TrappedProgram:
         "acceptor_index",
         "acceptors",
         "connection_ports",
-        "direct_until",
         "epolls",
         "failed_calls",
         "generator",
@@ -194,7 +193,6 @@ class TrappedProgram:
         "known_callers",
         "landlock_domains",
         "number",
-        "observed_clients",
         "options",
         "port_parity",
         "refused",
@@ -262,8 +260,6 @@ class TrappedProgram:
         self.landlock_warnings: set[str] = set()
         self.hostname_ports = HostnamePorts(number, identity.vip)
         self.failover_clients = FailoverClients()
-        self.direct_until = self.failover_clients.direct_until
-        self.observed_clients = self.failover_clients.observed
         self.interruptions = Interruptions()
         self.failed_calls = FailedCalls(self.interruptions)
         #: The cookies of sockets that interrupted calls have left behind, by process and number (`new_descriptors`).

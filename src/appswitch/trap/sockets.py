@@ -36,7 +36,7 @@ DOUBLED_OPTIONS = {(SOL_SOCKET, sockopt.SO_SNDBUF), (SOL_SOCKET, sockopt.SO_RCVB
 #: These name a device in the program's namespace, but the replacement may belong to the host's.
 DEVICE_OPTIONS = {(SOL_SOCKET, sockopt.SO_BINDTODEVICE), (SOL_SOCKET, sockopt.SO_BINDTOIFINDEX)}
 #: TCP_FASTOPEN_CONNECT would delay the SYN until the program sends. IPV6_V6ONLY would exclude IPv4 hosts.
-_NOT_COPIED = {(IPPROTO_TCP, sockopt.TCP_FASTOPEN_CONNECT), (IPPROTO_IPV6, IPV6_V6ONLY)}
+NOT_COPIED = {(IPPROTO_TCP, sockopt.TCP_FASTOPEN_CONNECT), (IPPROTO_IPV6, IPV6_V6ONLY)}
 
 
 def apply_options(sock: _socket.socket, options: Options) -> None:
@@ -79,7 +79,7 @@ def server_family(address: bytes, *, is_dual: bool) -> int:
 
 def copy_to_remote(options: Options, new: _socket.socket) -> None:
     """Copy a program's options to a socket that connects to another host."""
-    apply_options(new, {key: value for key, value in options.items() if key not in _NOT_COPIED})
+    apply_options(new, {key: value for key, value in options.items() if key not in NOT_COPIED})
 
 
 class Admitted(NamedTuple):

@@ -58,6 +58,7 @@ from appswitch.trap.listeners.listeners import Listeners
 from appswitch.trap.memory import ExitCollector, MemoryReclaimer
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
+from appswitch.trap.other_hosts.core_placeholders import CorePlaceholder, CorePlaceholders
 from appswitch.trap.other_hosts.handshakes import Handshake, Handshakes
 from appswitch.trap.other_hosts.relay_client import RelayClient
 from appswitch.trap.other_hosts.remote_connect import RemoteConnects
@@ -97,7 +98,10 @@ class Background(Protocol):
     """
 
     program: TrappedProgram
-    promised: bool  # whether SO_ERROR has already reported success
+
+    @property
+    def promised(self) -> bool:
+        """Whether SO_ERROR has already reported success."""
 
     def pending_error(self, attempt: Any) -> int: ...
     def connect_again(self, attempt: Any) -> bool: ...
@@ -137,6 +141,9 @@ class Reactions(Protocol):
 
     def handshake_escalated(self, worker: Worker, handshake: Handshake, /) -> None:
         """Take over a connect to another host that the C extension (native/core/) started, but cannot finish."""
+
+    def placeholder_escalated(self, worker: Worker, connect: CorePlaceholder, /) -> Background:
+        """Take over such a connect while its program holds a placeholder."""
 
 
 class Worker:
@@ -194,6 +201,9 @@ class Worker:
         # Unfinished connects to other hosts: first those that the C extension runs, then those that Python runs.
         self.handshakes: Final = Handshakes(
             self.events, partial(sock_diag.tcp_connecting, self.diag), partial(reactions.handshake_escalated, self)
+        )
+        self.core_placeholders: Final = CorePlaceholders(
+            self.events, self.background, partial(reactions.placeholder_escalated, self)
         )
         self.remote_connects: Final = RemoteConnects(self.events, self.handshakes)
         #: The channel that passes pairs of sockets to the gateway process, which copies data between them.

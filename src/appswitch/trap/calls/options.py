@@ -241,7 +241,7 @@ def _pending_error(worker: Worker, program: TrappedProgram, call: Call) -> None:
 
         retry(worker, program, call)
         return
-    if program.observed_clients:
+    if program.failover_clients.observed:
         remote.observe_error_read(worker, program, call)
     if worker.background:
         with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:

@@ -29,6 +29,7 @@ class FailoverClients:
         self.direct_until: Final = BoundedDict[Client, float](_MAX_CACHED)
         #: The clients whose next SO_ERROR is awaited, by process. The compiled core leaves that call to Python.
         self.observed: Final = BoundedDict[int, Client](_MAX_CACHED)
+        #: The time until which each client needs a placeholder. The core serves it if it reads SO_ERROR.
         self._placeholder_until = BoundedDict[Client, float](_MAX_CACHED)
         #: Whether a client reads SO_ERROR before it uses a socket, as far as that has been observed.
         self._reads_error = BoundedDict[Client, bool](_MAX_CACHED)

@@ -312,10 +312,9 @@ class Attempt:
             dups.exchange(program, call, self._description, ours)
         return was_last
 
-    def undo_exchange(self, new: _socket.socket, old: int) -> None:
-        """Give the caller its native socket back after `exchange`. Takes ownership of `old`, a new copy of it."""
-        self.sock, self._owns = view(old), True
-        self.program.exchange(self.call, self.number, new.fileno(), old)
+    def adopt(self, sock: int) -> None:
+        """Take ownership of a new copy of the caller's old socket, after `exchange` was undone."""
+        self.sock, self._owns = view(sock), True
 
     def connect_native(self, address: bytes) -> int:
         """Connect the caller's own socket to an address of its namespace. Returns the errno, or 0."""

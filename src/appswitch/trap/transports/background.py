@@ -46,7 +46,7 @@ from appswitch.peer.handoff import Note
 from appswitch.table.connections.ends import REMOTE, End
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.inspection.socket_finder import SocketFinder
-from appswitch.trap.program import Failure, TrappedProgram, cookie_of
+from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import copy_to_remote
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.detached import DetachedConnect
@@ -203,7 +203,11 @@ class BackgroundConnect(DetachedConnect):
                 placeholder.fail(sock)
                 self.close()
                 return
-        self.state, self._ready_since = BackgroundState.READY, time.monotonic()
+        self.await_hand_over(real, time.monotonic(), self._readers)
+
+    def await_hand_over(self, real: _socket.socket, ready_since: float, readers: set[int]) -> None:
+        """Become READY: `real` is connected, and so is the placeholder, on which `readers` were blocked."""
+        self.state, self._real, self._ready_since, self._readers = BackgroundState.READY, real, ready_since, readers
         self._timer.start(HANDOVER_TIMEOUT_WITH_DATA)
         if self._waiting:
             self._watch_peer(self._resume_calls, CONNECTED)
@@ -276,7 +280,7 @@ class BackgroundConnect(DetachedConnect):
         if self.state is BackgroundState.READY and self._hand_over(attempt, in_connect=True):
             program.reply(call)
             return True
-        code = self._code
+        code, sock = self._code, attempt.sock  # a hand-over that was undone leaves another copy
         if self.state is not BackgroundState.FAILED:
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         self.close()
@@ -310,14 +314,32 @@ class BackgroundConnect(DetachedConnect):
         )
         if old.leads_outside:
             self.worker.ends.mark_as_outside(end.cookie)
-        if not attempt.exchange(real) and (shared := self._finder.copy()) >= 0:
-            attempt.undo_exchange(real, shared)
+        if attempt.exchange(real):
+            self.close(reset=False)
+            return end
+        if (shared := self.finish_hand_over(attempt.program, attempt.call, end)) < 0:
+            return end
+        attempt.adopt(shared)
+        return None
+
+    def finish_hand_over(self, program: TrappedProgram, call: Call, end: End) -> int:
+        """Finish after the caller has received the real socket, whose record is `end`, and return -1.
+
+        If another process has the placeholder too, give that back to the caller instead, and return a copy of it.
+        """
+        real = self._real
+        assert real is not None
+        if (shared := self._finder.copy()) < 0:
+            self.close(reset=False)
+            return -1
+        with ExitStack() as on_failure:
+            on_failure.callback(os.close, shared)
+            program.exchange(call, as_int(call.a0), real.fileno(), shared)
             self.worker.ends.forget(end.cookie)
             fcntl.fcntl(real, fcntl.F_SETFL, os.O_NONBLOCK)
             self.splice(SHARED)
-            return None
-        self.close(reset=False)
-        return end
+            on_failure.pop_all()
+        return shared
 
     def _park(self, program: TrappedProgram, call: Call, deadline: float) -> WaitingCall:
         waiting = self.worker.pending.park(program, call)

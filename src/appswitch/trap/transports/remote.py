@@ -49,6 +49,7 @@ from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.decisions import EgressPlan
 from appswitch.trap.inspection.failover_clients import Client
 from appswitch.trap.inspection.socket_finder import SocketFinder
+from appswitch.trap.other_hosts.core_placeholders import CorePlaceholder
 from appswitch.trap.other_hosts.handshakes import Handshake
 from appswitch.trap.other_hosts.remote_connect import Address, RemoteConnect, host_family
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -266,16 +267,38 @@ def take_over(worker: Worker, handshake: Handshake) -> None:
 
 def _track(worker: Worker, handshake: Handshake, reach: Reach) -> RemoteConnect:
     """Return a dialer for a handshake of the compiled core, and track it if further instances remain."""
-    program, call, end = handshake.program, handshake.call, handshake.end
+    program, end = handshake.program, handshake.end
     rows, translation = handshake.rows, handshake.translation
     dialer = resumed(worker, program, reach, rows, end, handshake.timestamp, handshake.started, translation)
     if handshake.waiter is None:
         dialer.mark_recorded(0)
     if dialer.more:
-        netns = procfs.network_namespace(handshake.process) or namespace.of_socket(program.diag.fileno())
-        hints = [(pid, as_int(call.a0)) for pid in (handshake.process, call.tid)]
-        worker.remote_connects.add(end.cookie, dialer, SocketFinder(netns, handshake.inode, *hints).copy)
+        worker.remote_connects.add(end.cookie, dialer, _finder_of(handshake).copy)
     return dialer
+
+
+def _finder_of(connect: Handshake | CorePlaceholder) -> SocketFinder:
+    """Return a finder for the socket that the compiled core has given to the program."""
+    netns = procfs.network_namespace(connect.process) or namespace.of_socket(connect.program.diag.fileno())
+    hints = [(pid, as_int(connect.call.a0)) for pid in (connect.process, connect.call.tid)]
+    return SocketFinder(netns, connect.inode, *hints)
+
+
+def take_over_placeholder(worker: Worker, core: CorePlaceholder) -> BackgroundConnect:
+    """Continue a connect from the compiled core, as if `_continue_in_background` had been called at its start."""
+    program, end = core.program, core.end
+    finder = _finder_of(core)
+    real, peer = _socket.socket(fileno=core.real), _socket.socket(fileno=core.peer)
+    connect = BackgroundConnect(worker, program, end, finder, core.port, peer)
+    connect.started_at, connect.thread, connect.will_ask = core.timestamp, core.call.tid, True
+    connect.on_copied = partial(program.failover_clients.on_copied, (core.process, core.call.ip))
+    if core.ready_since is not None:
+        connect.await_hand_over(real, core.ready_since, core.readers or set())
+        return connect
+    dialer = resumed(worker, program, core.reach, core.rows, end, core.timestamp, core.started, core.translation)
+    dialer.handed_over = False
+    _BackgroundDial(connect, dialer, real).check()
+    return connect
 
 
 def _install(attempt: Attempt, dialer: RemoteConnect, new: _socket.socket, note: Note, nonblocking: bool) -> End:
@@ -409,7 +432,7 @@ def observe_error_read(worker: Worker, program: TrappedProgram, call: Call) -> N
 
     A repeated connect() would say nothing about other sockets: hiredis makes one only for blocking connections.
     """
-    if (pid := program.group(call.tid)) not in program.observed_clients:
+    if (pid := program.group(call.tid)) not in program.failover_clients.observed:
         return
     with program.socket_of(call) as sock:
         end = worker.ends.get(cookie_of(sock))
