@@ -3,13 +3,14 @@
 With them, other hosts tell whether a connection to this host is meant for a program that has announced its name.
 
 A native server takes precedence: it gets the connections to its port, beginning within about a second of its start.
+A program that opens the port after that server has closed it gets them as soon as other hosts know the program's port.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
 from appswitch.linux.network import addresses
@@ -19,6 +20,8 @@ from appswitch.model.address import is_loopback, pack
 from appswitch.model.cluster.host_addresses import RealAddresses
 from appswitch.model.routing.egress import is_local
 from appswitch.model.service import TCP, UDP, Service
+from appswitch.table import codec
+from appswitch.table.cluster import poke
 from appswitch.table.cluster.record_index import HOST_ADDRESSES
 from appswitch.table.store import Table
 
@@ -27,15 +30,35 @@ _POLL_INTERVAL = 1.0
 _MAX_CPU_SHARE = 0.01
 
 
-async def keep_published(table: Table, cluster_address: Callable[[], str]) -> None:
-    """Keep this host's record up to date. `cluster_address` returns the address that it advertises, or ""."""
-    while True:
-        started = time.thread_time()
+class NativePorts:
+    """Keeps this host's record up to date. `cluster_address` returns the address that it advertises, or ""."""
+
+    def __init__(self, table: Table, cluster_address: Callable[[], str]) -> None:
+        self._table = table
+        self._cluster_address = cluster_address
+        self._published = RealAddresses("", [], [], [])
+
+    async def keep_published(self) -> None:
+        while True:
+            started = time.thread_time()
+            self._publish()
+            await asyncio.sleep(max(_POLL_INTERVAL, (time.thread_time() - started) / _MAX_CPU_SHARE))
+
+    def on_rows_changed(self, keys: Iterable[bytes]) -> list[bytes]:
+        """Look again if a new row has a native server's port. Return the further keys to send along with the rows."""
+        rows = (self._table.service(key) for key in keys if len(key) == codec.KEY_SIZE)
+        if not any(row is not None and self._published.has_native_server(row.port, row.proto) for row in rows):
+            return []
+        self._publish()
+        return [poke.RECORDS]
+
+    def _publish(self) -> None:
+        table = self._table
         with suppress(OSError):  # the disk is full, or no descriptor is available: the next round retries
-            value = _describe(table.services(), cluster_address()).value()
-            if value != table.records.get(HOST_ADDRESSES, ""):
+            current = _describe(table.services(), self._cluster_address())
+            if (value := current.value()) != table.records.get(HOST_ADDRESSES, ""):
                 table.records.put(HOST_ADDRESSES, "", value)
-        await asyncio.sleep(max(_POLL_INTERVAL, (time.thread_time() - started) / _MAX_CPU_SHARE))
+            self._published = current
 
 
 def _describe(services: Sequence[Service], cluster_address: str) -> RealAddresses:

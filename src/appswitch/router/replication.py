@@ -58,6 +58,8 @@ class Replication:
         self.has_merged = False
         #: Called after received rows have been written.
         self.on_written: Callable[[], None] = lambda: None
+        #: Called with the keys of local changes. It returns further keys that other hosts must get along with them.
+        self.before_broadcast: Callable[[list[bytes]], list[bytes]] = lambda keys: []
         self._repair = Repair(self._mirror.replica, random.Random(), lambda: [other.name for other in self._others()])
         self._repair_timer: asyncio.TimerHandle | None = None
         self._first_broadcasts: list[bytes] = []  # the first broadcasts, kept until another member can receive them
@@ -111,6 +113,7 @@ class Replication:
             pass
         except ValueError:
             self._count_refusal()
+        changed_keys += self.before_broadcast(changed_keys)
         self.broadcast(self._mirror.publish_changes(dict.fromkeys(changed_keys)))
         if not self._comparing:
             self._comparing = True

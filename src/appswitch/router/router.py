@@ -306,7 +306,9 @@ class Router:
         self._replication.announce()  # the changes that were made while no router ran
         self.spawn(self._poll_members())
         self.spawn(self._purge_hosts())
-        self.spawn(native_ports.keep_published(self._table, lambda: self.here.address))
+        ports = native_ports.NativePorts(self._table, lambda: self.here.address)
+        self._replication.before_broadcast = ports.on_rows_changed
+        self.spawn(ports.keep_published())
         if self._options.rejoin or not self._options.must_join:
             self.spawn(self._joiner.reconnect())
         else:

@@ -2,10 +2,12 @@
 
 import itertools
 import os
+import select
 import signal
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
@@ -287,11 +289,19 @@ def test_a_hosts_address_leads_to_the_application_at_its_ports(cluster: Hosts, u
     server("s = udp(0)")
     client("c = udp()")
     exchange(client, server, there.ipv4)
-    with there.namespace.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as native:
+    new_socket = partial(there.namespace.call, lambda: socket.socket(type=socket.SOCK_DGRAM))
+    with new_socket() as native, new_socket() as rival:
         native.bind(("", 514))
         native.settimeout(DEADLINE)
         client(f"c.sendto(b'outside', ('{there.ipv4}', 514))")
         assert native.recv(10) == b"outside"
+        rival.bind(("", 513))
+
+        def reaches_rival() -> bool:
+            client(f"udp().sendto(b'?', ('{there.ipv4}', 513))")
+            return bool(select.select([rival], [], [], 0)[0])
+
+        wait_until(reaches_rival, lambda: "the other host to learn of both native servers")
     server("s = udp(514)")
     here.wait_service("announced", 514)
     exchange(client, server, there.ipv4)
