@@ -120,7 +120,8 @@
         X(deliver_established) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \
         X(CROWDED) X(MANY_EPOLLS) X(SLOW_EPOLLS) X(SLOW_EPOLL_SEARCH) X(correct_registration) X(may_dial_gates) \
         X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue) X(queued_answers) X(take_back) X(Translate) \
-        X(CorePlaceholder) X(MAX_HOLD) X(NOT_COPIED) X(blocked_readers) X(finish_hand_over)
+        X(CorePlaceholder) X(MAX_HOLD) X(NOT_COPIED) X(blocked_readers) X(finish_hand_over) \
+        X(caches_checks) X(REUSES_ADDRESS)
 
 /* The same for the relay, whose classes are in CLASSES of relay/other_hosts/core_forwarder.py. */
 #define RELAY_LAYOUT(CLASS, X, AT) \

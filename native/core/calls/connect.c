@@ -44,9 +44,10 @@ static bool is_current(Object cached)
 /* Return the routing decision, or None if another step of trap/calls/dispatch.py may apply. Python is asked only if
  * the table has changed since it cached the decision.
  */
-static Object decide(Object program, struct name to)
+static Object decide(struct attempt *attempt)
 {
-    Object destination = item(name_object(to), 0), port = integer(ntohs(to.port));
+    struct name to = attempt->note.server;
+    Object program = attempt->call->program, destination = item(name_object(to), 0), port = integer(ntohs(to.port));
     if (IS(GET(program, options), wait_for))
         destination = PYTHON(wait_target, core.worker, program, destination, port);
     Object known = FINAL(GET(GET(core.worker, decisions), _known));
@@ -58,6 +59,7 @@ static Object decide(Object program, struct name to)
     if (!cached || is_true(item(cached, CachedDecision_may_meet_fault)) ||
         is_true(item(cached, CachedDecision_may_be_url)))
         return Py_None;
+    attempt->table_version = as_int(item(cached, CachedDecision_version));
     return item(cached, CachedDecision_decision);
 }
 
@@ -70,7 +72,7 @@ static Object decide_endpoint(struct attempt *attempt, Object translate)
     if (!IS(GET(translate, service), endpoints) || IS(GET(program, options), wait_for))
         return Py_None;
     attempt->note.server = attempt_choose_endpoint(attempt, translate);
-    Object decision = decide(program, attempt->note.server);
+    Object decision = decide(attempt);
     bool is_skipped = is_a(decision, SUPPORT(ByEngine)) && IS(decision, no_listener); /* see cluster_ip.choices() */
     return is_skipped ? Py_None : decision;
 }
@@ -128,7 +130,7 @@ bool handle_connect(struct call *call)
     }
     if (!is_new_socket(&attempt) || memory_is_short())
         return false;
-    attempt.reach = decide(call->program, attempt.note.server);
+    attempt.reach = decide(&attempt);
     attempt.touched = lookup(GET(call->program, touched), attempt.cookie);
     if (is_a(attempt.reach, SUPPORT(Translate))) {
         if (IS(attempt.reach, by_kube_proxy))

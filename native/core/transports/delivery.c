@@ -72,7 +72,8 @@ bool answer_accept(const struct call *call, Object waiter, Object listener, int 
     uint32_t scope = name_scope(call->program, end, note->client);
     Object record = end_add(call->program, cookie, family, true, note, inherit(listener, end, note->kind));
     if (note->kind == TCP) {
-        end_allow_rebinding(record, end);
+        if (!no_exception(PySequence_Contains(GET(listener, inherited), SUPPORT(REUSES_ADDRESS))))
+            end_allow_rebinding(record, end);
         track(call->program, end, cookie);
     }
     struct name client = assign_peer(record, note->client);

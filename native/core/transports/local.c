@@ -19,13 +19,15 @@ static bool has_set_any(const struct attempt *attempt, Object options)
 
 static void deliver(const struct attempt *attempt, int theirs, const struct note *note)
 {
-    if (attempt->dialed >= 0)
+    if (attempt->dialed >= 0) {
+        reset_at_close(theirs, false);
         METHOD(GET(core.worker, gate_dialer), splice, integer(theirs), integer(attempt->dialed));
-    else if (attempt->waiter)
+    } else if (attempt->waiter) {
         give_to_waiter(attempt->listener, attempt->waiter, theirs, note);
-    else if (!carrier_send(attempt->carrier, theirs, note)) /* the listener has just closed */
+    } else if (!carrier_send(attempt->carrier, theirs, note)) { /* the listener has just closed */
         PYTHON(put_in_queue, core.worker, attempt->call->program, attempt->row, integer(theirs), note_object(note),
                boolean(note->word));
+    }
 }
 
 static void fail(const struct attempt *attempt, int error)
@@ -68,7 +70,9 @@ static Object choose_acceptor(const struct attempt *attempt)
     return CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual), index);
 }
 
-/* Connect to the worker's acceptor. Return the accepted socket or -1, and set `error` to the result of connect(). */
+/* Connect to the worker's acceptor. Return the accepted socket or -1, and set `error` to the result of connect().
+ * Like its acceptor, that socket is set to reset at close.
+ */
 static int to_acceptor(const struct attempt *attempt, int *error)
 {
     Object program = attempt->call->program, acceptor_choice = choose_acceptor(attempt);
@@ -78,7 +82,8 @@ static int to_acceptor(const struct attempt *attempt, int *error)
         return -1;
     }
     int acceptor = (int)as_int(C_METHOD(found, fileno));
-    drain(acceptor);
+    if (is_drain_due(acceptor))
+        drain(acceptor);
     union address inside;
     socklen_t size = (socklen_t)copy_bytes(&inside, sizeof inside, item(acceptor_choice, 1));
     *error = connect(attempt->sock, &inside.any, size) ? errno : 0;
@@ -133,6 +138,7 @@ static int to_own_port(struct attempt *attempt, int *error)
         checked(connect(attempt->sock, &(struct sockaddr){.sa_family = AF_UNSPEC}, sizeof(struct sockaddr)));
         return -1;
     }
+    reset_at_close(theirs, true);
     attempt->note.client = client;
     no_exception(PySet_Add(GET(attempt->call->program, connection_ports), integer(ntohs(attempt->note.server.port))));
     struct stat owner;
@@ -284,9 +290,7 @@ static bool has_window(const struct attempt *attempt)
 {
     if (attempt->listener)
         return contains(GET(attempt->listener, options), SUPPORT(RECEIVE_BUFFER));
-    char path[48], first;
-    snprintf(path, sizeof path, "state/window-%llu", (unsigned long long)as_unsigned(GET(attempt->row, cookie)));
-    return readlink(path, &first, 1) > 0;
+    return has_published_window(as_unsigned(GET(attempt->row, cookie)), attempt->table_version);
 }
 
 bool connect_local(struct attempt *attempt)

@@ -10,6 +10,7 @@ struct attempt {
     /* For an outside address, `reach` is an EgressPlan, and there are no rows. */
     Object cookie, touched, reach, rotation, rows, row;
     bool is_order_cached; /* the rotation supplied the rows */
+    long table_version;   /* at which `reach` was decided */
     uint64_t started_at;
     struct note note;
     /* The address that the program gave, if that is a ClusterIP or is redirected. Otherwise its port is 0. */
@@ -55,6 +56,11 @@ struct name attempt_choose_endpoint(struct attempt *, Object translate);
 bool attempt_can_fail_over(const struct attempt *);
 void attempt_order(struct attempt *);
 void attempt_count_turn(const struct attempt *);
+
+/* cached_checks.c */
+bool has_published_window(uint64_t cookie, long table_version);
+bool was_untimed(int sock, uint64_t cookie);
+bool is_drain_due(int acceptor);
 
 /* flows.c */
 void flows_attach(void);

@@ -29,11 +29,11 @@ int carrier_open(Object row)
     return carrier;
 }
 
-/* Send the server's socket over a carrier, and close it. Return false, and keep it, if the listener has closed. */
+/* Send the server's socket over a carrier, and close it. Return false, and keep it, if the listener has closed.
+ * A local TCP socket must be set to reset at close, which is what a client sees if the listener closes first.
+ */
 bool carrier_send(int carrier, int end, const struct note *note)
 {
-    if (note->kind == TCP)
-        reset_at_close(end, true); /* closing the listener resets a connection that is not accepted yet */
     union one_descriptor control = {.buffer = {0}};
     control.head.cmsg_len = CMSG_LEN(sizeof end);
     control.head.cmsg_level = SOL_SOCKET;

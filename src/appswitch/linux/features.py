@@ -31,6 +31,8 @@ EPOLL_PROBE = "epoll-probe"
 KERNEL_DIRECT = "kernel-direct"
 #: The compiled core's fast path for connects that may fail over (trap/other_hosts/core_placeholders.py).
 CORE_PLACEHOLDER = "core-placeholder"
+#: Its cache for the checks of a local connection (native/core/transports/cached_checks.c).
+CACHED_CHECKS = "cached-checks"
 #: Fast paths for datagrams between hosts (relay/other_hosts/). The second builds on the first.
 UDP_BATCHES = "udp-batches"
 UDP_CORE = "udp-core"
@@ -109,7 +111,7 @@ FEATURES = {
 }
 #: Features that can be disabled, but are reported separately or not at all.
 _UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE, KERNEL_DIRECT})
-_UNREPORTED |= {UDP_BATCHES, UDP_CORE, DNS_REPEATS, CORE_PLACEHOLDER}
+_UNREPORTED |= {UDP_BATCHES, UDP_CORE, DNS_REPEATS, CORE_PLACEHOLDER, CACHED_CHECKS}
 _left_out: frozenset[str] = frozenset()
 
 

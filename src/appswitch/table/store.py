@@ -225,6 +225,11 @@ class Table:
         with self._env.begin() as txn:
             return self._generations.of(vip, txn)
 
+    def advance_version(self, vip: bytes) -> None:
+        """Void what was cached about a virtual IP, after a change outside the table. Raises OSError if that is full."""
+        with self._storage.transaction() as txn:
+            self._generations.changed(vip, txn)
+
     def address_generations(self, more: Iterable[bytes] = ()) -> dict[bytes, int]:
         """Return the generation of each address that is claimed, reserved, a container's, or in `more`."""
         with self._env.begin() as txn:

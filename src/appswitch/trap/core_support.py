@@ -18,7 +18,7 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import cache, lru_cache, partial
-from socket import AF_INET6, SO_RCVBUF, SOL_SOCKET
+from socket import AF_INET6, SO_RCVBUF, SO_REUSEADDR, SOL_SOCKET
 from types import CodeType, FunctionType, ModuleType
 
 import lmdb
@@ -26,6 +26,7 @@ import lmdb
 from appswitch.header import connection
 from appswitch.header.keys import HeaderKey, KeyRing
 from appswitch.header.window import Windows
+from appswitch.linux import features
 from appswitch.linux.bpf.epoll_reader.reader import EpollReader, Registration
 from appswitch.linux.process import epoll, sleepers
 from appswitch.linux.record_log import RecordLog
@@ -141,6 +142,7 @@ MAX_EPOLLS_SEARCHED = epolls.MAX_EPOLLS_SEARCHED
 MAX_HOLD = remote.MAX_HOLD
 NOT_COPIED = sockets.NOT_COPIED
 RECEIVE_BUFFER = SOL_SOCKET, SO_RCVBUF
+REUSES_ADDRESS = SOL_SOCKET, SO_REUSEADDR, (1).to_bytes(4, "little")  # as in `Listener.inherited`
 SEND_BUFFER = handoff.SEND_BUFFER
 MIN_TIMEOUT = listen.MIN_TIMEOUT
 TCP_ONLY = unix.TCP_ONLY
@@ -174,6 +176,10 @@ def real_address(family: int, real: tuple[str, int]) -> bytes:
     """Return the struct sockaddr of another host's (address, port), or b"" if it needs an interface name."""
     host, port = real
     return b"" if "%" in host else sockaddr.encode(AF_INET6 if ":" in host else family, pack(host), port)
+
+
+def caches_checks() -> bool:
+    return not features.left_out(features.CACHED_CHECKS)
 
 
 @cache

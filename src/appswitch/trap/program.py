@@ -32,6 +32,7 @@ from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller
 from appswitch.model.serving.landlock_domains import Domain
 from appswitch.model.serving.slow_paths import DUPLICATES
+from appswitch.peer.tcp import reset_on_close
 from appswitch.trap.addresses.hostname_ports import HostnamePorts
 from appswitch.trap.addresses.port_range import open_range
 from appswitch.trap.answering import answers
@@ -225,6 +226,7 @@ class TrappedProgram:
         for fd in acceptors:
             sock = socket(fileno=fd)
             sock.setblocking(False)
+            reset_on_close(sock)  # its connections inherit that, and keep it until a server accepts them
             self.acceptors[int(sock.family), "." in sock.getsockname()[0], 0] = sock
         #: The index of the acceptors that new connections lead to.
         self.acceptor_index = 0

@@ -1,6 +1,7 @@
 """The core answers the commonest calls itself, under sanitizers. ../trap compares the answers with the kernel's."""
 
 from collections import Counter
+from contextlib import contextmanager
 from socket import IPPROTO_TCP, TCP_KEEPCNT, TCP_KEEPINTVL
 
 import pytest
@@ -142,6 +143,28 @@ def test_an_accept_is_woken_for_another_workers_client(two_workers, actor_on):
 
     grown = counted(two_workers, connection)
     assert (grown["in_python"], grown["accepted"]) == (0, TIMES)
+
+
+@pytest.mark.parametrize("without", ["", "cached-checks"])
+def test_cached_checks_follow_a_listeners_changes(appswitch_command, sanitized, actor_on, without):
+    with contextmanager(_switch)(appswitch_command, sanitized | {"APPSWITCH_WITHOUT": without}, "2") as switch:
+        server = actor_on(switch, ip="10.1.15.1")
+        server("l = listen(80, reuse=SO_REUSEADDR)")
+        client = actor_on(switch, ip="10.1.15.2")
+        client("connect = lambda: call('10.1.15.1', 80)")
+        segment = "connect().getsockopt(IPPROTO_TCP, TCP_MAXSEG)"
+        options = "[s.getsockopt(SOL_SOCKET, SO_REUSEADDR), *s.getsockopt(SOL_SOCKET, SO_LINGER, 8)]"
+        for _ in range(3):
+            assert client(segment) > 8192
+            server("s, _ = take(l)")
+            assert server(options) == [1, *bytes(8)]
+        server("l.setsockopt(SOL_SOCKET, SO_RCVBUF, 4096)")
+        assert client(segment) < 8192
+        other = actor_on(switch, ip="10.1.15.3")
+        other("l = listen(80)")
+        client("waiting = [call('10.1.15.3', 80) for _ in range(3)]")
+        other("l.close()")
+        assert client("[outcome_of(lambda: s.recv(1)) for s in waiting]") == ["ECONNRESET"] * 3
 
 
 @pytest.mark.extended

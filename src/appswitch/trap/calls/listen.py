@@ -125,7 +125,7 @@ def _listen_again(
             worker.listeners.mark_replacement(successor, existing.cookie)
             successor.options, successor.inherited = options, inherited
             listener_options.persist(successor)
-            listener_options.publish_window(successor.cookie, options)
+            worker.listeners.republish_window(program, successor.cookie, options)
     finally:
         release(native)
 

@@ -132,7 +132,7 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 sock.setsockopt(SOL_SOCKET, SO_PRIORITY, _PRIORITY_OF_TOS[(effective[0] & 0x1E) >> 1])
         _store(worker, cookie, options, (level, name), effective)
         if listening and (level, name) == listener_options.RECEIVE_BUFFER:
-            listener_options.publish_window(cookie, options)
+            worker.listeners.republish_window(program, cookie, options)
     program.reply(call)
 
 

@@ -149,4 +149,4 @@ def read_window(cookie: int) -> bytes | None:
 
 
 def _window_path(cookie: int) -> str:
-    return f"state/window-{cookie}"  # as in native/core/transports/local.c
+    return f"state/window-{cookie}"  # as in native/core/transports/cached_checks.c

@@ -36,6 +36,7 @@ from appswitch.model.service import TCP, Service, instance_number, listener_path
 from appswitch.model.states import DOWN, UP
 from appswitch.peer.hosts import Hosts
 from appswitch.table.codec import service_key
+from appswitch.table.connections.ends import Options
 from appswitch.table.store import Table
 from appswitch.trap.addresses.reserved_ports import ReservedPorts, cookie_in, key_of
 from appswitch.trap.answering.waiting_calls import PendingCalls
@@ -225,6 +226,13 @@ class Listeners:
         listener_options.persist(listener)
         listener_options.publish_window(listener.cookie, listener.options)
         self.sweep_soon()
+
+    def republish_window(self, program: TrappedProgram, cookie: int, options: Options) -> None:
+        """Publish SO_RCVBUF for a listener whose row other workers may have used already."""
+        if listener_options.RECEIVE_BUFFER in options:
+            listener_options.publish_window(cookie, options)
+            with suppress(OSError):  # the disk is full, so its connections may be slow
+                self._table.advance_version(program.identity.vip)
 
     def watch_for_close(self, listener: Listener, fd: int, *, is_urgent: bool) -> None:
         """Notice the close of the Unix listener `fd` at once if that `is_urgent`, or if it has a real port.

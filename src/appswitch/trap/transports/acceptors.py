@@ -35,7 +35,7 @@ from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.sockopt import IP_MINTTL, LOOPBACK_INDEX, SO_BINDTOIFINDEX, SO_BUF_LOCK
 from appswitch.linux.sockets.view import View
 from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack
-from appswitch.peer import handoff
+from appswitch.peer import handoff, tcp
 from appswitch.peer.handoff import Note
 from appswitch.trap.addresses import port_range
 from appswitch.trap.addresses.link_local import interface_of
@@ -169,6 +169,7 @@ def _new_listener(acceptor: socket.socket) -> socket.socket:
     """Return an unbound socket in the namespace, and of the family, of this acceptor."""
     sock = other_namespace.socket_beside(acceptor.fileno(), acceptor.family)
     sock.setblocking(False)
+    tcp.reset_on_close(sock)  # as `TrappedProgram` sets it for the first acceptors
     sock.setsockopt(IPPROTO_IP, IP_MINTTL, _MARK)
     if sock.family == AF_INET6:
         sock.setsockopt(IPPROTO_IPV6, IPV6_V6ONLY, 0)
@@ -183,6 +184,7 @@ def _connect_to(attempt: Attempt, acceptor: socket.socket, address: bytes) -> Co
         raise Failure(code)
     if (theirs := accept_peer(attempt, [acceptor])) is None:
         raise Failure(errno.ECONNREFUSED)
+    theirs.setsockopt(SOL_SOCKET, socket.SO_LINGER, tcp.END_AT_CLOSE)  # not every use of it is an accept queue
     return code, theirs
 
 
