@@ -85,9 +85,10 @@
     CLASS(Handshakes) X(by_cookie) X(check_soon) X(checking) X(escalate) X(fd) \
     CREATED(Handshake) X(timestamp) X(call) X(end) X(fd) X(inode) X(owner) X(process) X(program) X(reach) X(rows) \
         X(started) X(translation) X(waiter) \
-    CLASS(CorePlaceholders) X(check_soon) X(checking) X(fd) X(is_enabled) \
+    CLASS(CorePlaceholders) X(check_soon) X(checking) X(end_holds_in) X(fd) X(holding) X(is_enabled) \
     CREATED(CorePlaceholder) X(call) X(end) X(escalate) X(inode) X(owner) X(peer) X(port) X(process) X(program) \
         X(reach) X(readers) X(ready_since) X(real) X(rows) X(started) X(successor) X(timestamp) X(translation) \
+        X(waiter) X(will_ask) \
     CLASS(RemoteConnects) X(_by_cookie) \
     CLASS(Sender) X(_counters) X(_id) \
     CLASS(KeyRing) X(first) \
@@ -121,7 +122,7 @@
         X(CROWDED) X(MANY_EPOLLS) X(SLOW_EPOLLS) X(SLOW_EPOLL_SEARCH) X(correct_registration) X(may_dial_gates) \
         X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue) X(queued_answers) X(take_back) X(Translate) \
         X(CorePlaceholder) X(MAX_HOLD) X(NOT_COPIED) X(blocked_readers) X(finish_hand_over) \
-        X(caches_checks) X(REUSES_ADDRESS)
+        X(caches_checks) X(MAX_SLOW_HANDSHAKES) X(REUSES_ADDRESS)
 
 /* The same for the relay, whose classes are in CLASSES of relay/other_hosts/core_forwarder.py. */
 #define RELAY_LAYOUT(CLASS, X, AT) \

@@ -1,6 +1,6 @@
-/* Serves a non-blocking connect that may fail over, from a client that is known to read SO_ERROR. It holds a
- * placeholder until then, as in trap/transports/background.py and linux/sockets/placeholder.py. The state belongs to
- * trap/other_hosts/core_placeholders.py, which hands every outcome except plain success to Python.
+/* Serves a non-blocking connect that may fail over, as trap/transports/background.py and linux/sockets/placeholder.py
+ * do. The client has a placeholder until it reads SO_ERROR, or until the end of its connect() if that is held. The
+ * state belongs to trap/other_hosts/core_placeholders.py, which hands every outcome except plain success to Python.
  */
 #include "transports.h"
 
@@ -82,15 +82,16 @@ static Object new_record(const struct attempt *attempt, int placeholder)
     SET(record, ready_since, Py_None);
     SET(record, readers, Py_None);
     SET(record, successor, Py_None);
+    SET(record, waiter, Py_None);
     return record;
 }
 
 /* Give the caller a placeholder while `real` connects, and take over `real`. `options` are those that the caller has
- * set, or NULL. Return false, with nothing changed, to leave that to Python.
+ * set, or NULL. With `is_held`, the call waits for a moment. Return false, with nothing changed, to leave it to Python.
  */
-bool placeholder_begin(struct attempt *attempt, int real, Object options)
+bool placeholder_begin(struct attempt *attempt, int real, Object options, bool is_held)
 {
-    if (!IS(owner(), is_enabled) || !hosts_are_healthy(attempt->row))
+    if (!IS(owner(), is_enabled) || !hosts_are_healthy(attempt->row) || (is_held && !can_park(attempt->call)))
         return false;
     int peer = open_peer(), placeholder = peer < 0 ? -1 : open_placeholder(attempt, peer, options);
     if (placeholder < 0)
@@ -98,6 +99,7 @@ bool placeholder_begin(struct attempt *attempt, int real, Object options)
     Object cookie = cookie_of(placeholder), record = new_record(attempt, placeholder);
     if (watch(real, EPOLLOUT, cookie))
         return false;
+    SET(record, will_ask, boolean(!is_held));
     SET(record, end, attempt_install(attempt, placeholder, cookie, options));
     /* From here on the connect continues, even if a signal cancels the call. */
     SET(record, real, integer(disown(real)));
@@ -106,8 +108,152 @@ bool placeholder_begin(struct attempt *attempt, int real, Object options)
     if (!IS(owner(), checking))
         UPKEEP(owner(), check_soon);
     attempt_retire_old(attempt, placeholder);
-    call_answer(attempt->call, EINPROGRESS);
+    if (!is_held) {
+        call_answer(attempt->call, EINPROGRESS);
+        return true;
+    }
+    SET(record, waiter, call_park(attempt->call, FINAL(tuple_of(NULL, 0))));
+    if (!IS(owner(), holding))
+        UPKEEP(owner(), end_holds_in, SUPPORT(MAX_HOLD));
     return true;
+}
+
+/* Handing over */
+
+static bool has_one_thread(Object process)
+{
+    enum { LINKS_WITH_ONE_THREAD = 3 };
+    char path[32];
+    struct stat threads;
+    snprintf(path, sizeof path, "/proc/%ld/task", as_int(process));
+    return !stat(path, &threads) && threads.st_nlink == LINKS_WITH_ONE_THREAD;
+}
+
+/* Return the set of threads that are blocked on the placeholder, as sleepers.readers() does, or None if there is no
+ * need to look. Each such thread holds a reference.
+ */
+static Object find_readers(Object process, int number, int copy)
+{
+    if (reference_count(copy) == OWN_REFERENCES || has_one_thread(process))
+        return Py_None;
+    return PYTHON(blocked_readers, process, integer(number));
+}
+
+static bool has_other_thread(Object readers, const struct call *call)
+{
+    return readers != Py_None && length(readers) > contains(readers, caller_thread(call));
+}
+
+/* Return whether the caller's placeholder is unused, so that the real socket can take its place. */
+static bool is_unused(const struct attempt *attempt, Object record)
+{
+    const struct call *call = attempt->call;
+    Object process = GET(record, process);
+    if (GET(record, program) != call->program || as_int(caller_process(call)) != as_int(process))
+        return false;
+    if (attempt->number != (int)as_unsigned(item(GET(record, call), Call_a0)))
+        return false;
+    return !poll_readable((int)GET_INT(record, peer), 0) && !fcntl(attempt->sock, F_GETOWN) &&
+           !has_other_thread(GET(record, readers), call) &&
+           !has_other_thread(find_readers(process, attempt->number, attempt->sock), call);
+}
+
+static struct name name_in(Object name) { return name_from(item(name, 0), item(name, 1)); }
+
+/* The replacement of a placeholder by its real socket, during a trapped call. */
+struct hand_over {
+    struct attempt attempt;
+    Object record;
+};
+
+/* Inspect the caller's placeholder, of which `sock` is our copy. Return false if only Python can replace it. */
+static bool prepare(struct hand_over *step, const struct call *call, int sock)
+{
+    Object old = GET(step->record, end), cookie = GET(old, cookie);
+    step->attempt = (struct attempt){
+        .call = call,
+        .sock = sock,
+        .number = INT_ARGUMENT(call, 0),
+        .family = (int)GET_INT(old, family),
+        .cookie = cookie,
+        .touched = lookup(GET(call->program, touched), cookie),
+        .note = {.kind = REMOTE, .client = name_in(GET(old, local)), .server = name_in(GET(old, peer))},
+        .epoll = -1,
+    };
+    if (!is_unused(&step->attempt, step->record))
+        return false;
+    attempt_describe(&step->attempt);
+    return epoll_find(&step->attempt, true) == MOVABLE;
+}
+
+static void replace(struct hand_over *step)
+{
+    struct attempt *attempt = &step->attempt;
+    Object record = step->record;
+    int real = (int)GET_INT(record, real);
+    touched_apply_to_remote(touched_read(attempt), real);
+    attempt_copy_carried(attempt, real);
+    if (!attempt->nonblocking)
+        checked(fcntl(real, F_SETFL, 0));
+    Object end = attempt_install(attempt, real, cookie_of(real), NULL);
+    if (attempt_retire_old(attempt, real)) {
+        end_forget(GET(record, end));
+        delete(background(), attempt->cookie);
+        own(real);
+        own(GET_INT(record, peer));
+    } else { /* another process may have the placeholder too */
+        PYTHON(finish_hand_over, record, call_object(attempt->call), end);
+    }
+}
+
+/* Answer getsockopt(SO_ERROR) on a placeholder whose connection is ready, and put the real socket in its place.
+ * `sock` is our copy of the placeholder. Return false, with nothing changed, to leave the call to Python.
+ */
+bool placeholder_hand_over(const struct call *call, int sock, Object cookie)
+{
+    struct hand_over step = {.record = record_of(cookie)};
+    if (!step.record || GET(step.record, ready_since) == Py_None || !prepare(&step, call, sock))
+        return false;
+    if (caller_write_value(call, &(int){0}, sizeof(int))) /* a bad pointer must fail before anything changes */
+        return false;
+    replace(&step);
+    call_answer(call, 0);
+    return true;
+}
+
+/* A connect() that is held, and whose connection is ready. `placeholder` is our copy. */
+struct held_call {
+    Object record;
+    struct call call;
+    int placeholder;
+    bool is_unparked;
+};
+
+static void end_hold(void *argument)
+{
+    struct held_call *held = argument;
+    struct hand_over step = {.record = held->record};
+    Object waiter = GET(held->record, waiter);
+    int sock = own(held->placeholder);
+    if (IS(waiter, done) || !call_is_pending(&held->call) || !prepare(&step, &held->call, sock))
+        return;
+    call_unpark(waiter);
+    held->is_unparked = true;
+    replace(&step);
+    call_answer(&held->call, EINPROGRESS); /* the program learns the outcome in its usual way */
+}
+
+/* Give the real socket to a connect() that is held, and close `placeholder`. Return false to leave that to Python. */
+static bool answer_held_call(Object record, int placeholder)
+{
+    struct held_call held = {record, call_from(GET(record, program), GET(record, call)), disown(placeholder), false};
+    Object error = in_scope(end_hold, &held) ? NULL : take_exception();
+    if (!held.is_unparked)
+        return false;
+    if (error)
+        METHOD(core.worker, failed, held.call.program, GET(record, call), error);
+    waiter_answered(GET(record, waiter));
+    return !error;
 }
 
 /* The handshake's end */
@@ -131,26 +277,9 @@ static int copy_placeholder(Object record, Object cookie)
     return found == as_unsigned(cookie) ? (int)copy : -1;
 }
 
-static bool has_one_thread(Object process)
-{
-    enum { LINKS_WITH_ONE_THREAD = 3 };
-    char path[32];
-    struct stat threads;
-    snprintf(path, sizeof path, "/proc/%ld/task", as_int(process));
-    return !stat(path, &threads) && threads.st_nlink == LINKS_WITH_ONE_THREAD;
-}
-
-/* Return the set of threads that are blocked on the placeholder, as sleepers.readers() does, or None if there is no
- * need to look. Each such thread holds a reference.
+/* Connect the placeholder to its peer, and answer a held call, once the real socket is connected.
+ * Return false to leave the rest to Python.
  */
-static Object find_readers(Object process, int number, int copy)
-{
-    if (reference_count(copy) == OWN_REFERENCES || has_one_thread(process))
-        return Py_None;
-    return PYTHON(blocked_readers, process, integer(number));
-}
-
-/* Connect the placeholder to its peer once the real socket is connected. Return false to leave that to Python. */
 static bool make_ready(Object record, Object cookie)
 {
     Object row = item(GET(record, rows), 0);
@@ -166,7 +295,6 @@ static bool make_ready(Object record, Object cookie)
     if (!connect_to_loopback(peer, AF_INET, htons((uint16_t)GET_INT(record, port))))
         return false;
     set_int_option(placeholder, IPPROTO_IP, IP_MINTTL, 0);
-    close_now(placeholder);
     SET(record, ready_since, keep(PyFloat_FromDouble(now())));
     if (now() - as_float(GET(record, started)) < as_float(SUPPORT(MAX_HOLD)))
         SET(peer_of(row), slow_handshakes, integer(0));
@@ -180,6 +308,9 @@ static bool make_ready(Object record, Object cookie)
         .note.kind = REMOTE,
     };
     flow_record(&attempt, 0);
+    if (GET(record, waiter) != Py_None)
+        return answer_held_call(record, placeholder);
+    close_now(placeholder);
     return !watch(peer, EPOLLIN | EPOLLRDHUP, cookie);
 }
 
@@ -198,70 +329,4 @@ void placeholders_serve(void)
     int count = epoll_wait(core.placeholders_epoll, ready, MAX_EVENTS, 0);
     for (int at = 0; at < count; at++)
         guarded(on_event, &(uint64_t){ready[at].data.u64});
-}
-
-/* Handing over */
-
-static bool has_other_thread(Object readers, const struct call *call)
-{
-    return readers != Py_None && length(readers) > contains(readers, caller_thread(call));
-}
-
-/* Return whether the caller's placeholder is unused, so that the real socket can take its place. */
-static bool is_unused(const struct attempt *attempt, Object record)
-{
-    const struct call *call = attempt->call;
-    Object process = GET(record, process);
-    if (GET(record, program) != call->program || as_int(caller_process(call)) != as_int(process))
-        return false;
-    if (attempt->number != (int)as_unsigned(item(GET(record, call), Call_a0)))
-        return false;
-    return !poll_readable((int)GET_INT(record, peer), 0) && !fcntl(attempt->sock, F_GETOWN) &&
-           !has_other_thread(GET(record, readers), call) &&
-           !has_other_thread(find_readers(process, attempt->number, attempt->sock), call);
-}
-
-static struct name name_in(Object name) { return name_from(item(name, 0), item(name, 1)); }
-
-/* Answer getsockopt(SO_ERROR) on a placeholder whose connection is ready, and put the real socket in its place.
- * `sock` is our copy of the placeholder. Return false, with nothing changed, to leave the call to Python.
- */
-bool placeholder_hand_over(const struct call *call, int sock, Object cookie)
-{
-    Object record = record_of(cookie);
-    if (!record || GET(record, ready_since) == Py_None)
-        return false;
-    Object old = GET(record, end);
-    struct attempt attempt = {
-        .call = call,
-        .sock = sock,
-        .number = INT_ARGUMENT(call, 0),
-        .family = (int)GET_INT(old, family),
-        .cookie = cookie,
-        .touched = lookup(GET(call->program, touched), cookie),
-        .note = {.kind = REMOTE, .client = name_in(GET(old, local)), .server = name_in(GET(old, peer))},
-        .epoll = -1,
-    };
-    if (!is_unused(&attempt, record))
-        return false;
-    attempt_describe(&attempt);
-    /* A bad pointer must fail before anything changes. */
-    if (epoll_find(&attempt, true) != MOVABLE || caller_write_value(call, &(int){0}, sizeof(int)))
-        return false;
-    int real = (int)GET_INT(record, real);
-    touched_apply_to_remote(touched_read(&attempt), real);
-    attempt_copy_carried(&attempt, real);
-    if (!attempt.nonblocking)
-        checked(fcntl(real, F_SETFL, 0));
-    Object end = attempt_install(&attempt, real, cookie_of(real), NULL);
-    if (attempt_retire_old(&attempt, real)) {
-        delete(background(), cookie);
-        own(real);
-        own(GET_INT(record, peer));
-        end_forget(old);
-    } else { /* another process may have the placeholder too */
-        PYTHON(finish_hand_over, record, call_object(call), end);
-    }
-    call_answer(call, 0);
-    return true;
 }

@@ -24,12 +24,25 @@ static int open_socket(const struct attempt *attempt, int family, Object options
 }
 
 /* How a connect is served while it may still fail over (trap/inspection/failover_clients.py). */
-enum way { DIRECTLY, BY_PLACEHOLDER, AS_PYTHON_DECIDES };
+enum way { DIRECTLY, BY_PLACEHOLDER, HELD, AS_PYTHON_DECIDES };
 
 static bool is_valid_for(Object deadlines, Object client)
 {
     Object until = lookup(deadlines, client);
     return until && now() < as_float(until);
+}
+
+/* Choose for a client that needs a placeholder, as _continue_in_background() of trap/transports/remote.py does. */
+static enum way choose_placeholder(const struct attempt *attempt, Object clients, Object client)
+{
+    Object reads_error = lookup(GET(clients, _reads_error), client);
+    if (reads_error == Py_True)
+        return BY_PLACEHOLDER;
+    Object observed = lookup(GET(clients, observed), item(client, 0));
+    if (!reads_error && (!observed || no_exception(PyObject_RichCompareBool(observed, client, Py_NE))))
+        return AS_PYTHON_DECIDES;
+    bool is_nearby = GET_INT(peer_of(attempt->row), slow_handshakes) < as_int(SUPPORT(MAX_SLOW_HANDSHAKES));
+    return is_nearby ? HELD : AS_PYTHON_DECIDES;
 }
 
 static enum way choose_way(const struct attempt *attempt)
@@ -40,7 +53,7 @@ static enum way choose_way(const struct attempt *attempt)
     Object clients = GET(call->program, failover_clients);
     Object client = TUPLE(caller_process(call), unsigned_integer(call->raw.data.instruction_pointer));
     if (is_valid_for(GET(clients, _placeholder_until), client))
-        return lookup(GET(clients, _reads_error), client) == Py_True ? BY_PLACEHOLDER : AS_PYTHON_DECIDES;
+        return choose_placeholder(attempt, clients, client);
     return is_valid_for(GET(clients, direct_until), client) ? DIRECTLY : AS_PYTHON_DECIDES;
 }
 
@@ -74,7 +87,7 @@ bool connect_remote(struct attempt *attempt)
     enum way way = state == TCP_SYN_SENT ? choose_way(attempt) : DIRECTLY;
     if (state == TCP_CLOSE || (size_t)sent < size)
         way = AS_PYTHON_DECIDES;
-    if (way == BY_PLACEHOLDER && placeholder_begin(attempt, ours, options))
+    if ((way == BY_PLACEHOLDER || way == HELD) && placeholder_begin(attempt, ours, options, way == HELD))
         return true;
     if (way != DIRECTLY) {
         Object object = call_object(call), note = note_object(&attempt->note);

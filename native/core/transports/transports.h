@@ -97,7 +97,7 @@ bool handshake_connect_again(const struct attempt *, Object end);
 void handshakes_serve(void);
 
 /* placeholders.c */
-bool placeholder_begin(struct attempt *, int real, Object options);
+bool placeholder_begin(struct attempt *, int real, Object options, bool is_held);
 bool placeholder_hand_over(const struct call *, int sock, Object cookie);
 void placeholders_serve(void);
 

@@ -33,6 +33,8 @@ KERNEL_DIRECT = "kernel-direct"
 CORE_PLACEHOLDER = "core-placeholder"
 #: Its cache for the checks of a local connection (native/core/transports/cached_checks.c).
 CACHED_CHECKS = "cached-checks"
+#: The clients that need no placeholder (trap/inspection/failover_clients.py).
+DIRECT_FAILOVER = "direct-failover"
 #: Fast paths for datagrams between hosts (relay/other_hosts/). The second builds on the first.
 UDP_BATCHES = "udp-batches"
 UDP_CORE = "udp-core"
@@ -111,7 +113,7 @@ FEATURES = {
 }
 #: Features that can be disabled, but are reported separately or not at all.
 _UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE, KERNEL_DIRECT})
-_UNREPORTED |= {UDP_BATCHES, UDP_CORE, DNS_REPEATS, CORE_PLACEHOLDER, CACHED_CHECKS}
+_UNREPORTED |= {UDP_BATCHES, UDP_CORE, DNS_REPEATS, CORE_PLACEHOLDER, CACHED_CHECKS, DIRECT_FAILOVER}
 _left_out: frozenset[str] = frozenset()
 
 

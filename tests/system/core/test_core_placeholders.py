@@ -1,4 +1,4 @@
-"""The core serves the placeholder of a client that reads SO_ERROR, with the results that Python gives."""
+"""The core serves the placeholder of a connect that may fail over, with the results that Python gives."""
 
 import errno
 import itertools
@@ -23,6 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(modes.MYSELF.uid != 0, reason
 #: On a busy machine, a normal connect must not count as slow, nor a client be examined again in the middle of a count.
 CONSTANTS = {
     "trap.other_hosts.core_placeholders.SLOW_AFTER": 2.0,
+    "trap.transports.remote.MAX_HOLD": 1.0,
     "trap.inspection.failover_clients._RECHECK_INTERVAL": 600.0,
 }
 BEGIN = "s, _ = begin_call(web, port); events(s)"
@@ -61,8 +62,8 @@ class Lab:
         self.without = without
         self._ports = itertools.count(100)
 
-    def client(self, actor_on):
-        """Return a client that the switch has seen read SO_ERROR, and its port."""
+    def client(self, actor_on, first=CONNECTS["plain"]):
+        """Return a client that has made the connect `first` a few times, and its port."""
         port = next(self._ports)
         for word in "ab":
             server = actor_on(self.far, "web")
@@ -73,7 +74,7 @@ class Lab:
         client = actor_on(self.near)
         client(f"web, port = gethostbyname('web'), {port}; poller = select.epoll()")
         for _ in range(3):
-            client(CONNECTS["plain"])
+            client(first)
         return client, port
 
     def copy_reasons(self, port):
@@ -117,6 +118,39 @@ def test_the_real_socket_replaces_the_placeholder(lab, actor_on):
         assert (grown["in_python"] > 0) == (lab.without == "core-placeholder"), how
     flows = [flow for flow in lab.near.cli("flows", "-o", "json") if flow["port"] == port]
     assert {(flow["verdict"], flow["transport"]) for flow in flows} == {("allowed", "remote")}
+
+
+def test_a_client_that_never_asks_is_held_until_it_gets_the_real_socket(lab, actor_on):
+    client, port = lab.client(actor_on, first=BEGIN)
+    in_epoll = "s = None; s = socket(); s.setblocking(False); poller.register(s, select.EPOLLOUT)\n"
+    in_epoll += "s.connect_ex((web, port)); assert poller.poll(0) == [(s.fileno(), select.EPOLLOUT)]"
+    for code in ("s, code = begin_call(web, port); assert code == 'EINPROGRESS' and events(s, timeout=0)", in_epoll):
+        grown = counted(lab.near, lambda code=code: (client(code), client(ECHO)))
+        assert (grown["remote"], grown["spliced"]) == (TIMES, 0), code
+        assert (grown["in_python"] > 0) == (lab.without == "core-placeholder"), code
+    client("s = socket(); s.setblocking(False); other = s.dup(); s.connect_ex((web, port))")
+    assert client("os.path.sameopenfile(other.fileno(), s.fileno())") and client(ECHO) in "ab"
+    assert lab.copy_reasons(port) == []
+
+
+@pytest.mark.parametrize("ending", ["timeout", "signal"])
+def test_a_held_connect_continues_after_its_call_has_returned(lab, actor_on, ending):
+    client, _ = lab.client(actor_on, first=BEGIN)
+    client("import signal; _ = signal.signal(signal.SIGUSR1, lambda *_: None)")
+    lab.far.namespace.drop("tcp flags syn")
+    try:
+        client.begin("s, _ = begin_call(web, port)")
+        if ending == "signal":
+            wait_until(lambda: lab.near.parked() or lab.far.namespace.dropped() > 1, lambda: "the connect")
+            os.kill(client.pid, signal.SIGUSR1)
+        client.end()
+        assert client("events(s, timeout=0)") == 0
+    finally:
+        lab.far.namespace.pass_all()
+    client(f"events(s); {ASK}")
+    assert client(ECHO) in "ab"
+    wait_until(lambda: not lab.near.parked(), lambda: "the end of the held call")
+    lab.restart_workers()  # they may have taken the other host for silent
 
 
 def test_unusual_steps_still_lead_to_the_real_socket(lab, actor_on):
@@ -184,11 +218,11 @@ def test_a_pending_connect_survives_its_worker(lab, actor_on):
 
 
 @pytest.mark.parametrize("verdict", ["reject with tcp reset", "drop"], ids=["refusing", "silent"])
-def test_no_client_sees_the_first_instance_fail(lab, actor_on, verdict):
-    lab.restart_workers()  # they would remember an earlier failure
-    client, port = lab.client(actor_on)
-    first = min(lab.far.services("web", port), key=lambda row: row["program"])
-    lab.far.namespace.drop(f"tcp dport {first['address'].rpartition(':')[2]}", verdict=verdict)
+@pytest.mark.parametrize("first", [CONNECTS["plain"], BEGIN], ids=["asks", "held"])
+def test_no_client_sees_the_first_instance_fail(lab, actor_on, verdict, first):
+    client, port = lab.client(actor_on, first)
+    failing = min(lab.far.services("web", port), key=lambda row: row["program"])
+    lab.far.namespace.drop(f"tcp dport {failing['address'].rpartition(':')[2]}", verdict=verdict)
     try:
         client("socks = [begin_call(web, port)[0] for _ in range(2)]")
         assert client("[events(s) for s in socks]") == [select.POLLOUT] * 2
@@ -196,4 +230,4 @@ def test_no_client_sees_the_first_instance_fail(lab, actor_on, verdict):
     finally:
         lab.far.namespace.pass_all()
     assert lab.copy_reasons(port) == []
-    lab.restart_workers()
+    lab.restart_workers()  # they would remember the failure

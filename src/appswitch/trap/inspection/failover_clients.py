@@ -11,6 +11,7 @@ import time
 from typing import Final
 
 from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.linux import features
 from appswitch.linux.process import image
 from appswitch.model.routing.client_kinds import survives_failover
 
@@ -29,7 +30,7 @@ class FailoverClients:
         self.direct_until: Final = BoundedDict[Client, float](_MAX_CACHED)
         #: The clients whose next SO_ERROR is awaited, by process. The compiled core leaves that call to Python.
         self.observed: Final = BoundedDict[int, Client](_MAX_CACHED)
-        #: The time until which each client needs a placeholder. The core serves it if it reads SO_ERROR.
+        #: The time until which each client needs a placeholder.
         self._placeholder_until = BoundedDict[Client, float](_MAX_CACHED)
         #: Whether a client reads SO_ERROR before it uses a socket, as far as that has been observed.
         self._reads_error = BoundedDict[Client, bool](_MAX_CACHED)
@@ -41,7 +42,7 @@ class FailoverClients:
         if now < self.direct_until.get(client, 0.0):
             return False
         pid, _ = client
-        is_direct = survives_failover(*image.read(pid))
+        is_direct = not features.left_out(features.DIRECT_FAILOVER) and survives_failover(*image.read(pid))
         (self.direct_until if is_direct else self._placeholder_until)[client] = now + _RECHECK_INTERVAL
         return not is_direct
 

@@ -19,6 +19,7 @@ from appswitch.model.routing.cluster_ip import Translation
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.table.connections.ends import End
+from appswitch.trap.answering.waiting_calls import WaitingCall
 from appswitch.trap.events import Events
 from appswitch.trap.other_hosts.handshakes import SLOW_AFTER
 from appswitch.trap.program import TrappedProgram
@@ -33,7 +34,8 @@ class CorePlaceholder:
 
     `end`, `inode` and `port` belong to the placeholder, and `peer` is the worker's side of that. `timestamp` is the
     start time for the flow log. `started` is monotonic, and so is `ready_since`, which is set once both sockets are
-    connected. `readers` are the threads that were blocked on the placeholder then, if there could be any.
+    connected. `readers` are the threads that were blocked on the placeholder then, if there could be any. Unless the
+    client `will_ask` for the result, its connect() is held, as `waiter`.
     """
 
     promised: ClassVar[bool] = False
@@ -54,6 +56,8 @@ class CorePlaceholder:
     started: float
     ready_since: float | None
     readers: set[int] | None
+    will_ask: bool
+    waiter: WaitingCall | None
     successor: Background | None
 
     def escalate(self) -> Background:
@@ -95,17 +99,39 @@ class CorePlaceholders:
         events.add_listener(self.fd)
         self._timer = Timer(events, self._escalate_slow)
         self.checking = False
+        self._hold_timer = Timer(events, self._end_holds)
+        self._max_hold = 0.0
+        self.holding = False
 
     def check_soon(self) -> None:
         self.checking = True
         self._timer.start(SLOW_AFTER)
 
+    def end_holds_in(self, seconds: float) -> None:
+        """Escalate each connect whose call is still held this long after its start."""
+        self.holding, self._max_hold = True, seconds
+        self._hold_timer.start(seconds)
+
     def _escalate_slow(self) -> None:
-        now = time.monotonic()
-        connects = [connect for connect in self._background.values() if isinstance(connect, CorePlaceholder)]
         self.checking = False
+        if self._escalate_older(self._connects(), SLOW_AFTER):
+            self.check_soon()
+
+    def _end_holds(self) -> None:
+        self.holding = False
+        held = [connect for connect in self._connects() if connect.waiter is not None]
+        if remaining := self._escalate_older(held, self._max_hold):
+            self.holding = True
+            self._hold_timer.start(remaining[0].started + self._max_hold - time.monotonic())
+
+    def _connects(self) -> list[CorePlaceholder]:
+        """Return the core's connects, oldest first."""
+        return [connect for connect in self._background.values() if isinstance(connect, CorePlaceholder)]
+
+    def _escalate_older(self, connects: Sequence[CorePlaceholder], seconds: float) -> list[CorePlaceholder]:
+        """Escalate those connects that began this long ago, and return the others."""
+        limit = time.monotonic() - seconds
         for connect in connects:
-            if now - connect.started >= SLOW_AFTER:
+            if connect.started <= limit:
                 self._events.guard(connect.escalate)
-            elif not self.checking:
-                self.check_soon()
+        return [connect for connect in connects if connect.started > limit]

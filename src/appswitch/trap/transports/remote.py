@@ -43,6 +43,7 @@ from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, State
 from appswitch.peer.handoff import Note
+from appswitch.peer.hosts import Peer
 from appswitch.peer.tcp import data_segments_sent, has_failed, is_connecting
 from appswitch.table.connections.ends import REMOTE, End
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
@@ -130,15 +131,15 @@ def _continue_in_background(attempt: Attempt, note: Note, dialer: RemoteConnect,
         connect.will_ask = will_ask
         connect.on_copied = partial(clients.on_copied, client)
     dial = _BackgroundDial(connect, dialer, sock)
-
-    def on_timeout() -> None:
-        if connect.state is BackgroundState.PENDING:
-            dial.check()  # the worker may have been too busy to notice the answer
-        peer.slow_handshakes = peer.slow_handshakes + 1 if connect.state is BackgroundState.PENDING else 0
-
     if is_held:
-        connect.hold(attempt.call, time.monotonic() + MAX_HOLD, on_timeout)
+        connect.hold(attempt.call, time.monotonic() + MAX_HOLD, partial(_on_hold_timeout, connect, dial, peer))
     dial.check()
+
+
+def _on_hold_timeout(connect: BackgroundConnect, dial: _BackgroundDial | None, peer: Peer) -> None:
+    if dial is not None and connect.state is BackgroundState.PENDING:
+        dial.check()  # the worker may have been too busy to notice the answer
+    peer.slow_handshakes = peer.slow_handshakes + 1 if connect.state is BackgroundState.PENDING else 0
 
 
 def _peek_endpoints(connect: Connect) -> list[Choice]:
@@ -290,14 +291,20 @@ def take_over_placeholder(worker: Worker, core: CorePlaceholder) -> BackgroundCo
     finder = _finder_of(core)
     real, peer = _socket.socket(fileno=core.real), _socket.socket(fileno=core.peer)
     connect = BackgroundConnect(worker, program, end, finder, core.port, peer)
-    connect.started_at, connect.thread, connect.will_ask = core.timestamp, core.call.tid, True
+    connect.started_at, connect.thread, connect.will_ask = core.timestamp, core.call.tid, core.will_ask
     connect.on_copied = partial(program.failover_clients.on_copied, (core.process, core.call.ip))
-    if core.ready_since is not None:
+    dial = None
+    if core.ready_since is None:
+        dialer = resumed(worker, program, core.reach, core.rows, end, core.timestamp, core.started, core.translation)
+        dialer.handed_over = False
+        dial = _BackgroundDial(connect, dialer, real)
+    if core.waiter is not None and core.waiter.is_pending():
+        on_timeout = partial(_on_hold_timeout, connect, dial, worker.hosts.peer(core.rows[0].real[0]))
+        core.waiter.resume(partial(connect.hold, core.call, core.started + MAX_HOLD, on_timeout))
+    if dial is not None:
+        dial.check()
+    elif core.ready_since is not None:
         connect.await_hand_over(real, core.ready_since, core.readers or set())
-        return connect
-    dialer = resumed(worker, program, core.reach, core.rows, end, core.timestamp, core.started, core.translation)
-    dialer.handed_over = False
-    _BackgroundDial(connect, dialer, real).check()
     return connect
 
 
