@@ -24,6 +24,7 @@ TARGETS = (
     "bench-udp",
     "bench-kernel",
     "bench-cluster",
+    "bench-failover",
     "bench-secure",
     "bench-gateway",
     "bench-approaches",

@@ -7,7 +7,7 @@ WHAT ?= $(if $(filter-out 0 --quick --no-write,$(shell id -u) $(BENCH_ARGS)),,wo
 SIM_ARGS ?=
 
 BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  detection fleet workloads streams busy datagrams pressure sandbox forward commands
+  detection fleet workloads streams busy datagrams pressure sandbox forward commands failover system-calls
 .PHONY: bench bench-all $(addprefix bench-,$(BENCHMARKS)) sim sim-signing
 
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
@@ -50,6 +50,11 @@ bench-datagrams: core
 bench-cluster: core
 	@tools/debian-packages.sh iperf iproute2 nginx-light wrk redis-server redis-tools >/dev/null
 	@$(VENV_PYTHON) -m bench.multihost.cluster $(BENCH_ARGS)
+
+# Measure connects that can fail over, on a link with delay (as root); writes a section of docs/results/cluster-benchmarks.md.
+bench-failover: core
+	@tools/debian-packages.sh iproute2 nginx-light nodejs php-cli wrk >/dev/null
+	@$(VENV_PYTHON) -m bench.multihost.failover $(BENCH_ARGS)
 
 # Measure a secure cluster beside WireGuard and stunnel (as root); writes a section of docs/results/cluster-benchmarks.md.
 # If the kernel lacks WireGuard, it uses Debian 13's wireguard-go, or the one in WIREGUARD_GO_DIR.
@@ -139,6 +144,11 @@ bench-testing: core
 # Measure what recording a flow costs.
 bench-flows: core
 	@$(VENV_PYTHON) -m bench.features.flows $(BENCH_ARGS)
+
+# Count the workers' system calls for a new local connection (as root).
+bench-system-calls: core
+	@tools/debian-packages.sh linux-perf nginx-light wrk >/dev/null
+	@$(VENV_PYTHON) -m bench.features.system_calls
 
 # Measure a connection under each trap generator, beside native loopback.
 bench-generators: core

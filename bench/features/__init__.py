@@ -11,9 +11,10 @@ These write a page in docs/:
 
 These print a table:
 
-    app         how long `app up` takes
-    flows       the recording of a connection
-    generators  a connection under each generator
-    policy      a connect under many rules
-    testing     what the pytest plugin adds to a test
+    app           how long `app up` takes
+    flows         the recording of a connection
+    generators    a connection under each generator
+    policy        a connect under many rules
+    system_calls  the workers' system calls for a local connection
+    testing       what the pytest plugin adds to a test
 """

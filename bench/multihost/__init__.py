@@ -3,6 +3,7 @@
 The benchmarks are:
 
     cluster    the overhead between five hosts; its case over a link with latency is in delay
+    failover   new connections that can fail over, on that link
     secure     a secure cluster compared with WireGuard and stunnel
     kernel     new connections under the kernel generator
     gateway    a gateway compared with HAProxy

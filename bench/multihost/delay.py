@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -56,7 +56,7 @@ def run(lab: Lab, hosts: Hosts) -> None:
     """Run the case on two hosts that have neither a network nor a running switch yet."""
     need("nginx", "wrk")
     client, server = hosts
-    link = _start_link(lab, hosts)
+    link = start_link(lab, hosts)
     client.up("--node-interface", DEVICE)
     server.up("--node-interface", DEVICE, "--join", client.token())
     hosts.await_members()
@@ -72,9 +72,9 @@ def run(lab: Lab, hosts: Hosts) -> None:
         lab.alternate(CASE, list(CELLS), variants, record)
 
 
-def _start_link(lab: Lab, hosts: Hosts) -> subprocess.Popen[bytes]:
+def start_link(lab: Lab, hosts: Hosts, name: str = "link") -> subprocess.Popen[bytes]:
     """Start the link's process, which ends with the run, and give both hosts an address on the link."""
-    log = lab.folder / "link.log"
+    log = lab.folder / f"{name}.log"
     paths = [host.namespace.path for host in hosts]
     link = lab.procs.spawn([*lab.link, DEVICE, str(ONE_WAY_US), *paths], out=log, err=log)
     if until(log.read_text, "the start of the link").strip() != "ready":
@@ -91,7 +91,7 @@ def _service_name(kind: str, count: int) -> str:
     return f"{kind}-{count}"
 
 
-def _start_native(host: Host, argv: Sequence[str]) -> Program:
+def start_native(host: Host, argv: Sequence[str]) -> Program:
     return host.start(argv, NATIVE, host.mode.switch_owner)
 
 
@@ -104,7 +104,7 @@ def _serve(lab: Lab, stack: ExitStack, client: Host, server: Host) -> None:
         return web.nginx(lab, f"delay-{label}", str(PORTS[kind]))
 
     for kind, port in PORTS.items():
-        stack.callback(_start_native(server, command(kind, NATIVE)).stop)
+        stack.callback(start_native(server, command(kind, NATIVE)).stop)
         until(partial(server.namespace.do, "ss", "-Hltn", f"sport = :{port}"), "a native server")
         for count in INSTANCES:
             name = _service_name(kind, count)
@@ -118,18 +118,18 @@ def _measure(lab: Lab, hosts: Hosts, link: int, variant: str, cell: str) -> Samp
     client, server = hosts
     kind, count = CELLS[cell]
     target = server.address if variant == NATIVE else _service_name(kind, count)
-    start: Callable[[list[str]], Program] = partial(_start_native, client) if variant == NATIVE else client.run
+    start: Callable[[list[str]], Program] = partial(start_native, client) if variant == NATIVE else client.run
     counts = transactions.counts(lab)
     blocking = [*lab.transact, "client", target, str(PORTS[kind]), *counts]
     non_blocking = web.wrk(lab, target, keep_alive=False, connections=CONNECTIONS)
 
-    drops, workers = _drops(hosts), _worker_seconds(hosts)
+    drops, workers = _drops(hosts), worker_seconds(hosts)
     started_at, link_before = time.monotonic(), sum(cpu.process_times(link))
     program = start(blocking if kind == BLOCKING else non_blocking)
     if program.wait(TIMEOUT_S):
         raise Unavailable(f"the client failed: {brief(program.errors())}")
     link_load = (sum(cpu.process_times(link)) - link_before) / (time.monotonic() - started_at)
-    spent = sum(seconds - workers.get(pid, 0.0) for pid, seconds in _worker_seconds(hosts).items())
+    spent = sum(seconds - workers.get(pid, 0.0) for pid, seconds in worker_seconds(hosts).items())
     if lost := _drops(hosts) - drops:
         raise Unavailable(f"the link lost {lost} packets")
 
@@ -140,7 +140,7 @@ def _measure(lab: Lab, hosts: Hosts, link: int, variant: str, cell: str) -> Samp
     return Sample(rate, 1e6 * spent / connections, link_load)
 
 
-def _worker_seconds(hosts: Hosts) -> dict[int, float]:
+def worker_seconds(hosts: Iterable[Host]) -> dict[int, float]:
     """Return each worker's CPU time so far. It is keyed by pid, because more workers may start during a run."""
     processes = [process for host in hosts for process in host.ask("status")["processes"]]
     return {row["pid"]: cpu.process_times(row["pid"]).running for row in processes if row["role"].startswith("worker")}

@@ -27,6 +27,7 @@ HEADINGS = {
     "workloads.streams": "## One stream",
     "multihost.cluster": "## Five hosts",
     "pressure.__main__": "## Under pressure",
+    "multihost.failover": "## Connects that can fail over",
     "multihost.secure": "## Encryption",
     "multihost.gateway": "## Gateways",
     "multihost.detection": "## Failure detection",

@@ -129,7 +129,8 @@ def test_a_client_that_never_asks_is_held_until_it_gets_the_real_socket(lab, act
         assert (grown["remote"], grown["spliced"]) == (TIMES, 0), code
         assert (grown["in_python"] > 0) == (lab.without == "core-placeholder"), code
     client("s = socket(); s.setblocking(False); other = s.dup(); s.connect_ex((web, port))")
-    assert client("os.path.sameopenfile(other.fileno(), s.fileno())") and client(ECHO) in "ab"
+    assert client("os.path.sameopenfile(other.fileno(), s.fileno())")
+    assert client(ECHO) in "ab"
     assert lab.copy_reasons(port) == []
 
 
@@ -159,7 +160,8 @@ def test_unusual_steps_still_lead_to_the_real_socket(lab, actor_on):
         f"{BEGIN}; other = s.dup(); {ASK}; assert os.path.sameopenfile(other.fileno(), s.fileno())",
         f"{BEGIN}; s.connect((web, port))",
         f"s, _ = begin_call(web, port); {ASK}; events(s); {ASK}",
-        f"{BEGIN}; s.setsockopt(IPPROTO_TCP, TCP_KEEPCNT, 3); {ASK}; assert s.getsockopt(IPPROTO_TCP, TCP_KEEPCNT) == 3",
+        f"{BEGIN}; s.setsockopt(IPPROTO_TCP, TCP_KEEPCNT, 3); {ASK}\n"
+        "assert s.getsockopt(IPPROTO_TCP, TCP_KEEPCNT) == 3",
         f"{BEGIN}; libc = ctypes.CDLL(None, use_errno=True); libc.getsockopt(s.fileno(), SOL_SOCKET, SO_ERROR, 0, 0)\n"
         f"assert ctypes.get_errno() == {errno.EFAULT}; {ASK}",
     )
