@@ -58,6 +58,7 @@ from appswitch.trap.listeners.listeners import Listeners
 from appswitch.trap.memory import ExitCollector, MemoryReclaimer
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
+from appswitch.trap.other_hosts.background import Background
 from appswitch.trap.other_hosts.core_placeholders import CorePlaceholder, CorePlaceholders
 from appswitch.trap.other_hosts.handshakes import Handshake, Handshakes
 from appswitch.trap.other_hosts.relay_client import RelayClient
@@ -86,29 +87,6 @@ class Connecting(Protocol):
 
     def park(self, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
         """Leave a second, blocking connect() on the same socket unanswered until this one has finished."""
-
-
-class Background(Protocol):
-    """A slow connect() that the worker makes on a second socket (`transports.background`).
-
-    Meanwhile the program holds a *placeholder*, a socket that stays in SYN_SENT. `pending_error` answers its SO_ERROR,
-    and `connect_again` a repeated connect(). `fail` gives up with an errno. `splice` has the gateway process copy data
-    between the placeholder and the second socket, if that is connected. `prepare_for_restart` ends what the next worker
-    could not continue. `close` releases everything.
-    """
-
-    program: TrappedProgram
-
-    @property
-    def promised(self) -> bool:
-        """Whether SO_ERROR has already reported success."""
-
-    def pending_error(self, attempt: Any) -> int: ...
-    def connect_again(self, attempt: Any) -> bool: ...
-    def fail(self, code: int) -> None: ...
-    def splice(self) -> None: ...
-    def prepare_for_restart(self) -> None: ...
-    def close(self) -> None: ...
 
 
 class GateDialer(Protocol):

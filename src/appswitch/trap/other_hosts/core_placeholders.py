@@ -10,7 +10,7 @@ import select
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from appswitch.linux import features
 from appswitch.linux.events.timers import Timer
@@ -21,11 +21,9 @@ from appswitch.model.service import Service
 from appswitch.table.connections.ends import End
 from appswitch.trap.answering.waiting_calls import WaitingCall
 from appswitch.trap.events import Events
+from appswitch.trap.other_hosts.background import Background
 from appswitch.trap.other_hosts.handshakes import SLOW_AFTER
 from appswitch.trap.program import TrappedProgram
-
-if TYPE_CHECKING:
-    from appswitch.trap.worker import Background
 
 
 @dataclass(slots=True, eq=False)
