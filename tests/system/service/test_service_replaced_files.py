@@ -1,6 +1,7 @@
 """A host that replaces its /etc/resolv.conf and /etc/hosts, as network managers do, while programs run."""
 
 import socket
+import subprocess
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -10,7 +11,7 @@ import pytest
 
 from support import modes
 from support.modes import Mode, Person
-from support.program import wait_until
+from support.program import DEADLINE, wait_until
 from system.service.acting import start_actor
 from system.service.host_directory import HostWithDirectory
 from system.service.lookups import addresses
@@ -61,6 +62,17 @@ def test_files_that_the_host_replaces(
             actor.close()
     finally:
         host.close()
+
+
+def test_a_hosts_file_that_is_a_mount(appswitch_command: Callable[[Person], Path], tmp_path: Path) -> None:
+    """Docker gives its containers such a file."""
+    if modes.MYSELF.uid != 0:
+        pytest.skip("a host with an /etc of its own needs root")
+    script = Path(__file__).with_name("src") / "mounted_hosts_file.sh"
+    command = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child", "sh", script]
+    command += [appswitch_command(modes.MYSELF), tmp_path, str(int(DEADLINE))]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.stdout.split() == ["192.0.2.77", "fresh.test"], result
 
 
 def _equals(found: Callable[[], object], wanted: object) -> bool:

@@ -66,13 +66,17 @@ class HostFiles:
         """Watch the files, and each folder and link through which those that are links lead."""
         steps = (step for path in host_files_renewal.copied_paths() for step in lookup_steps(path))
         watches = set()
-        self._names = set()
+        self._names = {b""}  # an event of a watched file has no name
         for folder, name in chain(map(os.path.split, host_files.OVERRIDDEN), steps):
             self._names.add(os.fsencode(name))
             try:
                 watches.add(inotify.watch(self._fd, folder, _EVENTS))
             except OSError as error:
                 log.warning("programs will not see changes of the host's files in %r: %s", folder, error.strerror)
+        # A file that is a mount, as in a container, is written through another folder, which alone would report it.
+        for path in host_files_renewal.copied_paths():
+            with suppress(OSError):  # it does not exist
+                watches.add(inotify.watch(self._fd, path, inotify.CLOSE_WRITE))
         for number in self._watches - watches:
             with suppress(OSError):  # the folder has been removed
                 inotify.unwatch(self._fd, number)
