@@ -31,7 +31,7 @@ from appswitch.model.cluster.node import LocalNode
 from appswitch.model.policy.party import Party
 from appswitch.model.service import PeerEndpoint, instance_number
 from appswitch.relay.other_hosts import peer_relays
-from appswitch.relay.other_hosts.path_limits import PathLimit
+from appswitch.relay.other_hosts.path_limits import PathLimit, _Path
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.packets import batches, packets
 from appswitch.relay.packets.packets import FourTuple, packed
@@ -123,7 +123,7 @@ class History:
 
     def change_path(self) -> None:
         allowed = self.rng.choice((1232, 1472, 1472, 8972))
-        self.relays._paths._paths[self.host] = PathLimit(allowed, self.rng.choice((1232, allowed)), inf)
+        self.relays._paths._paths[self.host] = _Path(PathLimit(allowed, self.rng.choice((1232, allowed)), inf))
 
     def change_device(self) -> None:
         self.program.mtu = self.rng.choice((1500, device.MTU))

@@ -5,6 +5,7 @@ import time
 import pytest
 
 from support.needs import RELEASES
+from support.program import wait_until
 from support.released import Versions, as_parameters, use
 
 pytestmark = pytest.mark.extended
@@ -61,6 +62,23 @@ def test_a_narrow_link_behind_a_router_is_discovered(hosts, udp_on):
     first.up("--node-interface", "eth0")
     second.up("--join", first.token())
     assert_echoed(lab, udp_on, range(1200, 1373))
+
+
+def test_a_narrow_link_that_nothing_reports_loses_no_datagram(hosts, udp_on):
+    lab = hosts(2, family=4)
+    lab[0].namespace.ip("link set eth0 mtu 9000")
+    lab.up()
+    assert_echoed(lab, udp_on, [1432, 1472])
+
+
+def test_an_acknowledged_path_carries_long_datagrams_whole(hosts, udp_on):
+    lab = hosts(2, family=4)
+    lab.up()
+    assert_echoed(lab, udp_on, [1250])
+    client = udp_on(lab[0], "counted")
+    client("s = udp(); s.settimeout(20); s.connect(('echo', 7))")
+    lab[1].namespace.drop("udp length 1300-1450", verdict="accept")
+    wait_until(lambda: client("s.send(bytes(1250)) and len(s.recv(9999))") and lab[1].namespace.dropped() > 20, str)
 
 
 @pytest.mark.parametrize("version", as_parameters(RELEASES))

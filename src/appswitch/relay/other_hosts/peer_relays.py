@@ -38,6 +38,7 @@ from appswitch.model.secure import tunnel
 from appswitch.model.service import PeerEndpoint
 from appswitch.peer.listening import PersistentWindows
 from appswitch.peer.source_check import check_source
+from appswitch.relay.other_hosts import path_limits
 from appswitch.relay.other_hosts.path_limits import SAFE_SIZE, PathLimit, PathLimits
 from appswitch.relay.recovery.kept_sockets import PREFIX, KeptSockets
 from appswitch.relay.socket_queue import count_send_error, watch_socket
@@ -276,19 +277,21 @@ class PeerRelays:
         """Return the limits of the path to a peer's host. This may send a probe, which takes a counter."""
         return self._paths.get(peer.address[0], self._loop.now(), partial(self._probe_path, peer))
 
-    def _probe_path(self, peer: RemotePeer, size: int) -> None:
-        """Send `size` bytes that must not be fragmented. The peer ignores them, as the answer to an unknown query."""
+    def _probe_path(self, peer: RemotePeer, start: bytes, size: int) -> None:
+        """Send a probe of `size` bytes that must not be fragmented."""
         assert self._socket is not None
-        assert self._ring is not None
-        counter = self._sender.next(peer.epoch)
-        padding = bytes(max(0, size - datagram.HEADER_SIZE))
-        probe = Datagram(
-            datagram.TELL, 0, peer.epoch, self._sender.incarnation, counter, 0, ANY, ANY, 0, 0, (), padding
-        )
         _set_mtu_discovery(self._socket, PMTUDISC_DO)
-        with suppress(OSError):
-            self._socket.sendto(datagram.encode(probe, self._ring), socket.MSG_DONTWAIT, peer.address)
+        self._tell(peer.address, peer.epoch, start.ljust(size - datagram.HEADER_SIZE, b"\0"))
         _set_mtu_discovery(self._socket, PMTUDISC_DONT)
+
+    def _tell(self, address: tuple[str, int], epoch: bytes, payload: bytes) -> None:
+        """Send a TELL that belongs to no conversation."""
+        if self._socket is None or self._ring is None:
+            return
+        counter = self._sender.next(epoch)
+        tell = Datagram(datagram.TELL, 0, epoch, self._sender.incarnation, counter, 0, ANY, ANY, 0, 0, (), payload)
+        with suppress(OSError):
+            self._socket.sendto(datagram.encode(tell, self._ring), socket.MSG_DONTWAIT, address)
 
     def _check_source(self, received: Datagram, source: str) -> None:
         """Raise Unauthenticated if the host at `source` uses another host's epoch or one of its programs' identity."""
@@ -320,7 +323,11 @@ class PeerRelays:
             self._on_new_epoch()
             later = None
         whole = self._parts.join(received) if received.kind & (datagram.FIRST | datagram.REST) else received
-        if whole is not None:
+        if received.kind == datagram.TELL and received.payload.startswith(path_limits.PROBE):
+            self._tell(address, received.sender, path_limits.acknowledgement(received.payload))
+        elif received.kind == datagram.TELL and received.payload.startswith(path_limits.ACK):
+            self._paths.on_acknowledgement(received.payload)
+        elif whole is not None:
             payloads = [whole.payload]
             if later and whole.kind in (datagram.DATA, datagram.ANSWER):
                 header = packet[: len(packet) - len(received.payload)]
