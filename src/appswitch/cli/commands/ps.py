@@ -95,8 +95,9 @@ def _list_connections(values: Values) -> int:
         vip = unpack(vip_behind(pack(peer_ip)))
         return sorted(names_by_vip.get(vip, ())) if end["transport"] != "ingress" else []  # an outside client has none
 
-    header = "PROGRAM NAME LOCAL PEER SIDE TRANSPORT PEER_NAME"
-    columns = Columns(header, droppable="TRANSPORT PROGRAM LOCAL", computed=PART_CELLS | {"PEER_NAME": peer_name})
+    header = "PROGRAM NAME LOCAL PEER SIDE TRANSPORT PEER_NAME PEER_HOST"
+    computed = PART_CELLS | {"PEER_NAME": peer_name, "PEER_HOST": lambda end: end.get("peer_host")}
+    columns = Columns(header, "TRANSPORT PROGRAM LOCAL", computed, defaults=(("PEER_HOST", None),))
     return listing.show(values, columns, fetch)
 
 
@@ -136,8 +137,8 @@ has outlived its switch must be restarted: it has a `problem`, and its id is nul
 A program whose allow list is enforced also has `allow_list`: [text], and ALLOW shows the first entries.
 With --all-hosts, each program also has its `host`.
 With --connections: [{program (id), name, part, local, peer, peer_part (as shop/api, or null), side: client | server,
-transport: unix | tcp | remote | egress | ingress | kernel | fallback}]; local and peer have virtual IPs, as
-"ip:port". The table's PEER_NAME names programs of this host, and services of all hosts.
+transport: unix | tcp | remote | egress | ingress | kernel | fallback, peer_host (another host, or null)}]; local
+and peer have virtual IPs, as "ip:port". The table's PEER_NAME names programs of this host, and services of all hosts.
 --port shows what the host's `lsof -i`, `fuser` and `ss -p` cannot, because a program's listener is not a TCP socket of
 the host: [{port (of the program), protocol: tcp | udp, pid, command, program (id), uid, name, part, vip, bound,
 published: ["ip:port"], user}], a line for each process that has the listener open.""",

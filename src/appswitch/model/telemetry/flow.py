@@ -39,6 +39,8 @@ KERNEL, FALLBACK = "kernel", "fallback"
 OUTBOUND = "egress", "gateway", "proxy"
 ALL_DRAINING = "all instances are draining"
 ONLY_ON_LOOPBACK = f"{NO_LISTENER}; it listens only on its own localhost, so have it listen on 0.0.0.0"
+#: Clients of `localhost` commonly try ::1 first, and then 127.0.0.1. So a refusal with this reason is not counted.
+ONLY_IPV4 = "the service listens only on IPv4, so the client must go on from ::1 to 127.0.0.1"
 LED_TO_ITSELF = (
     f"{NO_LISTENER}; the host's name leads each program to itself, so if the program that has this port announced "
     "that name, start it with --hostname"

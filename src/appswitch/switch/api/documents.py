@@ -153,6 +153,7 @@ class ConnectionBase(TypedDict):
     peer: str
     side: Annotated[str, "client or server."]
     transport: str
+    peer_host: Annotated[str | None, "The other host that the connection leads to or comes from, if there is one."]
 
 
 class Connection(ConnectionBase):

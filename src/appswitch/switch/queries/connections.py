@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import cache
 from socket import IPPROTO_TCP
 
@@ -26,31 +26,33 @@ from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS
 from appswitch.table.store import Table
 
 
-def connections(view: View) -> list[documents.ConnectionBase]:
+def connections(view: View, table: Table | None = None) -> list[documents.ConnectionBase]:
+    """Return the open connections. Their `peer_host` is looked up only with `table`."""
     files = sorted(name for name in os.listdir(view.run_dir.state) if name.startswith("ends-"))
     ends = [end for name in files for end in read_ends(f"{view.run_dir.state}/{name}")]
     kernel_ends = view.sockets.connections(view.run_dir.table)
     if not (ends or kernel_ends):
         return []
     labels = {entry.number: entry.identity.label for entry in view.entries}
-    rows = live_connections(ends, labels, lambda kind: _live_cookies(view, kind))
-    rows += [_row(end, labels[end.program], transport) for end, transport, _ in kernel_ends if end.program in labels]
+    hosts = {} if table is None else _peer_hosts(table)
+    rows = live_connections(ends, labels, lambda kind: _live_cookies(view, kind), hosts)
+    rows += [_row(end, labels[end.program], way, hosts) for end, way, _ in kernel_ends if end.program in labels]
     return sorted(rows, key=lambda row: row["program"])
 
 
 def live_connections(
-    ends: list[End], labels: dict[int, str], live_cookies: Callable[[int], set[int]]
+    ends: list[End], labels: dict[int, str], live_cookies: Callable[[int], set[int]], hosts: Mapping[int, str]
 ) -> list[documents.ConnectionBase]:
     """Return rows for the ends whose sockets still exist. `live_cookies` returns the existing sockets of a kind."""
     cookies = {kind: live_cookies(kind) for kind in {end.kind for end in ends}}
     return [
-        _row(end, labels[end.program], KINDS[end.kind])
+        _row(end, labels[end.program], KINDS[end.kind], hosts)
         for end in sorted(ends, key=lambda end: (end.program, end.local, end.peer))
         if not end.closed and end.program in labels and end.cookie in cookies[end.kind]
     ]
 
 
-def _row(end: End, label: str, transport: str) -> documents.ConnectionBase:
+def _row(end: End, label: str, transport: str, hosts: Mapping[int, str]) -> documents.ConnectionBase:
     name, part = app_tags.split(label)
     return {
         "program": end.program,
@@ -60,7 +62,20 @@ def _row(end: End, label: str, transport: str) -> documents.ConnectionBase:
         "peer": show(*end.peer),
         "side": "server" if end.server else "client",
         "transport": transport,
+        "peer_host": None if end.kind == EGRESS else hosts.get(end.cookie),
     }
+
+
+def _peer_hosts(table: Table) -> dict[int, str]:
+    """Return the other host that each TCP socket of this host's network is connected to, by the socket's cookie."""
+    names = {
+        pack(member["address"].partition("%")[0]): name for name, member in table.members().items() if not member["own"]
+    }
+    if not names:
+        return {}
+    with sock_diag.open_socket() as netlink:
+        peers = sock_diag.tcp_peers(netlink)
+    return {cookie: names[address] for cookie, (address, _) in peers.items() if address in names}
 
 
 def _live_cookies(view: View, kind: int) -> set[int]:
@@ -87,7 +102,7 @@ def virtual_endpoint(table: Table, program: Identity, endpoint: str) -> tuple[by
 
 def connections_with_peer_parts(view: View, table: Table) -> list[documents.Connection]:
     """Add `peer_part`: the part with the opposite end if that is local, else the port's only listener, else None."""
-    ends = connections(view)
+    ends = connections(view, table)
     identities = {entry.number: entry.identity for entry in view.entries}
     server_at = cache(lambda program, endpoint: virtual_endpoint(table, identities[program], endpoint))
 

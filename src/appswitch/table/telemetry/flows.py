@@ -37,6 +37,8 @@ SIZE = OTHERS_RING.end + _MAX_TOTALS * _TOTAL.size
 #: The service name in the totals for destinations without a name, and for names that do not fit.
 OTHER = "(other)"
 _PREFIX = "flows-1."  # the number is the format version
+#: The name of the slot for the flows that no total includes.
+_NOT_COUNTED = b"not counted"
 
 
 class Entry(NamedTuple):
@@ -128,9 +130,10 @@ class Recorder:
 
     def _total_index(self, flow: Flow) -> int:
         """Return the index in `totals` for a flow's service and verdict, allocating it if necessary."""
-        name = f"{flow.verdict} {flow.service or OTHER}".encode()
-        has_room = len(name) <= _NAME_SIZE and len(self._total_slots) < _MAX_TOTALS - len(VERDICTS)
-        if name not in self._total_slots and not has_room:  # the last slots are kept for each verdict's OTHER
+        name = _NOT_COUNTED if flow.rule == model.ONLY_IPV4 else f"{flow.verdict} {flow.service or OTHER}".encode()
+        has_room = len(name) <= _NAME_SIZE and len(self._total_slots) < _MAX_TOTALS - len(VERDICTS) - 1
+        # The last slots are kept for each verdict's OTHER, and for the flows that are not counted.
+        if name not in self._total_slots and not has_room and name != _NOT_COUNTED:
             name = f"{flow.verdict} {OTHER}".encode()
         offset = self._total_slots.setdefault(name, len(self._total_slots)) * _TOTAL.size
         self._names[offset : offset + len(name)] = name
@@ -179,7 +182,29 @@ def read(
     directory: str, seen: dict[str, int], layouts: tuple[Layout, ...] = (ALLOWED_RING, OTHERS_RING)
 ) -> list[Reading]:
     """Read all rings. Descriptions are the fields of a `Flow`. Values are microseconds, or 0 if not measured."""
+    readings = _read(directory, seen, layouts)
+    if not any(flow.rule == model.ONLY_IPV4 for flow in _flows_in(readings)):
+        return readings
+    everything = _flows_in(_read(directory, {}, (ALLOWED_RING, OTHERS_RING)))
+    reached = {(flow.program, flow.port) for flow in everything if flow.verdict in PASSED}
+    return [_without_first_tries(reading, reached) for reading in readings]
+
+
+def _read(directory: str, seen: dict[str, int], layouts: tuple[Layout, ...]) -> list[Reading]:
     return [history.read(fd, layout, seen) for fd in _open_files(directory) for layout in layouts]
+
+
+def _flows_in(readings: list[Reading]) -> Iterator[Flow]:
+    return (Flow(*fields) for reading in readings for fields in reading.descriptions.values())
+
+
+def _without_first_tries(reading: Reading, reached: set[tuple[int | None, int]]) -> Reading:
+    """Drop the refusals at ::1 of clients that have gone on to IPv4. `reached` has their programs and ports."""
+    flows = {key: Flow(*fields) for key, fields in reading.descriptions.items()}
+    tries = {
+        key for key, flow in flows.items() if flow.rule == model.ONLY_IPV4 and (flow.program, flow.port) in reached
+    }
+    return reading._replace(records=[record for record in reading.records if record[1] not in tries])
 
 
 def totals(directory: str) -> dict[tuple[str, str], list[int]]:
@@ -187,6 +212,8 @@ def totals(directory: str) -> dict[tuple[str, str], list[int]]:
     sums: dict[tuple[str, str], list[int]] = {}
     for fd in _open_files(directory):
         for name, numbers in _unpack_totals(os.pread(fd, SIZE, OTHERS_RING.end)):
+            if name == _NOT_COUNTED:
+                continue
             verdict, _, service = name.decode().partition(" ")
             before = sums.get((service, verdict), ())
             sums[service, verdict] = list(map(sum, itertools.zip_longest(before, numbers, fillvalue=0)))

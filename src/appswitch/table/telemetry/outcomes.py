@@ -17,11 +17,11 @@ from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.results import Audited, ByEngine, Decision, Deny, GoOutside, Refuse
 from appswitch.model.service import UDP, Service
-from appswitch.model.telemetry.flow import REFUSED, Flow, to_instance
+from appswitch.model.telemetry.flow import ONLY_IPV4, REFUSED, Flow, to_instance
 from appswitch.table.store import Table
 from appswitch.table.telemetry.denial_reports import DenialReports
 from appswitch.table.telemetry.flows import Recorder
-from appswitch.table.telemetry.port_hints import with_other_ports
+from appswitch.table.telemetry.port_hints import with_other_family, with_other_ports
 
 log = logging.getLogger("appswitch.flows")
 _Address = tuple[bytes, int]
@@ -97,8 +97,9 @@ class Outcomes(Recorder):
         if isinstance(decision, Deny):
             self.denied(client, decision.service, to, decision.rule, flow, started_at, name=decision.name)
             return
-        flow = with_other_ports(self._table, client, to[0], flow.decided(decision))
-        if flow.verdict == REFUSED:
+        flow = with_other_family(self._table, client, to[0], flow.decided(decision))
+        flow = with_other_ports(self._table, client, to[0], flow)
+        if flow.verdict == REFUSED and flow.rule != ONLY_IPV4:
             self._count("refused")
         self.add(flow, started_at)
 

@@ -1,14 +1,16 @@
-"""Adds a service's ports to the flow of a client that has tried another one."""
+"""Adds a service's ports, or its address family, to the flow of a client that has tried another one."""
 
 from __future__ import annotations
 
 from functools import lru_cache
 
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
+from appswitch.model.address import LOOPBACK6
 from appswitch.model.identity import Identity, vip_behind
 from appswitch.model.service import TCP
 from appswitch.model.serving.awaited_service import listens_on
-from appswitch.model.telemetry.flow import NO_LISTENER, Flow
+from appswitch.model.states import OPEN
+from appswitch.model.telemetry.flow import NO_LISTENER, ONLY_IPV4, Flow
 from appswitch.table.store import Table
 
 
@@ -21,6 +23,15 @@ def with_other_ports(table: Table, client: Identity, address: bytes, flow: Flow)
     if not ports or flow.port in ports:
         return flow
     return flow._replace(rule=f"{NO_LISTENER}; {listens_on(ports)}")
+
+
+def with_other_family(table: Table, client: Identity, address: bytes, flow: Flow) -> Flow:
+    """Return the flow with its own reason, if it has found no listener at ::1 and 127.0.0.1 has one."""
+    if flow.rule != NO_LISTENER or address != LOOPBACK6 or flow.protocol != TCP:
+        return flow
+    rows, _ = table.lookup(client.vip, flow.port, TCP, client)
+    is_served = any(row.state in OPEN and row.accepts_family(v4=True) for row in rows)
+    return flow._replace(rule=ONLY_IPV4) if is_served else flow
 
 
 @lru_cache(maxsize=256)

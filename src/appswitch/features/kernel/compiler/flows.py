@@ -23,6 +23,7 @@ from appswitch.model.telemetry.flow import Flow
 from appswitch.table import redirects
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
+from appswitch.table.telemetry.port_hints import with_other_family
 
 #: A packed destination address and its port.
 _Target = tuple[bytes, int]
@@ -58,7 +59,7 @@ class FlowReader:
         self._outcomes.add_many(flow, count)
         if flow.verdict == flows.DENIED:
             self._count("denied", count - 1)  # `Outcomes.denied` has already counted one
-        elif flow.verdict == flows.REFUSED:
+        elif flow.verdict == flows.REFUSED and flow.rule != flows.ONLY_IPV4:
             self._count("refused", count)
         elif flow.verdict in flows.PASSED and flow.transport:
             self._count(flow.transport, count)
@@ -89,7 +90,7 @@ class FlowReader:
             self._outcomes.audit_decision(decision, program, target)
             return flow.decided(decision).ended(error)
         if isinstance(decision, Refuse) and error:
-            return flow.decided(decision)
+            return with_other_family(self._table, identity, destination, flow.decided(decision))
         # The table has changed since the hook decided, so only the errno tells whether it refused or let it outside.
         is_refusal = error in (errno.ECONNREFUSED, errno.EHOSTUNREACH)
         return flow.refused() if is_refusal else flow._replace(transport="egress").ended(error)
