@@ -12,6 +12,7 @@ import os
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 
 from appswitch.cli.ask import ask_own
 from appswitch.cli.parsing.options import Values
@@ -20,12 +21,15 @@ from appswitch.cluster.ring import MAX_KEYS, name_of
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManageKeys
+from appswitch.linux import libc
+from appswitch.linux.isolation import untrusted
 
 #: Seconds to let handshakes finish that began before a change of key or address.
 SETTLE_TIME = 1.5
 #: Seconds to wait for another command. Going ahead without it is slower, but safe.
 _TURN_TIMEOUT = 60.0
 _MAX_STEPS = 4 * MAX_KEYS
+_LOCK_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
 def next_step(names: Sequence[str], exposed: Collection[str], own: str) -> tuple[str, str] | None:
@@ -77,7 +81,9 @@ def _turn(values: Values) -> Iterator[None]:
     deadline = time.monotonic() + _TURN_TIMEOUT
     with ExitStack() as stack:
         with suppress(OSError):
-            lock = stack.enter_context(open(f"{run_dir.state}/keys.lock", "wb"))
+            create = partial(os.open, f"{run_dir.state}/keys.lock", _LOCK_FLAGS, 0o600)
+            # Root may name another user's run directory, where that user decides what the path means.
+            lock = stack.enter_context(libc.closing_fd(untrusted.call_as(os.lstat(run_dir.path).st_uid, create)))
             while time.monotonic() < deadline:
                 with suppress(BlockingIOError):
                     fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

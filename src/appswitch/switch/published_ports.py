@@ -28,13 +28,13 @@ import os
 import re
 import select
 import socket
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable
 
 from appswitch.linux.sockets import ports, wrapped
 from appswitch.model.apps import app_tags, forwarding
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.apps.opening import Opening, Url
-from appswitch.model.apps.url_names import assigned_host
+from appswitch.model.apps.url_names import UrlNames
 from appswitch.model.identity import Refusal
 from appswitch.model.options import publication
 from appswitch.model.options.exposure import LISTEN_WARNING_DELAY, Exposure, PublishedSocket, unserved_port_warning
@@ -119,22 +119,20 @@ def why_unavailable(entry: ProgramEntry, places: list[PublishedSocket], entries:
 
 
 def leading_to(
-    entry: ProgramEntry | None, row: Service, rows: Iterable[Service], labels: Mapping[str, str]
+    entry: ProgramEntry | None, row: Service, rows: Iterable[Service], names: UrlNames
 ) -> list[PublishedSocket | Url]:
-    """Return the host addresses and URLs that lead to one of a program's listeners. `rows` includes its others.
-
-    `labels` has the owners of the labels in links.
-    """
+    """Return the host addresses and URLs that lead to one of a program's listeners. `rows` includes its others."""
     if entry is None or not entry.places or row.remote or row.proto != TCP:
         return []
     listeners = [row]
     if row.own_only:  # it is private to its virtual IP, so another listener may take precedence
         listeners += [item for item in rows if item.program == row.program and item.proto == TCP and not item.remote]
+    name = entry.identity.name or ""
     opened = [item for item in entry.options.open if item.is_for(row) and item.places()[0] in entry.places]
     return [
         *(place for place in entry.places if row in place.select(listeners)),
         *(place for place in entry.forwarded_places if Opening(place.host_port, place.host_port).is_for(row)),
-        *(Url(assigned_host(entry.identity.name or "", labels), item.host_port) for item in opened),
+        *(Url(names.host_of(name), item.host_port) for item in opened if name in names),
     ]
 
 

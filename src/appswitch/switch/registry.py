@@ -15,12 +15,13 @@ from typing import Any, NamedTuple
 
 from appswitch.linux.isolation import namespace
 from appswitch.linux.process import program_processes
+from appswitch.model import derived_names
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags, focus
 from appswitch.model.apps.opening import Opening
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Claim, Identity, Refusal
-from appswitch.model.options import publication
+from appswitch.model.options import forwarder_tags, publication
 from appswitch.model.options.allow_list import link_local_entries
 from appswitch.model.options.exposure import Exposure, PublishedSocket
 from appswitch.model.options.publication import GatewayPort, Publication
@@ -84,6 +85,8 @@ class ProgramEntry:
     #: The path of its profile, and the folder in which its sandbox has started, or "". Both serve only messages.
     profile: str = ""
     sandbox_folder: str = ""
+    #: The user who has named that profile. With `--user`, that is root.
+    profile_user: int = 0
     #: The running programs that its variables named at its start. They only guide placement, and are not saved.
     peers: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
     #: Whether this supervisor had no room for descriptors that the program's worker wanted to store. It is not saved.
@@ -113,6 +116,12 @@ class ProgramEntry:
     def is_made_by_root(self) -> bool:
         """Whether root has made its namespaces. With `--user` alone, the user makes them."""
         return self.identity.uid == 0 or self.container is not None or self.options.generator == trap_options.KERNEL
+
+    @property
+    def claimant(self) -> int:
+        """The user for whom it holds its name and address. Root's forwarder holds them for the user of its target."""
+        guest_of = None if self.container else forwarder_tags.guest_of(self.identity)
+        return self.identity.uid if guest_of is None else guest_of
 
     @property
     def wants_signal_tracer(self) -> bool:
@@ -169,6 +178,7 @@ class ProgramEntry:
             "interrupted_call": self.interrupted_call,
             "proxy_password": self.proxy_password,
             "profile": self.profile,
+            "profile_user": self.profile_user,
             "sandbox_folder": self.sandbox_folder,
         }
 
@@ -192,6 +202,7 @@ class ProgramEntry:
         entry.interrupted_call = document.get("interrupted_call")
         entry.proxy_password = document.get("proxy_password", "")
         entry.profile = document.get("profile", "")
+        entry.profile_user = document.get("profile_user", uid)
         entry.sandbox_folder = document.get("sandbox_folder", "")
         entry.places = [PublishedSocket(*place) for place in document["places"]]
         rest = iter(fds)
@@ -243,6 +254,14 @@ def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], h
             f"the hostname {hostname!r} is already a name of {unpack(min(filter(None, taken)))}: choose another "
             "with --hostname=NAME"
         )
+
+
+def _related_claims(name: str, hosts: Table | None) -> list[Claim]:
+    """Return the cluster's claims to a name, to the one that it is derived from, and to its subdomains."""
+    if hosts is None:
+        return []
+    vips = {hosts.vip_of(name), hosts.vip_of(derived_names.source_name(name) or name), *hosts.vips_below(name)}
+    return [claim for vip in filter(None, vips) for claim in hosts.claims(vip)]
 
 
 def _check_application(identity: Identity, others: Iterable[Identity]) -> None:
@@ -321,6 +340,9 @@ class Registry:
             is_instance_address=is_instance_address,
             is_real=partial(self._is_named_as_real, request.options.egress_allow),
         )
+        for name in filter(None, (request.name, request.hostname)) if uid != 0 else ():
+            claims = [*itertools.chain(*live.values()), *_related_claims(name, hosts)]
+            derived_names.check(name, uid, claims, is_shared=is_shared(name, self._shared))
         self.check_allow_list(request.options.egress_allow)
         _check_application(identity, (entry.identity for entry in self._holding()))
         if request.hostname is not None:
@@ -413,11 +435,10 @@ class Registry:
     def _wanted(self, entry: ProgramEntry) -> list[Claim]:
         """Return a program's claims to its address: one for its name, and one for a different hostname."""
         identity, hostname = entry.identity, entry.hostname
-        claims = [
-            Claim(identity.name, identity.vip, identity.uid, identity.derived, is_shared(identity.name, self._shared))
-        ]
+        uid = entry.claimant
+        claims = [Claim(identity.name, identity.vip, uid, identity.derived, is_shared(identity.name, self._shared))]
         if hostname not in (None, identity.name):
-            claims.append(Claim(hostname, identity.vip, identity.uid, False, is_shared(hostname, self._shared)))
+            claims.append(Claim(hostname, identity.vip, uid, False, is_shared(hostname, self._shared)))
         return claims
 
     def release(self, number: int) -> ProgramEntry | None:

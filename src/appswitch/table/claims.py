@@ -81,6 +81,10 @@ class Claims:
         value = txn.get(_name_key(name), db=self._names) if 0 < len(name) < _NAME_LENGTH_LIMIT else None
         return None if value is None else bytes(unpack(value)[0][2])
 
+    def vips_below(self, name: str, txn: Any) -> list[bytes]:
+        """Return the virtual IPs of the subdomains of a name."""
+        return [bytes(unpack(value)[0][2]) for _, value in with_prefix(txn, self._names, _name_key(name) + b".")]
+
     def admitted(self, vip: bytes, txn: Any) -> list[Claim]:
         """Return the admitted claims of all hosts to a virtual IP. This host's claims have an empty `host`."""
         this_host = self.own_name(txn)

@@ -627,6 +627,11 @@ class Table:
         with self._env.begin() as txn:
             return self._claims.vip_of(name, txn)
 
+    def vips_below(self, name: str) -> list[bytes]:
+        """Return the virtual IPs of the subdomains of a name."""
+        with self._env.begin() as txn:
+            return self._claims.vips_below(name, txn)
+
     def names_of(self, vip: bytes) -> list[str] | None:
         """Return the names at a virtual IP, or None if it is unclaimed."""
         with self._env.begin() as txn:

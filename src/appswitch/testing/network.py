@@ -22,6 +22,8 @@ from appswitch.features.apps import logs
 from appswitch.features.apps.plan import OPTIONAL_PORTS_VARIABLE
 from appswitch.features.apps.state import StateDir
 from appswitch.features.forward.job import Job, PortForward
+from appswitch.features.forward.listeners import listen_privately
+from appswitch.linux.sockets import sock_diag
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.telemetry.flow import MAX_LIMIT
 from appswitch.switch.api import documents
@@ -40,6 +42,7 @@ from appswitch.testing.options import (
 )
 from appswitch.testing.process import ProcessSpec, RunningProgram, Stream, now
 from appswitch.testing.readiness import Ready, wait_until_ready
+from appswitch.text.listen_address import LOOPBACK
 
 #: Seconds that a program or an application may take to become ready.
 _READY_TIMEOUT = 30.0
@@ -49,6 +52,10 @@ _HEALTH_INTERVAL = 0.5
 _FLOW_TIME_RESOLUTION = 0.001
 #: Matches the warning in an application's log about a Procfile's port that another program has.
 _BUSY_PORT = re.compile(r"port (\d+) is not open to browsers, because .* is in use")
+#: The manager passes only the standard streams. So a forwarder's sock_diag socket arrives as standard output, and this
+#: prefix of its command moves it to a descriptor of its own.
+_NETLINK = 3
+_WITH_NETLINK = ("/bin/sh", "-c", f'exec "$@" {_NETLINK}<&1 >&2', "sh")
 
 
 class Network:
@@ -73,7 +80,7 @@ class Network:
         self._open_manager: ManagerClient | None = None
         self._cleanup = ExitStack()
         self._opened_at = 0.0
-        self._addresses: dict[tuple[str, int], tuple[str, int]] = {}
+        self._addresses: dict[tuple[str, int, bool], tuple[str, int]] = {}
 
     def __enter__(self) -> Self:
         if self._open_manager is not None:
@@ -266,25 +273,36 @@ class Network:
             warnings.warn(f"port {port} of this host leads to another program: {advice}", RuntimeWarning, stacklevel=2)
         return app
 
-    def address(self, name: str, port: int) -> tuple[str, int]:
+    def address(self, name: str, port: int, *, all_users: bool = False) -> tuple[str, int]:
         """Return a host and a port at which the calling process can reach a TCP service.
 
         A caller outside AppSwitch gets a port of 127.0.0.1 that is forwarded to the service. Under `pytest
         --appswitch`, the caller reaches the service directly, so it gets `name` and `port` back.
+
+        The port admits only the caller's user, and no program of another switch, even with `--host-port`. With
+        `all_users`, it admits every user and program of the machine.
         """
         check_port(port)
         if self.is_inside:
             return name, port
-        if (name, port) not in self._addresses:
-            forwarder = Job([PortForward(0, name, port)], listeners=[[0]]).command()
-            with socket.create_server(("127.0.0.1", 0)) as listener:
-                spec = self._program(forwarder, None, "/", {"transport": "tcp"}, with_defaults=False)
-                spec = spec._replace(stdin=listener.fileno())
-                wait_until_ready(
-                    self._manager.run_dir, self._spawn(spec), "start", has_check=False, timeout=_READY_TIMEOUT
-                )
-                self._addresses[name, port] = listener.getsockname()
-        return self._addresses[name, port]
+        if (key := (name, port, all_users)) not in self._addresses:
+            self._addresses[key] = self._start_forwarder(PortForward(0, name, port), all_users=all_users)
+        return self._addresses[key]
+
+    def _start_forwarder(self, forward: PortForward, *, all_users: bool) -> tuple[str, int]:
+        """Forward a free port of the caller's loopback, and return its address."""
+        job = Job([forward], listeners=[[0]], netlink=-1 if all_users else _NETLINK)
+        spec = self._program(job.command(), None, "/", {"transport": "tcp"}, with_defaults=False)
+        with socket.socket() as listener, sock_diag.open_socket() as netlink:
+            if all_users:
+                listener.bind((LOOPBACK, 0))
+                listener.listen()
+            else:
+                listen_privately(listener, LOOPBACK, 0)
+                spec = spec._replace(argv=[*_WITH_NETLINK, *spec.argv], stdout=netlink.fileno())
+            process = self._spawn(spec._replace(stdin=listener.fileno()))
+            wait_until_ready(self._manager.run_dir, process, "start", has_check=False, timeout=_READY_TIMEOUT)
+            return LOOPBACK, listener.getsockname()[1]
 
     # Traffic
 

@@ -55,6 +55,7 @@ from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
 from appswitch.trap.inspection.live_ends import LiveEnds
 from appswitch.trap.inspection.namespaces import NestedNamespace, is_nested
 from appswitch.trap.listeners.listeners import Listeners
+from appswitch.trap.listeners.user_counts import UserCounts
 from appswitch.trap.memory import ExitCollector, MemoryReclaimer
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
@@ -161,6 +162,7 @@ class Worker:
             self.diag,
             self.hosts,
             per_user=settings.listeners_per_user,
+            user_counts=UserCounts(f"{settings.run_dir}/state/listeners", settings.index),
             on_readable=partial(reactions.queue_ready, self),
             new_acceptor=partial(reactions.real_port_acceptor, self),
             changed=partial(reactions.row_changed, self),

@@ -6,10 +6,12 @@ Every request is authenticated. Loopback alone is no protection: any local user 
 from __future__ import annotations
 
 import json
+import os
 import re
 import secrets
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from http import HTTPStatus
 from pathlib import Path
@@ -95,6 +97,25 @@ def _load_files() -> dict[str, Response]:
         for path in paths
         if path.suffix in _MEDIA_TYPES
     }
+
+
+class BrowserLaunch:
+    """Passes the one-time URL to the browser that `ui` starts, whose command line every user can read.
+
+    The browser gets an address without a secret, at a port of its own. That redirects one request of our own user.
+    """
+
+    def __init__(self, url: str) -> None:
+        self._unused = [url]
+
+    def answer(self, request: HttpRequest) -> Response:
+        _check_origin(request)
+        if request.uid == os.geteuid() and (request.method, request.path) == ("GET", "/"):
+            with suppress(IndexError):
+                headers = {"Refresh": f"0; url={self._unused.pop()}", **_SECURITY_HEADERS}
+                return Response(b"", "text/html", headers=headers)
+        text = b"open the last link that `appswitch ui` printed\n"
+        return Response(text, _TEXT, HTTPStatus.FORBIDDEN, _SECURITY_HEADERS)
 
 
 class MapSite:

@@ -57,9 +57,9 @@ class Shop:
         return self._stack.enter_context(closing(start_actor(self.switch, self._public, self._python, name, tags=tags)))
 
     @contextmanager
-    def ui(self) -> Iterator[tuple[Program, str]]:
+    def ui(self, **env: str) -> Iterator[tuple[Program, str]]:
         """`appswitch ui` and its link."""
-        program = self.switch.start([self.command, "ui"], "ui", MYSELF)
+        program = self.switch.start([self.command, "ui"], "ui", MYSELF, env)
         try:
             yield program, program.wait_output(r"(http://\S+)\n")[1]
         finally:

@@ -1,15 +1,20 @@
 """Who gets the page of `appswitch ui`."""
 
+import os
 import signal
 import socket
 from collections.abc import Iterator
+from contextlib import closing
 from http.cookies import SimpleCookie
+from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import pytest
 
+from support.modes import MYSELF, ORDINARY
 from system.api.shop import Shop, fetch
+from system.service.acting import start_actor
 
 pytestmark = pytest.mark.security
 
@@ -64,3 +69,21 @@ def test_it_serves_only_what_the_page_needs(visit: Visit) -> None:
 def test_it_holds_the_port_of_one_address_only(visit: Visit, shop: Shop) -> None:
     socket.create_server(("127.0.0.2", visit.port)).close()
     assert "choose another port" in shop.switch.control("ui", "--port", str(visit.port), status=1).stderr
+
+
+@pytest.mark.skipif(MYSELF.uid != 0, reason="two users are needed")
+def test_the_command_line_of_the_browser_admits_no_other_user(shop: Shop, actor_file: Path, python: str) -> None:
+    with shop.ui(BROWSER="/bin/echo browser %s") as (program, link):
+        address = program.wait_output(r"browser (\S+)\n")[1]
+        assert urlsplit(link).query.removeprefix("secret=") not in address
+        port = urlsplit(address).port
+        assert port
+        with socket.socket() as sock:
+            os.fchown(sock.fileno(), ORDINARY.uid, -1)
+            sock.connect(("127.0.0.1", port))
+            sock.sendall(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert sock.recv(12, socket.MSG_WAITALL) == b"HTTP/1.1 403"
+        with closing(start_actor(shop.switch, actor_file.parent, python, options=["--host-port", str(port)])) as actor:
+            assert actor.errno(f"call('127.0.0.1', {port})") is not None
+        assert fetch(port, "/", Host="site.test")[0].status == 403
+        assert [fetch(port, "/")[0].headers["Refresh"] for _ in range(2)] == [f"0; url={link}", None]

@@ -4,10 +4,12 @@ import os
 import resource
 import socket
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from appswitch.table.store import Table
 from support.modes import MODES, Person, possible
 from support.program import wait_until
 from support.switch import Switch
@@ -78,6 +80,30 @@ def test_programs_and_listeners_per_user_are_limited(new_switch: Callable[..., S
     first.close()
     wait_until(lambda: len(switch.cli("ps", "-o", "json")) == 2, lambda: "its end")
     switch.check(["/bin/true"], status=0)
+
+
+@root
+@pytest.mark.security
+@pytest.mark.parametrize("mode", [MODES[2]], ids=str)
+def test_the_limit_of_listeners_counts_for_all_workers(new_switch: Callable[..., Switch], acting: Start) -> None:
+    switch = new_switch()
+    switch.up("--per-user", "2", "--workers", "2")
+    first = acting(switch)
+    first("held = [listen(1000 + n) for n in range(5)]")
+    second = acting(switch)
+    second("held = [listen(2000 + n) for n in range(2)]")
+    with closing(Table(str(switch.run_dir / "table"), readonly=True)) as table:
+        assert {record["worker"] for record in table.programs().values()} == {0, 1}
+    assert first.errno("listen(1000)") == "EADDRINUSE"
+    second("held.append(listen(2002))")
+    assert first.errno("listen(3000)") == second.errno("listen(3000)") == "ENOBUFS"
+
+    switch.up("--upgrade")
+    assert first.errno("listen(3000)") == second.errno("listen(3000)") == "ENOBUFS"
+
+    first("held.pop().close()")
+    wait_until(lambda: second.errno("held.append(listen(3000))") is None, lambda: "room for one more")
+    assert second.errno("listen(3001)") == "ENOBUFS"
 
 
 @pytest.mark.parametrize("mode", [MODES[1]], ids=str)

@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ from appswitch.control import client
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetAllowLists
 from appswitch.testing import Network, NotReadyError, RunOptions, SwitchError
-from support.modes import MODES, possible
+from support.modes import MODES, MYSELF, ORDINARY, possible
 from support.needs import need
 from support.program import DEADLINE, wait_until
 from support.switch import Switch, pids_with_environment
@@ -156,6 +157,28 @@ def test_the_end_of_a_scope_stops_its_daemons_only(network: Network) -> None:
         assert pids_with_environment(f"DAEMON_OF={network.run_dir}")
     assert not pids_with_environment(f"DAEMON_OF={network.run_dir}")
     assert kept.poll() is None
+
+
+@pytest.mark.slow
+@pytest.mark.security
+@pytest.mark.skipif(MYSELF.uid != 0, reason="two users are needed")
+def test_an_address_admits_only_its_own_user(network: Network) -> None:
+    def greeting_for(uid: int, address: tuple[str, int]) -> bytes:
+        with socket.socket() as sock, suppress(ConnectionResetError):
+            os.fchown(sock.fileno(), uid, -1)
+            sock.settimeout(DEADLINE)
+            sock.connect(address)
+            return sock.recv(9)
+        return b""
+
+    network.start([*SERVER, "80", "db"], name="db")
+    private, public = network.address("db", 80), network.address("db", 80, all_users=True)
+    assert [greeting_for(uid, private) for uid in (0, ORDINARY.uid)] == [b"db", b""]
+    assert [greeting_for(uid, public) for uid in (0, ORDINARY.uid)] == [b"db", b"db"]
+    with Network() as other:
+        for (host, port), expected in ((private, b""), (public, b"db")):
+            done = other.run(["busybox", "nc", host, str(port)], host_port=port, input=b"", capture_output=True)
+            assert done.stdout == expected
 
 
 @pytest.mark.extended

@@ -13,6 +13,7 @@ from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import Counters
 from appswitch.trap.events import Events
 from appswitch.trap.listeners.listeners import DROP_BATCH, Listeners
+from appswitch.trap.listeners.user_counts import UserCounts
 from appswitch.trap.program import Failure
 from appswitch.trap.sockets import Listener
 
@@ -46,6 +47,7 @@ def scene(tmp_path, monkeypatch):
         diag=None,
         hosts=SimpleNamespace(node=LocalNode()),
         per_user=1000,
+        user_counts=UserCounts("counts", 0),
         on_readable=None,
         new_acceptor=None,
         changed=changed.append,
@@ -133,9 +135,26 @@ def test_a_user_at_the_limit_does_not_wait_for_the_sweep_of_others(scene, monkey
         scene.listen()
     mine = [scene.listen(uid=7) for _ in range(2)]
     program = SimpleNamespace(identity=SimpleNamespace(uid=7))
-    with pytest.raises(Failure):
-        scene.listeners.check_limit(program)
-    monkeypatch.setattr(scene.listeners, "_swept_at", -1.0)
+    with pytest.raises(Failure), scene.listeners.within_limit(program):
+        pass
+    monkeypatch.setattr(scene.listeners, "_limit_swept_at", -1.0)
     scene.live.clear()
-    scene.listeners.check_limit(program)
-    assert not {listener.cookie for listener in mine} & {row.cookie for row in scene.table.services()}
+    with scene.listeners.within_limit(program):
+        assert not {listener.cookie for listener in mine} & {row.cookie for row in scene.table.services()}
+
+
+@pytest.mark.security
+def test_the_listeners_of_another_worker_count_until_they_close(scene, monkeypatch):
+    monkeypatch.setattr(scene.listeners, "_per_user", 2)
+    program = SimpleNamespace(identity=SimpleNamespace(uid=7))
+    other_worker = UserCounts("counts", 1)
+    other_worker.add(7, 1001)
+    scene.live[1001] = True
+    assert other_worker.take_slot(7) == 2  # it is in the middle of a listen()
+    with pytest.raises(Failure), scene.listeners.within_limit(program):
+        pass
+    other_worker.add(7, 1002)  # this one closes, and its idle worker does not notice
+    monkeypatch.setattr(scene.listeners, "_limit_swept_at", -1.0)
+    with scene.listeners.within_limit(program):
+        scene.listen(uid=7)
+    assert other_worker.take_slot(7) == 3

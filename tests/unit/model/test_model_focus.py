@@ -7,7 +7,7 @@ import pytest
 
 from appswitch.model.apps.focus import MAX_REMEMBERED, FocusState, RankedCopy
 from appswitch.model.apps.opening import Opening
-from appswitch.model.apps.url_names import assign_labels, assigned_host, localhost_url, name_for, url_label
+from appswitch.model.apps.url_names import NameOwner, localhost_url, url_label
 from appswitch.model.options.exposure import PublishedSocket
 
 
@@ -19,13 +19,51 @@ def test_a_label_is_valid_and_distinct():
     assert all(re.fullmatch(r"(?!-)[a-z0-9-]{1,63}(?<!-)", label) for label in labels)
 
 
+def url_names(*running, stopped=()):
+    """Return the names in URLs, given each name with its user, earliest first."""
+    state = FocusState()
+    state.set_running(NameOwner(*owner) for owner in running)
+    for name, uid in (*running, *stopped):
+        state.remember(uid, [name])
+    return state.url_names()
+
+
 @pytest.mark.security
-def test_a_label_stays_with_its_owner_unless_it_is_another_name():
-    labels = assign_labels(["a.shop", "a_shop"], {})
-    assert assign_labels(["a_shop", "a.shop"], labels) == labels == {"a-shop": "a.shop"}
-    assert [assigned_host(name, labels) for name in ("a.shop", "a_shop")] == ["a-shop.localhost", "a_shop.localhost"]
+def test_a_label_stays_with_its_owner_unless_it_is_another_name_of_that_user():
+    state = FocusState()
+    for names in (["a.shop", "a_shop"], ["a_shop", "a.shop"]):
+        state.set_running(NameOwner(name, 1) for name in names)
+        assert state.url_names().labels == {"a-shop": "a.shop"}
+    assert list(map(state.url_names().host_of, ("a.shop", "a_shop"))) == ["a-shop.localhost", "a_shop.localhost"]
     for names in (["a-shop", "a.shop"], ["a.shop", "a-shop"]):
-        assert assign_labels(names, labels) == {"a-shop": "a-shop"}
+        assert url_names(*((name, 1) for name in names)).labels == {"a-shop": "a-shop"}
+    assert url_names(("a.shop", 1), ("a-shop", 2)).labels == {"a-shop": "a.shop"}
+
+
+@pytest.mark.security
+@pytest.mark.parametrize(
+    ("host", "later", "for_its_user"),
+    [("a-shop", "a-shop", "a-shop"), ("b.a-shop", "b.a-shop", "b.a-shop"), ("b.a.shop", "b-a-shop", None)],
+)
+def test_a_later_name_of_another_user_takes_a_host_only_for_that_user(host, later, for_its_user):
+    running, stopped = url_names(("a.shop", 1), (later, 2)), url_names(("a.shop", 1), stopped=[(later, 2)])
+    for names in (running, stopped):
+        for uid in (0, 1, 3, None):
+            assert names.name_for(f"{host}.localhost", {"a.shop", later}, lambda uid=uid: uid) == "a.shop"
+    assert running.name_for(f"{host}.localhost", {"a.shop", later}, lambda: 2) == for_its_user
+
+
+@pytest.mark.security
+def test_a_later_parent_domain_takes_no_host():
+    names = url_names(("fix.shop", 1), ("shop", 2))
+    assert {names.name_for("fix.shop.localhost", names, lambda uid=uid: uid) for uid in range(4)} == {"fix.shop"}
+
+
+def test_labels_stay_across_an_upgrade():
+    released = {"copies": [], "labels": {"a-shop": "a_shop"}, "known": [[1, ["old", "a.shop"]], [2, ["a_shop"]]]}
+    state = FocusState.from_document(released)
+    state.set_running([NameOwner("a.shop", 1), NameOwner("a_shop", 2)])
+    assert FocusState.from_document(state.document()).url_names().labels == released["labels"]
 
 
 @pytest.mark.parametrize(
@@ -38,9 +76,9 @@ def test_a_label_stays_with_its_owner_unless_it_is_another_name():
 )
 def test_the_name_that_a_host_selects(host, name):
     running = ["shop", "fix.shop"]
-    reserved = {url_label(each) for each in (*running, "old_a.shop")}
-    assert name_for(f"{host}.localhost", running, assign_labels(running, {}), reserved) == name
-    assert name_for(host, running, assign_labels(running, {}), reserved) is None
+    names = url_names(*((each, 1) for each in running), stopped=[("old_a.shop", 1)])
+    assert names.name_for(f"{host}.localhost", running, lambda: 1) == name
+    assert names.name_for(host, running, lambda: 1) is None
 
 
 def test_each_port_goes_to_a_users_first_copy_that_claims_it():

@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 
-from appswitch.cli.ask import ask
+from appswitch.cli.ask import ask, connect_switch
 from appswitch.cli.main import print_result, print_status, print_stderr, warn
 from appswitch.cli.output.formatting import Row, printable
 from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.control import sandbox_socket
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import ChangeAllowLists, GetAllowLists
+from appswitch.control.requests import ChangeAllowLists, GetAllowLists, ListPrograms
 from appswitch.launch import allow_list_file
 from appswitch.model.apps import app_tags
 from appswitch.model.options import allow_list, allow_list_changes
@@ -44,17 +44,30 @@ def main(values: Values) -> int:
     if any(row["part"] for row in rows):
         _tell_runners(values, target, rows, entries)
     print_status(indented(rows) if as_json else _summary(target, entries, is_removal, result["changed"]))
-    for path in result.get("profiles", ()):
-        _show_lasting_change(path, entries, is_removal=is_removal, as_json=as_json)
+    for path, uid in _profiles(values, result):
+        _show_lasting_change(path, uid, entries, is_removal=is_removal, as_json=as_json)
     for warning in result["warnings"]:
         warn(warning)
     return _check_removed(rows, entries) if is_removal else 0
 
 
-def _show_lasting_change(profile_path: str, entries: str, *, is_removal: bool, as_json: bool) -> None:
+def _profiles(values: Values, result: Row) -> list[tuple[str, int | None]]:
+    """Return the path of each changed program's profile, with the user who has named it, or None if that is unknown."""
+    if not (paths := result.get("profiles")):
+        return []
+    with connect_switch(values) as connection:
+        if connection.uid != 0:  # a user's switch can claim anything
+            return [(path, connection.uid) for path in paths]
+    if "profile_users" in result:
+        return list(zip(paths, result["profile_users"], strict=True))
+    users = {row["uid"] for row in ask(values, ListPrograms()) if row["id"] in result["programs"]}  # up to 0.7.0
+    return [(path, min(users) if len(users) == 1 else None) for path in paths]
+
+
+def _show_lasting_change(profile_path: str, uid: int | None, entries: str, *, is_removal: bool, as_json: bool) -> None:
     from appswitch.cli.profiles import lasting_change  # imported late, because it loads the TOML parser
 
-    for line in lasting_change.advice(profile_path, entries, is_removal=is_removal).splitlines():
+    for line in lasting_change.advice(profile_path, uid, entries, is_removal=is_removal).splitlines():
         (print_stderr if as_json else print_status)(line)
 
 

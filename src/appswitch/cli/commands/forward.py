@@ -149,7 +149,7 @@ def _listings(values: Values) -> Listings:
 
 def _check_targets(values: Values, listings: Listings, job: Job, options: RunOptions) -> tuple[Job, RunOptions]:
     """Warn of targets that are not up, and return what `Listings.complete` does. Raises ForwardError."""
-    job, options = listings.complete(job, options)
+    job, options = listings.complete(job, options, os.geteuid())
     for forward in job.forwards if job.is_strict else ():
         if warning := listings.check(forward):
             warn(warning)

@@ -20,6 +20,7 @@ from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, Values
 from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, GetTrustStatus, ListMembers, ManageTrust
+from appswitch.linux.isolation import untrusted
 from appswitch.model import capabilities
 from appswitch.text import saved_text
 from appswitch.text.names import format_each, group_names
@@ -193,7 +194,8 @@ def _import(values: Values, args: list[str]) -> int:
 
 def _read_authority(path: str) -> str:
     try:
-        with open(sys.stdin.fileno() if path == "-" else path, "rb", closefd=path != "-") as file:
+        source = sys.stdin.fileno() if path == "-" else path
+        with open(source, "rb", closefd=path != "-", opener=untrusted.open_file) as file:
             text = saved_text.decode(file.read(_MAX_FILE_SIZE))
     except OSError as error:
         raise SwitchError(f"cannot read {path} ({error.strerror}): check its path and permissions") from None

@@ -6,16 +6,19 @@ import os
 import socket
 import threading
 import webbrowser
+from contextlib import ExitStack
 
 from appswitch.cli.main import print_status
 from appswitch.cli.parsing.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.client import Client
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
-from appswitch.switch.api.web import HttpServer
+from appswitch.linux.sockets import sock_diag
+from appswitch.model.address import pack
+from appswitch.switch.api.web import Application, HttpServer
 from appswitch.text.listen_address import LOOPBACK
 from appswitch.text.number import whole
-from appswitch.ui.site import MapSite
+from appswitch.ui.site import BrowserLaunch, MapSite
 
 
 def main(values: Values) -> int:
@@ -26,7 +29,7 @@ def main(values: Values) -> int:
     client = Client(values.one("--run-dir"))
     client.status()  # fails early if no switch is up
     run_dir = paths.explicit_run_dir(values.one("--run-dir"), {})
-    with _listen(requested_port) as listener:
+    with _listen(requested_port) as listener, ExitStack() as stack:
         port = listener.getsockname()[1]
         site: MapSite = MapSite(
             client,
@@ -37,10 +40,24 @@ def main(values: Values) -> int:
         print_status(f"The map is at {url}\nThe link works once. Press Ctrl-C to stop.")
         if "SSH_CONNECTION" in os.environ:
             print_status(f"To reach it from your own machine: ssh -L {port}:{LOOPBACK}:{port} {socket.gethostname()}")
+        applications: dict[socket.socket, Application] = {listener: site.answer}
         if not values.flag("--no-browser") and any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))):
-            threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()
-        HttpServer({listener: site.answer}).serve()
+            launch = stack.enter_context(_listen(0))
+            sock_diag.mark_as_private(launch)  # a sandbox with host ports has our user too
+            applications[launch] = BrowserLaunch(url).answer
+            address = f"http://{LOOPBACK}:{launch.getsockname()[1]}/"
+            threading.Thread(target=webbrowser.open, args=(address,), daemon=True).start()
+        HttpServer(applications, _user_of).serve()
     return 0
+
+
+def _user_of(sock: socket.socket) -> int | None:
+    """Return the user of a client at this machine's loopback, or None if that is unknown."""
+    try:
+        client, server = ((pack(address), port) for address, port in (sock.getpeername(), sock.getsockname()))
+        return sock_diag.tcp_owner(client, server)
+    except OSError:
+        return None
 
 
 def _listen(port: int) -> socket.socket:

@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import os
 import tomllib
+from collections.abc import Callable
 from typing import Any
 
 from appswitch.control.errors import SwitchError
+from appswitch.linux.isolation import untrusted
 from appswitch.model.options import profile
 from appswitch.model.sandbox.user_folders import UserFolders
 from appswitch.text import saved_text, toml_errors, toml_limits
@@ -61,13 +63,17 @@ def find(name: str) -> str:
     raise SwitchError(f"there is no profile {path}{hint}")
 
 
-def read(path: str) -> dict[str, Any]:
-    """Return the document in a profile's file. Raises SwitchError."""
+def _read_own(path: str, max_size: int) -> bytes:
     if not os.path.isfile(path):
         raise SwitchError(f"the profile {path} is not a regular file, or a link to one: replace it")
+    with open(path, "rb", opener=untrusted.open_file) as file:
+        return file.read(max_size)
+
+
+def read(path: str, read_bytes: Callable[[str, int], bytes] = _read_own) -> dict[str, Any]:
+    """Return the document in a profile's file. `read_bytes` takes its path and a maximum size. Raises SwitchError."""
     try:
-        with open(path, "rb") as file:
-            data = file.read(MAX_FILE_SIZE + 1)
+        data = read_bytes(path, MAX_FILE_SIZE + 1)
         if len(data) > MAX_FILE_SIZE:
             raise SwitchError(f"the profile {path} exceeds {MAX_FILE_SIZE >> 20} MiB: move long lists to an @FILE")
         text = saved_text.decode(data).replace("\r\n", "\n").replace("\r", "\n")

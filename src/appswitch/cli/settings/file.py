@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from appswitch.cli.main import warn
 from appswitch.cli.parsing.options import UsageError, suggestion
 from appswitch.control.errors import SwitchError
+from appswitch.linux.isolation import untrusted
 from appswitch.switch.settings.spec import SETTINGS, SwitchSpec
 from appswitch.text import saved_text
 from appswitch.text.toml_limits import check_limits
@@ -54,7 +55,7 @@ def locate(option: str | None, environ: Mapping[str, str], uid: int) -> tuple[st
 def read(path: str, required: bool) -> SettingsFile:
     """Read the file, and warn if it exposes a secret. Raises SwitchError if it is invalid or has an unknown key."""
     try:
-        with open(path, "rb") as stream:
+        with open(path, "rb", opener=untrusted.open_file) as stream:
             data, mode = stream.read(_MAX_SIZE + 1), os.fstat(stream.fileno()).st_mode
     except (FileNotFoundError, NotADirectoryError):
         if required:

@@ -50,17 +50,18 @@ class Listings:
             if is_near_end and forward.local_port == forward.port:
                 raise ForwardError(f"{forward.target} is this forwarder itself: give --via another machine")
 
-    def complete(self, job: Job, options: RunOptions) -> tuple[Job, RunOptions]:
+    def complete(self, job: Job, options: RunOptions, uid: int) -> tuple[Job, RunOptions]:
         """Add the hosts to connect to, and an application's identity if one is needed. Raises ForwardError.
 
         A part that listens only on localhost is reached from inside its application, as by a command of `app run`.
+        `uid` is the forwarder's user. Root joins another user's application only as a guest.
         """
         advice = {each.host: self._advice(each.host) for each in job.forwards if not self.knows(each)}
         hosts = {each.target: each.host.partition("/")[0] for each in job.forwards if "/" in each.host}
         private = dict(job.parts)
         for forward in job.forwards:
             if row := self._private_part(forward, may_assume="name" not in options):
-                private[forward.target] = {key: row.get(key) for key in ("name", "vip", "tags", "bound")}
+                private[forward.target] = {key: row.get(key) for key in ("name", "vip", "tags", "bound", "uid")}
         for target, row in private.items():
             hosts[target] = LOCALHOST if row["bound"] in (None, "127.0.0.1", "::1") else row["bound"]
         job = job._replace(advice=advice, hosts=hosts, parts=private)
@@ -73,9 +74,11 @@ class Listings:
         if len({row["name"] for row in private.values()}) > 1 or any(each.is_to_loopback for each in job.forwards):
             raise ForwardError(f"{problem}: give it an `appswitch forward` of its own")
         tags = {tag for row in private.values() for tag in app_tags.pairs(row["tags"]) if tag[0] == GROUP}
-        # The digest differs between hosts, and only this host's copy checks it.
-        copy = next((row for row in self._programs if row["name"] == part["name"] and row["part"]), part)
-        tags |= {(app_tags.FILE, digest) for digest in app_tags.file_digests(app_tags.pairs(copy["tags"]))}
+        if uid == 0 and part.get("uid"):
+            tags.add((forwarder_tags.GUEST_OF, str(part["uid"])))
+        else:  # the digest differs between hosts, and only this host's copy checks it
+            copy = next((row for row in self._programs if row["name"] == part["name"] and row["part"]), part)
+            tags |= {(app_tags.FILE, digest) for digest in app_tags.file_digests(app_tags.pairs(copy["tags"]))}
         tags.add((app_tags.PART, f"{part['name']}/{app_tags.COMMAND_PART}"))
         return job, with_tags(options | {"name": [part["name"]], "ip": [part["vip"]]}, *sorted(tags))
 

@@ -44,6 +44,15 @@ class ForwarderBackend(Protocol):
         """Take ownership of a client of the forward with this index. It has the options of `splice.prepare`."""
 
 
+def listen_privately(sock: socket.socket, address: str, port: int) -> None:
+    """Make a new socket a listener for a job with `netlink`, to which no host port leads. Raises OSError."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    sock_diag.mark_as_private(sock)
+    prepare(sock)  # its clients inherit that, which saves them several trapped calls
+    sock.bind((address, port))
+    sock.listen(_BACKLOG)
+
+
 def open_on_machine(forward: PortForward) -> tuple[PortForward, list[int]]:
     """Listen at 127.0.0.1 and ::1. Return the forward with its port, and the descriptors. Raises ForwardError."""
     port = forward.local_port
@@ -52,11 +61,7 @@ def open_on_machine(forward: PortForward) -> tuple[PortForward, list[int]]:
         for family, address in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
             try:
                 sock = stack.enter_context(socket.socket(family))
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                sock_diag.mark_as_private(sock)
-                prepare(sock)  # its clients inherit that, which saves them several trapped calls
-                sock.bind((address, port))
-                sock.listen(_BACKLOG)
+                listen_privately(sock, address, port)
             except OSError as error:
                 if listeners and error.errno in _NO_IPV6:
                     break

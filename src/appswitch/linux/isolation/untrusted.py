@@ -149,7 +149,7 @@ def _open_as(uid: int, path: str, flags: int, folder: int) -> int:
         return mounts.open_without_magic_links(folder, path, flags), threading.get_native_id()
 
     try:
-        file, thread = credentials.call_as(_account(uid), open_in_thread)
+        file, thread = credentials.call_as(account_of(uid), open_in_thread)
     except PermissionError as error:
         raise PermissionError(error.errno, f"the path has a link of user {uid}, who may not open its target") from None
     while os.path.exists(f"/proc/self/task/{thread}"):  # until it has exited, `run` could create no user namespace
@@ -157,7 +157,8 @@ def _open_as(uid: int, path: str, flags: int, folder: int) -> int:
     return file
 
 
-def _account(uid: int) -> Credentials:
+def account_of(uid: int) -> Credentials:
+    """Return a user's IDs and groups. One without a passwd entry has no group."""
     try:
         found = user.find(str(uid))
     except LookupError:

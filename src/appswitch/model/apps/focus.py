@@ -11,6 +11,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, NamedTuple
 
 from appswitch.model.apps import app_tags
+from appswitch.model.apps.url_names import NameOwner, UrlNames, url_label
 from appswitch.model.identity import Tags
 from appswitch.model.options.exposure import PublishedSocket
 
@@ -72,11 +73,11 @@ class Rank(NamedTuple):
 class FocusState:
     """The running `copies` in order of rank, and the names in URLs (`url_names.py`).
 
-    `labels` maps each label to the running name that has it. `known` has each user's running and stopped names.
+    `running` has the names that may have a URL, earliest first. `known` has each user's running and stopped names.
     """
 
     copies: list[RankedCopy] = field(default_factory=list)
-    labels: dict[str, str] = field(default_factory=dict)
+    running: list[NameOwner] = field(default_factory=list)
     known: dict[int, list[str]] = field(default_factory=dict)
 
     def find(self, key: CopyKey | None) -> RankedCopy | None:
@@ -84,6 +85,14 @@ class FocusState:
 
     def remember(self, uid: int, names: Iterable[str]) -> None:
         self.known[uid] = _latest(self.known.get(uid, []), names)
+
+    def set_running(self, owners: Iterable[NameOwner]) -> None:
+        """Replace the running names. Those that were running before keep their order, and come first."""
+        wanted = dict.fromkeys(owners)
+        self.running = list(dict.fromkeys([*(owner for owner in self.running if owner in wanted), *wanted]))
+
+    def url_names(self) -> UrlNames:
+        return UrlNames(self.running, self.known)
 
     def rank_of(self, copy: RankedCopy) -> Rank:
         return Rank(frozenset(other.key for other in self.copies[self.copies.index(copy) + 1 :]), copy.forwards)
@@ -136,7 +145,8 @@ class FocusState:
             for copy in self.copies
         ]
         known = [[uid, list(names)] for uid, names in self.known.items()]
-        return {"copies": copies, "labels": dict(self.labels), "known": known}
+        running = [list(owner) for owner in self.running]
+        return {"copies": copies, "labels": self.url_names().labels, "known": known, "running": running}
 
     @classmethod
     def from_document(cls, document: dict[str, Any] | None) -> FocusState:
@@ -152,7 +162,16 @@ class FocusState:
             )
             for copy in document["copies"]
         ]
-        return cls(copies, dict(document["labels"]), {uid: list(names) for uid, names in document["known"]})
+        known = {uid: list(names) for uid, names in document["known"]}
+        if "running" not in document:
+            return cls(copies, _running_by_labels(document["labels"], known), known)
+        return cls(copies, [NameOwner(*owner) for owner in document["running"]], known)
+
+
+def _running_by_labels(labels: dict[str, str], known: dict[int, list[str]]) -> list[NameOwner]:
+    """Return the names that may be running, by the state of a release up to 0.7.0. Those with a label come first."""
+    owners = [NameOwner(name, uid) for uid, names in known.items() for name in names if url_label(name) in labels]
+    return sorted(owners, key=lambda owner: labels[url_label(owner.name)] != owner.name)
 
 
 def _latest(old: list[Any], new: Iterable[Any]) -> list[Any]:

@@ -2,9 +2,10 @@
 
 A URL has one label without underscores before `.localhost`, because Rails, Next.js and Django accept no other.
 
-If two names give one label, the name that equals it has it, or else the earlier one. The name of a stopped program or
-copy is never taken for a subdomain, so `fix.shop.localhost` does not fall to `shop`. For that, the switch remembers
-1024 names of each user.
+If two names give one label, it belongs to the user of the earlier one. Among that user's names, the one that equals the
+label has it, or else the earliest. The name of a stopped program or copy is not taken for a subdomain, so
+`fix.shop.localhost` does not fall to `shop`. For that, the switch remembers 1024 names of each user. Neither kind of
+name takes a subdomain away from an earlier program of another user, except for its own user's clients.
 
 The label is shortened to 63 characters. A program that has lost its label to another is reached by its full name, as in
 the URL that `appswitch services` shows.
@@ -14,16 +15,23 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from functools import cached_property
+from typing import NamedTuple
 
 SUFFIX = ".localhost"
 #: The maximum length of a DNS label (RFC 1035), and the length of the digest that ends a shortened one.
 _MAX_LABEL, _DIGEST_LENGTH = 63, 8
 
 
+def hyphenated(name: str) -> str:
+    """Return a name, or a pattern of names, with hyphens in place of its dots and underscores."""
+    return re.sub(r"-*[._][._-]*", "-", name).strip("-")
+
+
 def url_label(name: str) -> str:
     """Return the DNS label for a program's name. A long name is shortened, and ends with a digest."""
-    label = re.sub(r"-*[._][._-]*", "-", name).strip("-")
+    label = hyphenated(name)
     if 0 < len(label) <= _MAX_LABEL:
         return label
     digest = hashlib.sha256(name.encode()).hexdigest()[:_DIGEST_LENGTH]
@@ -45,32 +53,91 @@ def with_host(url: str, host: str) -> str:
     return re.sub(r"(?<=^http://)[^:/]+", host, url)
 
 
-def assign_labels(names: Sequence[str], previous: Mapping[str, str]) -> dict[str, str]:
-    """Map each label to one of the running `names`: the one that equals it, its previous owner, or the first."""
-    labels: dict[str, str] = {}
-    for name in names:
-        label = url_label(name)
-        if name == label or label not in labels or (previous.get(label) == name and labels[label] != label):
-            labels[label] = name
-    return labels
+class NameOwner(NamedTuple):
+    """A running name, and a user who runs it."""
+
+    name: str
+    uid: int
 
 
-def assigned_host(name: str, labels: Mapping[str, str]) -> str:
-    """Return the host that leads to a program. It is the full name if another program has the label."""
-    return url_host(name) if labels.get(url_label(name), name) == name else name + SUFFIX
+class UrlNames:
+    """Says which name each host below `localhost` leads to.
 
-
-def name_for(host: str, opened: Container[str], labels: Mapping[str, str], reserved: Container[str]) -> str | None:
-    """Return the name that a Host header selects, or None.
-
-    A host selects one of the `opened` names in full, or any name by its label, or else whatever its parent domain
-    selects. A host whose label is `reserved` is the name of a program, perhaps a stopped one, and never a subdomain.
+    `running` has the names that may have a URL, earliest first. `known` has each user's running and stopped names.
     """
-    name = host.removesuffix(SUFFIX) if host.endswith(SUFFIX) else ""
-    while name:
-        if name in opened:
-            return name
-        if name in labels or url_label(name) in reserved:
-            return labels.get(name)
-        name = name.partition(".")[2]
-    return None
+
+    def __init__(self, running: Iterable[NameOwner], known: Mapping[int, Iterable[str]]) -> None:
+        self._known = known
+        self._rank = {owner: rank for rank, owner in enumerate(dict.fromkeys(running))}
+        self._users: dict[str, list[int]] = {}
+        #: The name that has each label.
+        self.labels: dict[str, str] = {}
+        for name, uid in self._rank:
+            self._users.setdefault(name, []).append(uid)
+            label = url_label(name)
+            if label not in self.labels or (name == label and uid in self._users[self.labels[label]]):
+                self.labels[label] = name
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._users
+
+    @cached_property
+    def _reserved(self) -> dict[str, set[int]]:
+        """The users who have or had a name with each label."""
+        reserved: dict[str, set[int]] = {}
+        for uid, names in self._known.items():
+            for name in names:
+                reserved.setdefault(url_label(name), set()).add(uid)
+        return reserved
+
+    def host_of(self, name: str) -> str:
+        """Return the host that leads to a program. It is the full name if another program has the label."""
+        return url_host(name) if self.labels.get(url_label(name), name) == name else name + SUFFIX
+
+    def refusal(self, name: str, uid: int) -> str | None:
+        """Return why a user cannot open a port under this name, which is that another user has its label, or None."""
+        holder = self.labels.get(url_label(name), name)
+        if holder == name or uid in self._users[holder]:
+            return None
+        return (
+            f"the URL http://{url_host(name)} belongs to {holder}, a running program of user {self._users[holder][0]}"
+        )
+
+    def collision(self, name: str) -> str | None:
+        """Return a warning if an earlier name has the same label as this one, or None."""
+        label = url_label(name)
+        first = next((other for other in self._users if url_label(other) == label), name)
+        if first == name or name not in self:
+            return None
+        holder = self.labels[label]
+        if holder != name and name == label:
+            return f"http://{url_host(name)} leads other users to {holder}: choose another name for {name}"
+        loser = first if holder == name else name
+        return (
+            f"{first} and {name} have the same URL, so http://{url_host(name)} leads to {holder}, and {loser} is at "
+            f"http://{self.host_of(loser)}: choose another name for one of them"
+        )
+
+    def name_for(self, host: str, opened: Container[str], user: Callable[[], int | None]) -> str | None:
+        """Return the name that a Host header selects, or None.
+
+        A host selects one of the `opened` names in full, or any name by its label, or else whatever its parent domain
+        selects. A host with the label of a known name, perhaps a stopped one, is not a subdomain. If that involves
+        several users, only the names of the earliest and of the client's `user` count.
+        """
+        matches = list(self._matches(host, opened))
+        if not (running := [NameOwner(name, uid) for name, uid in matches if name is not None]):
+            return None
+        earliest = min(running, key=self._rank.__getitem__).uid
+        return next(name for name, uid in matches if uid == earliest or uid == user())
+
+    def _matches(self, host: str, opened: Container[str]) -> Iterator[tuple[str | None, int]]:
+        """Yield each name that a host can mean with its user, the closest first. None stands for a reserved label."""
+        domain = host.removesuffix(SUFFIX) if host.endswith(SUFFIX) else ""
+        while domain:
+            if domain in opened:
+                yield from ((domain, uid) for uid in self._users.get(domain, ()))
+            if (holder := self.labels.get(domain)) is not None:
+                yield from ((holder, uid) for uid in self._users[holder])
+            yield from ((None, uid) for uid in self._reserved.get(url_label(domain), ()))
+            domain = domain.partition(".")[2]

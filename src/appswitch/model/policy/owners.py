@@ -11,12 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import copy
+from functools import cached_property
 from ipaddress import IPv4Network, ip_address
 from typing import Any, NamedTuple
 
 from appswitch.model.address import unpack
+from appswitch.model.apps.url_names import hyphenated, url_host, url_label
+from appswitch.model.derived_names import source_name
 from appswitch.model.identity import Tags
-from appswitch.model.instance_address import listed_name
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import NO_UID, Party
 from appswitch.model.policy.rules import Selector, glob_match, is_pattern
@@ -117,6 +119,25 @@ class Owners:
             for name in filter(None, names)
         )
 
+    def url_refusal(self, party: Party, name: str) -> Verdict | None:
+        """Check a name and its URL. An entry covers the URLs of all its names, so `*.shop` covers that of `a-shop`."""
+        label = url_label(name)
+        exact, patterns = self._labels
+        covering = [
+            *self._entries_for_name(name),
+            *exact.get(label, ()),
+            *(entry for pattern, entry in patterns if glob_match(label, pattern)),
+        ]
+        return self.name_refusal(party, [name]) or self._check(party, f"the URL http://{url_host(name)}", covering)
+
+    @cached_property
+    def _labels(self) -> tuple[dict[str, list[Owner]], list[tuple[str, Owner]]]:
+        """The entries by the URL label of each exact name, and with the pattern of the labels of each pattern."""
+        exact: dict[str, list[Owner]] = {}
+        for name, entries in self._exact.items():
+            exact.setdefault(url_label(name), []).extend(entries)
+        return exact, [(hyphenated(pattern), entry) for pattern, entry in self._patterns]
+
     def tag_refusal(self, party: Party, tags: Iterable[tuple[str, str]]) -> Verdict | None:
         for key, value in tags:
             covering = [entry for pattern, entry in self._tags.get(key, ()) if glob_match(value, pattern)]
@@ -156,7 +177,7 @@ class Owners:
         """Return the entries that cover a name. Unless it has its own, those of `web` cover `instances.web`."""
         name = name.lower()
         entries = self._entries_matching(name)
-        return self._entries_matching(listed) if not entries and (listed := listed_name(name)) else entries
+        return self._entries_matching(source) if not entries and (source := source_name(name)) else entries
 
     def _entries_matching(self, name: str) -> list[Owner]:
         return [*self._exact.get(name, ()), *(entry for pattern, entry in self._patterns if glob_match(name, pattern))]

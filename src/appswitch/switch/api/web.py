@@ -37,7 +37,7 @@ _ORIGIN = re.compile(r"^https?://[^/?]*", re.IGNORECASE)
 
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
-    """A parsed request. `path` and `query` are still percent-encoded. `uid` is the caller's, on a Unix socket.
+    """A parsed request. `path` and `query` are still percent-encoded. `uid` is the caller's, if that is known.
 
     `headers` has lower-case names. The values of a repeated header are joined by commas.
     """
@@ -79,10 +79,18 @@ def require_read_method(request: HttpRequest) -> None:
 
 
 class HttpServer:
-    """Serves each listening socket with its `Application`, a function from request to response."""
+    """Serves each listening socket with its `Application`, a function from request to response.
 
-    def __init__(self, applications: Mapping[socket.socket, Application]) -> None:
+    `tcp_user` returns the user of an accepted TCP connection, or None.
+    """
+
+    def __init__(
+        self,
+        applications: Mapping[socket.socket, Application],
+        tcp_user: Callable[[socket.socket], int | None] = lambda sock: None,
+    ) -> None:
         self._applications = applications
+        self._tcp_user = tcp_user
         #: For each listener, the number of open connections by peer: a uid on a Unix socket, or else an IP address.
         self._open: dict[socket.socket, Counter[int | str]] = {listener: Counter() for listener in applications}
         self._lock = threading.Lock()
@@ -139,7 +147,8 @@ class HttpServer:
     def _serve_connection(self, listener: socket.socket, sock: socket.socket, peer: int | str) -> None:
         try:
             with sock, suppress(OSError):  # the client has disconnected or is too slow
-                _handle_request(sock, self._applications[listener], peer if isinstance(peer, int) else None)
+                uid = peer if isinstance(peer, int) else self._tcp_user(sock)
+                _handle_request(sock, self._applications[listener], uid)
         finally:
             with self._lock:
                 self._open[listener] -= Counter([peer])

@@ -35,6 +35,12 @@ def refusal(table: Table, entry: ProgramEntry) -> Verdict | None:
     return table.policy.owners().refusal(_party(table, entry.identity), names, routed)
 
 
+def url_refusal(table: Table, name: str, uid: int) -> Verdict | None:
+    """Return the denial if this user may not have the URL of a name on this host, or None."""
+    owners = table.policy.owners()
+    return owners.url_refusal(table.policy.claimant("", uid), name) if owners else None
+
+
 def denied_container(table: Table, container: Container | None, entries: Iterable[ProgramEntry]) -> Identity | None:
     """For an exec in a container that lost a claim, return that container's identity: its health checks must run."""
     if container is None or not container.is_exec or not table.policy.owners():
@@ -55,9 +61,16 @@ def check_request(table: Table, request: ProgramRequest, uid: int) -> None:
 
 
 def check_program(table: Table, entry: ProgramEntry) -> None:
-    """Check what the program was assigned too: its address, and its engine's names and tags. Raises Refusal."""
+    """Check what the program was assigned too: its address, URL, and engine's names and tags. Raises Refusal."""
     if table.policy.owners():
         _raise_if_denied(refusal(table, entry))
+        if entry.options.open:
+            check_url(table, entry.identity)
+
+
+def check_url(table: Table, identity: Identity) -> None:
+    """Raise Refusal if the policy reserves a program's URL for others."""
+    _raise_if_denied(url_refusal(table, identity.name or "", identity.uid))
 
 
 def check_tags(table: Table, before: Identity, after: Identity) -> None:

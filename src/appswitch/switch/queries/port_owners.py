@@ -9,6 +9,7 @@ from appswitch.linux.process import procfs, program_processes
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import unpack
 from appswitch.model.apps.opening import Url
+from appswitch.model.apps.url_names import UrlNames
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.switch import published_ports
@@ -17,9 +18,9 @@ from appswitch.switch.queries.view import View, for_each_diag_socket
 from appswitch.switch.registry import ProgramEntry
 
 
-def at_port(view: View, services: list[Service], port: int, labels: dict[str, str]) -> list[PortOwnerRow]:
+def at_port(view: View, services: list[Service], port: int, names: UrlNames) -> list[PortOwnerRow]:
     """Return a row for each process that listens on `port`, or whose service is published on that port of the host."""
-    matching = _select(services, view.entries, port, labels)
+    matching = _select(services, view.entries, port, names)
     with sock_diag.open_socket() as netlink:
         inodes = sock_diag.unix_listener_inodes(netlink)  # by socket cookie
     udp_programs = {entry.number: entry for row, entry, _ in matching if row.proto == UDP}
@@ -55,14 +56,14 @@ def at_port(view: View, services: list[Service], port: int, labels: dict[str, st
 
 
 def _select(
-    services: list[Service], entries: list[ProgramEntry], port: int, labels: dict[str, str]
+    services: list[Service], entries: list[ProgramEntry], port: int, names: UrlNames
 ) -> list[tuple[Service, ProgramEntry, list[PublishedSocket | Url]]]:
     """Return the services that match `port`, each with its program and the endpoints where it is published."""
     programs = {entry.number: entry for entry in entries}
     matching = []
     for row in sorted(services, key=lambda row: (row.port, row.proto, row.since)):
         if (entry := programs.get(row.program)) is not None:
-            endpoints = published_ports.leading_to(entry, row, services, labels)
+            endpoints = published_ports.leading_to(entry, row, services, names)
             if port in (row.port, *(endpoint.host_port for endpoint in endpoints)):
                 matching.append((row, entry, endpoints))
     return matching

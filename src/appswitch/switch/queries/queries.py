@@ -165,7 +165,7 @@ def services(view: View, table: Table) -> list[documents.Service]:
             return {"state": DENIED, "state_reason": denial}
         return {"state": row.state, "state_reason": None if row.state == UP else table.marks.reason(row)}
 
-    labels = FocusState.from_document(table.focus()).labels
+    names = FocusState.from_document(table.focus()).url_names()
     return [
         {
             "name": row.name,
@@ -188,7 +188,7 @@ def services(view: View, table: Table) -> list[documents.Service]:
             "uid": row.uid,
             "gateways": gateways.rows_for_service(row),
             "published": [
-                str(endpoint) for endpoint in published_ports.leading_to(entries.get(row.program), row, rows, labels)
+                str(endpoint) for endpoint in published_ports.leading_to(entries.get(row.program), row, rows, names)
             ],
         }
         for row in rows
@@ -250,7 +250,7 @@ def ps(
         return connections_with_peer_parts(view, table)
     rows = live_services(table)
     if request.port is not None:
-        return port_owners.at_port(view, rows, request.port, FocusState.from_document(table.focus()).labels)
+        return port_owners.at_port(view, rows, request.port, FocusState.from_document(table.focus()).url_names())
     program_rows = programs(view, rows)
     for row, entry in zip(program_rows, view.entries, strict=True):
         if problem := published_ports.problem(entry, rows, time.time()):

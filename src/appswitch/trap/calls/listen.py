@@ -134,7 +134,13 @@ def _create_listener(
     worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, held: Borrowed, family: int, backlog: int
 ) -> None:
     """Create the listener for the native socket `sock`. `held` is the socket that the program has, usually the same."""
-    worker.listeners.check_limit(program)
+    with worker.listeners.within_limit(program):
+        _replace_by_listener(worker, program, call, sock, held, family, backlog)
+
+
+def _replace_by_listener(
+    worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, held: Borrowed, family: int, backlog: int
+) -> None:
     number = as_int(call.a0)
     is_single = program.has_no_duplicates(held.fileno())
     address, port = name_of(sock)

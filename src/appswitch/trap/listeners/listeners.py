@@ -20,7 +20,7 @@ import socket
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from itertools import islice
 from typing import Final
@@ -46,6 +46,7 @@ from appswitch.trap.inbound.real_port import RealPorts
 from appswitch.trap.inspection.close_watch import CloseWatch
 from appswitch.trap.listeners import listener_options, orphans, shared_listeners, visible_listeners
 from appswitch.trap.listeners.accepting import BlockedAccepts
+from appswitch.trap.listeners.user_counts import UserCounts
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.sockets import Listener, release_port
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -94,13 +95,15 @@ class Listeners:
         hosts: Hosts,
         *,
         per_user: int,
+        user_counts: UserCounts,
         on_readable: Callable[[Listener], object],
         new_acceptor: Callable[[Listener], Acceptor],
         changed: Callable[[Service], None],
     ) -> None:
-        """`per_user` limits each user's listeners. It exempts root and the switch's owner."""
+        """`per_user` limits each user's listeners in all workers. It exempts root and the switch's owner."""
         self._per_user, self._unlimited = per_user, {0, os.geteuid()}
         self._count_by_user: Counter[int] = Counter()
+        self._user_counts = user_counts
         self._log_limiter = LogLimiter()
         self._table = table
         self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
@@ -126,7 +129,7 @@ class Listeners:
         self._by_port: dict[int, dict[int, dict[int, Listener]]] = {}
         self._by_path: dict[str, Listener] = {}
         self._sweeping = False
-        self._sweep_threshold, self._swept_at = _SWEEP_THRESHOLD, -_MIN_SWEEP_INTERVAL
+        self._sweep_threshold, self._limit_swept_at = _SWEEP_THRESHOLD, -_MIN_SWEEP_INTERVAL
         #: Closed listeners that have not been dropped yet.
         self._closed: dict[int, Listener] = {}
         self._dropping = False
@@ -196,22 +199,35 @@ class Listeners:
 
     # adding -----------------------------------------------------------------------------------------
 
-    def check_limit(self, program: TrappedProgram) -> None:
-        """Raise Failure(ENOBUFS) if the program's user has reached the limit of listeners."""
-        uid = program.identity.uid
+    @contextmanager
+    def within_limit(self, program: TrappedProgram) -> Iterator[None]:
+        """Let the block add a listener. Raises Failure(ENOBUFS) if the program's user has reached the limit."""
+        try:
+            self._check_limit(program.identity.uid)
+            yield
+        finally:
+            self._user_counts.release_slot()
+
+    def _check_limit(self, uid: int) -> None:
         if len(self._by_cookie) >= self._sweep_threshold:
             self._forget_closed()
-        if uid in self._unlimited or self._count_by_user[uid] < self._per_user:
+        if uid in self._unlimited or self._take_slot(uid):
             return
         now = time.monotonic()
-        if now - self._swept_at >= _MIN_SWEEP_INTERVAL:
+        if now - self._limit_swept_at >= _MIN_SWEEP_INTERVAL:
+            self._limit_swept_at = now
             self._forget_closed()
             self.drop(*islice((item for item in self._closed.values() if item.row.uid == uid), DROP_BATCH))
-            if self._count_by_user[uid] < self._per_user:
+            self._user_counts.remove_closed(uid, self.live)
+            if self._take_slot(uid):
                 return
         if self._log_limiter.should_log(uid, "limit", now):
-            log.warning("user %d has %d listeners, which is the limit (--per-user)", uid, self._count_by_user[uid])
+            log.warning("user %d has %d listeners, which is the limit (--per-user)", uid, self._per_user)
         raise Failure(errno.ENOBUFS)
+
+    def _take_slot(self, uid: int) -> bool:
+        """Count one more listener of a user, and return whether that is within the limit."""
+        return self._count_by_user[uid] < self._per_user and self._user_counts.take_slot(uid) <= self._per_user
 
     def new_instance(self, program: TrappedProgram) -> int:
         """Return a number for a new listener. Serials wrap around, so those of open listeners are skipped."""
@@ -255,6 +271,8 @@ class Listeners:
     def _register(self, listener: Listener) -> None:
         self._by_cookie[listener.cookie] = self._natives[listener.native_cookie] = listener
         self._count_by_user[listener.row.uid] += 1
+        if listener.row.uid not in self._unlimited:
+            self._user_counts.add(listener.row.uid, listener.cookie)
         self._by_port.setdefault(listener.program, {}).setdefault(listener.name[1], {})[listener.cookie] = listener
 
     def mark_replacement(self, listener: Listener, old_cookie: int) -> None:
@@ -369,6 +387,8 @@ class Listeners:
         removed = [listener for listener in listeners if self._by_cookie.pop(listener.cookie, None) is not None]
         for listener in removed:
             self._unregister(listener)
+            if listener.row.uid not in self._unlimited:
+                self._user_counts.remove(listener.row.uid, listener.cookie)
             if listener.cookie not in self._guests:
                 self.accepting.fail_all(listener)
                 self._unwatch(listener)
@@ -518,4 +538,3 @@ class Listeners:
         self._withdraw(*shut_down)
         self._drop_in_batches(closed)
         self._sweep_threshold = 2 * (len(self._by_cookie) - len(self._closed)) + _SWEEP_THRESHOLD
-        self._swept_at = time.monotonic()

@@ -21,6 +21,7 @@ from appswitch.cli.settings.file import decode
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, ListMembers, ManagePolicy
+from appswitch.linux.isolation import untrusted
 from appswitch.model.policy.document import owner_review, reader, review
 from appswitch.model.policy.document.reader import MAX_POLICY_SIZE, MAX_RULES, Invalid, Problem, UnknownKeys
 from appswitch.model.policy.document.suggest import suggest
@@ -140,7 +141,7 @@ def _test(values: Values, args: list[str]) -> int:
 def _read_policy(path: str) -> str:
     """Read a policy file (`-` is standard input). Raises SwitchError if it is unreadable or too large."""
     try:
-        with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
+        with open(0 if path == "-" else path, "rb", closefd=path != "-", opener=untrusted.open_file) as file:
             data = file.read(MAX_POLICY_SIZE + 1)
     except OSError as error:
         raise SwitchError(f"cannot read {path} ({error.strerror}): name a file with a policy") from None

@@ -317,6 +317,8 @@ class Runner:
                 instance.opened[port] = False
                 cause = str(refusal).partition(": ")[0]  # the switch's advice does not fit a Procfile
                 advice = f"free it or use another port, then run `appswitch app restart {part.key}`"
+                if "the URL " in cause:  # it is another user's
+                    advice = "give this copy another name with --as NAME"
                 text = f"warning: port {port} is not open to browsers, because {cause}: {advice}"
                 self._report(part.key, instance.name, text)
             except SwitchError:

@@ -15,7 +15,7 @@ from appswitch.linux.isolation import namespace
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.apps import app_tags, singletons
 from appswitch.model.apps.focus import FocusState
-from appswitch.model.apps.url_names import assigned_host
+from appswitch.model.apps.url_names import UrlNames
 from appswitch.model.marks import CHECK
 from appswitch.model.options.exposure import unserved_port_warning
 from appswitch.model.service import PROTOCOLS, TCP, UDP, Service
@@ -37,15 +37,18 @@ def application(view: View, table: Table, request: GetApp) -> Row:
     with sock_diag.open_socket() as netlink:
         listening = sock_diag.unix_listeners(netlink) if rows else {}
     focus = FocusState.from_document(table.focus())
+    names = focus.url_names()
     parts = singletons.running_parts(table.records.of_kind(singletons.PART_RECORD))
     return {
         "cluster": view.cluster is not None,
         "host": view.host,
         "parts": [(part.label, part.host) for part in parts if app_tags.split(part.label)[0] in vips],
         "programs": [
-            _program_row(table, entry, focus) | {"port_warnings": _port_warnings(entry, focus, view.entries, rows)}
+            _program_row(table, entry, focus, names)
+            | {"port_warnings": [*_port_warnings(entry, focus, view.entries, rows), *_url_warnings(entry, names)]}
             for entry in view.entries
             if entry.identity.name in vips or (app_tags.FILE, request.file) in entry.identity.tags
+            if entry.claimant == entry.identity.uid  # root's forwarder does not occupy a member's name
         ],
         "services": [
             {
@@ -111,7 +114,13 @@ def _port_warnings(
     return warnings
 
 
-def _program_row(table: Table, entry: ProgramEntry, focus: FocusState) -> Row:
+def _url_warnings(entry: ProgramEntry, names: UrlNames) -> list[str]:
+    """Return a warning if an earlier name has the same URL as a program with an opened port."""
+    warning = names.collision(entry.identity.name or "") if entry.options.open else None
+    return [warning] if warning else []
+
+
+def _program_row(table: Table, entry: ProgramEntry, focus: FocusState, names: UrlNames) -> Row:
     identity, tags, network_namespace = entry.identity, dict(entry.identity.tags), 0
     with suppress(OSError):
         network_namespace = namespace.of_socket(entry.diags.queries)
@@ -129,7 +138,7 @@ def _program_row(table: Table, entry: ProgramEntry, focus: FocusState) -> Row:
         "health": health and health.state,
         "health_reason": health and health.detail,
         "denial": denial and denial.rule,
-        "link_host": identity.name and assigned_host(identity.name, focus.labels),
+        "link_host": identity.name and names.host_of(identity.name),
         "localhost": _localhost_ports(entry, focus),
         "published": [str(place) for place in entry.places if not place.by_host],
         "opens": [opening.host_port for opening in entry.options.open],

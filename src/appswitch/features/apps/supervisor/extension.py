@@ -32,7 +32,7 @@ class Applications(SupervisorExtension):
         self._part_hosts = PartHosts(context)
         self._focus = Focus(context, programs.save, self._program_ports.update)
         sandboxes.on(requests.ConnectToRunner, partial(runner_request.handle, context))
-        self._open_requests = OpenRequests(context, programs.save, programs.remove, self._focus.update)
+        self._open_requests = OpenRequests(context, programs.save, programs.remove, self._focus)
 
     def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
         self._part_hosts.membership_path = membership_path
@@ -50,6 +50,9 @@ class Applications(SupervisorExtension):
         self._focus.open()
         self._part_hosts.open()
         self._program_ports.update()
+
+    def admit(self, entry: ProgramEntry, client_uid: int) -> list[str]:
+        return self._focus.check_url(entry) if entry.options.open else []
 
     def withheld_ports(self, entry: ProgramEntry) -> dict[Exposure, str]:
         return self._focus.withheld(entry)

@@ -24,11 +24,13 @@ from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
-from appswitch.model.apps import app_tags, url_names
+from appswitch.model.apps import app_tags
 from appswitch.model.apps.focus import MAX_REMEMBERED, CopyKey, FocusState, Rank, RankedCopy
-from appswitch.model.identity import check_name
+from appswitch.model.apps.url_names import NameOwner, UrlNames
+from appswitch.model.identity import Refusal, check_name
 from appswitch.model.options.exposure import Exposure
 from appswitch.switch import published_ports
+from appswitch.switch.policy import owners
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
@@ -65,6 +67,8 @@ class Focus:
         #: The number of changes that have not taken effect yet, and how many of them still block their ports.
         self._unfinished = self._closing = 0
         self._waiting: list[ControlClient] = []
+        #: The running names whose URLs the policy reserves for others.
+        self._denied: set[NameOwner] = set()
 
     def open(self) -> None:
         """Continue with the previous supervisor's state, if there is any. The table must exist."""
@@ -74,6 +78,8 @@ class Focus:
         for copy in self._state.copies:
             if copy.runner:
                 self._watch_runner(copy, int(copy.runner.partition("@")[0]))
+        watcher = changes.Watcher(self._context.run_dir.table, changes.ACCESS)
+        self._loop.watch(watcher.fd, select.EPOLLIN, partial(self._on_policy, watcher))
         self.update()
 
     # Requests and events
@@ -99,6 +105,22 @@ class Focus:
         self.update()
         self._context.control.reply(client, {"ok": True})
 
+    def check_url(self, entry: ProgramEntry) -> list[str]:
+        """Return the warnings for a program that opens a port. Raises Refusal if its URL is another user's."""
+        wanted = NameOwner(entry.identity.name or "", entry.identity.uid)
+        starting = [
+            NameOwner(other.identity.name or "", other.identity.uid)
+            for other in self._context.registry.entries.values()
+            if other.options.open and not other.attached
+        ]
+        names = UrlNames([*self._state.running, *starting, wanted], {})
+        if reason := names.refusal(*wanted):
+            option = "`appswitch app up --as NAME`" if entry.copy else "--name"
+            raise Refusal(f"{reason}: choose another name with {option}")
+        warning = names.collision(wanted.name)
+        # An application's runner reports it itself.
+        return [warning] if warning and app_tags.MANAGED not in dict(entry.identity.tags) else []
+
     def withheld(self, entry: ProgramEntry) -> dict[Exposure, str]:
         """Return the ports of `--expose` that a new program must start without, each with a warning."""
         return published_ports.withheld(entry, self._state, self._context.registry.entries.values())
@@ -106,6 +128,11 @@ class Focus:
     def on_change(self, entries: list[ProgramEntry]) -> None:
         """Handle the start or exit of programs."""
         if any(entry.copy or entry.declared_ports for entry in entries):
+            self.update()
+
+    def _on_policy(self, watcher: changes.Watcher, _events: int) -> None:
+        watcher.clear()
+        if self._state.running or self._denied:
             self.update()
 
     # Updating
@@ -128,6 +155,7 @@ class Focus:
 
     def _update(self, table: Table) -> None:
         state, members = self._state, self._update_copies()
+        self._update_urls(table)
         self._watch_listeners(any(copy.forwards for copy in state.copies))
         forwarding = (copy.key for copy in state.copies if copy.forwards)
         wanted = {key: focus_ports.listening(table, members.get(key, [])) for key in forwarding}
@@ -146,14 +174,12 @@ class Focus:
         """Add new copies and drop those that have ended. Return the programs of each."""
         state = self._state
         members: Members = {}
-        others = []
         for entry in sorted(self._context.registry.attached(), key=lambda entry: entry.since):
             if (name := entry.identity.name) is None:
                 continue
             if entry.copy is not None:
                 members.setdefault(entry.copy, []).append(entry)
             elif entry.options.open:
-                others.append(name)
                 state.remember(entry.identity.uid, [name])
         state.copies = [copy for copy in state.copies if copy.key in members or copy.key in self._runners]
         for key, entries in members.items():
@@ -167,9 +193,19 @@ class Focus:
             if managed and key not in self._runners:
                 with suppress(OSError):  # it has exited
                     self._watch_runner(copy, *procfs.stat_numbers(managed[-1].pid, procfs.STAT_PARENT))
-        names = [name for copy in state.copies for name in copy.names]
-        state.labels = url_names.assign_labels([*names, *others], state.labels)
         return members
+
+    def _update_urls(self, table: Table) -> None:
+        """Record the names that have a URL. Those whose URL the policy reserves for others have none."""
+        entries = sorted(self._context.registry.attached(), key=lambda entry: entry.since)
+        identities = (entry.identity for entry in entries if entry.options.open or entry.copy)
+        wanted = [NameOwner(identity.name, identity.uid) for identity in identities if identity.name]
+        wanted += [NameOwner(name, copy.uid) for copy in self._state.copies for name in copy.names]
+        denials = {owner: denial for owner in set(wanted) if (denial := owners.url_refusal(table, *owner))}
+        for owner in denials.keys() - self._denied:
+            log.warning("%s has no URL: %s", owner.name, denials[owner].rule)
+        self._denied = set(denials)
+        self._state.set_running(owner for owner in wanted if owner not in denials)
 
     def _watch_runner(self, copy: RankedCopy, pid: int) -> None:
         """Keep a copy for as long as this process runs, if that is its runner, and the recorded one if there is any."""

@@ -9,10 +9,12 @@ from dataclasses import dataclass, replace
 from appswitch.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import OpenPort
+from appswitch.features.apps.supervisor.focus import Focus
 from appswitch.model.apps import opening
 from appswitch.model.apps.opening import Opening
 from appswitch.model.identity import Refusal
 from appswitch.switch import published_ports
+from appswitch.switch.policy import owners
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
@@ -21,12 +23,12 @@ from appswitch.table.store import Table
 
 @dataclass(eq=False, repr=False)
 class OpenRequests:
-    """`save` stores an entry for the next supervisor, `remove` removes exited programs, and `on_opened` comes last."""
+    """`save` stores an entry for the next supervisor, and `remove` removes exited programs."""
 
     _context: SupervisorContext
     _save: Callable[[ProgramEntry], None]
     _remove: Callable[[list[ProgramEntry]], None]
-    _on_opened: Callable[[], None]
+    _focus: Focus
 
     def handle(self, client: ControlClient, request: OpenPort) -> None:
         """Open the port. Raises SwitchError or Refusal, and changes nothing, if that is not possible."""
@@ -51,6 +53,9 @@ class OpenRequests:
         is_held = not set(wanted.places()).isdisjoint(entry.places)  # it may have been forwarded so far
         if is_held and options == entry.options:
             return  # it is already open
+        self._focus.check_url(entry)
+        with closing(Table(context.run_dir.table)) as table:
+            owners.check_url(table, entry.identity)
         conflicts = published_ports.conflicting_programs(replace(entry, options=options), entries)
         if ended := [other for other in conflicts if other is not entry and published_ports.has_exited(other)]:
             self._remove(ended)
@@ -67,4 +72,4 @@ class OpenRequests:
         self._save(entry)
         added = messages.OpenPorts(entry.number, entry.places[held_count:], entry.fds.get("ports", [])[held_count:])
         context.children.send(context.roles.workers[entry.worker], added, entry.number)
-        self._on_opened()
+        self._focus.update()

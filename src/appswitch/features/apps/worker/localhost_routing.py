@@ -27,6 +27,7 @@ import select
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple
 
 from appswitch.channel import messages
@@ -326,9 +327,10 @@ class OpenedPorts(WorkerExtension):
     # delivery ---------------------------------------------------------------------------------------
 
     def _error_without_service(self, client: _Client) -> opening_http.HttpError:
-        if not client.is_tls and (name := self._targets.stopped_name(client.host, client.host_port)):
+        user = partial(self._user, client)
+        if not client.is_tls and (name := self._targets.stopped_name(client.host, client.host_port, user)):
             return opening_http.not_running(name)
-        urls = self._targets.urls(client.host_port, lambda: self._user(client))
+        urls = self._targets.urls(client.host_port, user)
         return opening_http.unknown_host(client.host, urls)
 
     def _route(self, client: _Client) -> None:

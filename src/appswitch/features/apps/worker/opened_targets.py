@@ -52,8 +52,7 @@ class OpenedTargets:
         #: The programs of `--forward`, by user and port.
         self._programs: dict[UserPort, OpenedService] = {}
         self._winners: dict[tuple[int, int], RankedCopy] = {}
-        self._labels: dict[str, str] = {}
-        self._reserved: set[str] = set()
+        self._names = FocusState().url_names()
 
     def _refresh(self) -> None:
         if (version := self._table.openings_version()) == self._version:
@@ -63,8 +62,7 @@ class OpenedTargets:
         self._forwarded = {}
         self._version = version
         self._winners = state.winners()
-        self._labels = state.labels
-        self._reserved = {url_names.url_label(name) for names in state.known.values() for name in names}
+        self._names = state.url_names()
         records = self._table.programs()
         self._programs = {
             (uid, port): _program_service(number, records[number], port)
@@ -92,15 +90,15 @@ class OpenedTargets:
         self._refresh()
         opened = self._opened.get(host_port, {})
         forwarded = self._forwarded.get(host_port, {})
-        name = url_names.name_for(host, opened.keys() | forwarded.keys(), self._labels, self._reserved) or ""
+        name = self._names.name_for(host, opened.keys() | forwarded.keys(), user) or ""
         targets = _admitting(opened.get(name, ()), user) or _admitting(forwarded.get(name, ()), user)
         return OpenedService(name, targets) if targets else None
 
-    def stopped_name(self, host: str, host_port: int) -> str | None:
+    def stopped_name(self, host: str, host_port: int, user: Callable[[], int | None]) -> str | None:
         """Return the name that a URL's host selects, if its copy runs but its part at this port is down."""
         self._refresh()
         by_name = self._url_targets.get(host_port, {})
-        name = url_names.name_for(host, by_name, self._labels, self._reserved)
+        name = self._names.name_for(host, by_name, user)
         is_forwarded = name in self._forwarded.get(host_port, {})
         return name if name in by_name and not by_name[name] and not is_forwarded else None
 
@@ -121,7 +119,7 @@ class OpenedTargets:
         """Return what a host leads to for a program, or None if that is its own localhost."""
         self._refresh()
         by_name = self._url_targets.get(host_port, {})
-        name = url_names.name_for(host, by_name, self._labels, self._reserved)
+        name = self._names.name_for(host, by_name, lambda: caller.uid)
         if name is None or name not in by_name or _is_own_port(name, by_name[name], caller):
             return None
         return OpenedService(name, by_name[name])
@@ -151,7 +149,7 @@ class OpenedTargets:
         """Return the URLs of the programs that have opened a port to the client of this `user`."""
         self._refresh()
         names = (name for name, targets in self._opened.get(host_port, {}).items() if _admitting(targets, user))
-        return [Url(url_names.assigned_host(name, self._labels), host_port) for name in names]
+        return [Url(self._names.host_of(name), host_port) for name in names if name in self._names]
 
     def listeners(self, service: OpenedService) -> list[Service]:
         openings = {target.program: target.opening for target in service.targets}

@@ -284,8 +284,7 @@ class KernelCalls(WorkerExtension):
             return
         if state.role != layout.LISTENER and not tcp.has_failed(sock):
             raise Failure(errno.EINVAL)
-        worker.listeners.check_limit(program)
-        with closing(new_twin(program, sock, state)) as twin:
+        with worker.listeners.within_limit(program), closing(new_twin(program, sock, state)) as twin:
             has_address = state.bound == layout.BOUND_ADDRESS or (state.bound and state.role != layout.CLIENT)
             address = state.local if has_address else ANY4 if twin.family == AF_INET else ANY
             port = state.local_port if state.bound else 0

@@ -104,11 +104,13 @@ class AllowListChanges:
             raise SwitchError(str(refusal)) from None
         except OSError as error:
             raise SwitchError(f"cannot write the list ({error.strerror}): free space in the run directory") from None
+        profiles = sorted({(entry.profile, entry.profile_user) for entry in entries if entry.profile})[:_MAX_NAMED]
         result = {  # without the lists, because it must fit into the socket's buffer
             "programs": [entry.number for entry in entries],
             "changed": changed != [entry.options for entry in entries],
             "warnings": _warnings(entries, lists) if with_warnings else [],
-            "profiles": sorted({entry.profile for entry in entries if entry.profile})[:_MAX_NAMED],
+            "profiles": [path for path, _ in profiles],
+            "profile_users": [uid for _, uid in profiles],
         }
         sent = [self._apply(entry, options, client.uid) for entry, options in zip(entries, changed, strict=True)]
         reply = {"ok": True, "result": result}

@@ -224,6 +224,7 @@ class Programs:
                 entry = self._claim(table, request, uid, pid)
             entry.container = container
             entry.profile = registration.profile[:_PATH_MAX]
+            entry.profile_user = client.uid
             warnings = [] if denied else self._complete(table, entry, client.uid)
         warnings += self._reserve_ports(entry, client.uid)
         client.entry = entry
