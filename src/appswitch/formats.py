@@ -81,6 +81,7 @@ Between hosts:
     forgotten hosts          0.6.0                       router/members.py
     notice of an upgrade     0.6.0                       switch/supervisor/upgrade.py
     parts and singletons     0.6.0                       model/apps/singletons.py
+    blocks of UDP ports      0.8.0                       model/serving/port_blocks.py
     checksum in an ack       0.5.0                       gossip/checksums.py
     connection header        0.1.0                       header/connection.py
     datagram header          0.1.0   DATAGRAM            header/datagram.py

@@ -27,6 +27,8 @@ HEALTH_CUT = "health-cut"
 DIRECT_DNS = "direct-dns"
 #: The tags, the health reports and the private ports of `appswitch forward`.
 FORWARDERS = "forwarders"
+#: `exclusive-ports = "cluster"` in an application file.
+CLUSTER_PORTS = "cluster-ports"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
 _ADDED_IN_0_5 = (
@@ -41,7 +43,16 @@ _ADDED_IN_0_5 = (
 )
 _ADDED_IN_0_6 = (WAIT_IN_BACKGROUND, HOSTS_CACHE)
 _ADDED_IN_0_7 = (HEALTH_CUT, DIRECT_DNS, FORWARDERS)
-CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, *_ADDED_IN_0_5, *_ADDED_IN_0_6, *_ADDED_IN_0_7)
+_ADDED_IN_0_8 = (CLUSTER_PORTS,)
+CURRENT = (
+    *ADDED_IN_0_2,
+    *_ADDED_IN_0_3,
+    *_ADDED_IN_0_4,
+    *_ADDED_IN_0_5,
+    *_ADDED_IN_0_6,
+    *_ADDED_IN_0_7,
+    *_ADDED_IN_0_8,
+)
 
 
 def of_host(announcement: object) -> frozenset[str]:

@@ -30,6 +30,7 @@ from appswitch.model.instance_address import InstanceAddresses
 from appswitch.model.marks import DRAIN, HOST
 from appswitch.model.secure.reservation import Reservation
 from appswitch.model.service import TCP, PeerEndpoint, Service
+from appswitch.model.serving import port_blocks
 from appswitch.model.telemetry import event
 from appswitch.table import changes as watchers
 from appswitch.table import codec
@@ -492,6 +493,8 @@ class Table:
     def delete_program(self, number: int) -> None:
         """Delete a program's record and its rows. The last batch of rows goes in one transaction with the record."""
         gateways.put_publications(self.records, number, None)
+        if self.records.get(port_blocks.RECORD, str(number)) is not None:
+            self.records.put(port_blocks.RECORD, str(number), None)
         with self._env.begin() as txn:
             excess_keys = self._own_keys(number, txn)[BATCH_SIZE:]
         deletions: list[event.Event] = []

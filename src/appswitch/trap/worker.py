@@ -46,6 +46,7 @@ from appswitch.trap.addresses.machine_ports import MachinePorts
 from appswitch.trap.addresses.peer_ports import PeerPorts
 from appswitch.trap.addresses.port_claims import PortClaims
 from appswitch.trap.addresses.source_ports import SourcePorts
+from appswitch.trap.addresses.udp_ports import UdpPorts
 from appswitch.trap.answering.table_waiters import TableWaiters
 from appswitch.trap.answering.waiting_calls import PendingBinds, PendingCalls, WaitingCall
 from appswitch.trap.answering.wake_ups import WakeUps
@@ -152,7 +153,8 @@ class Worker:
         self.ends: Final[Ends] = Ends(settings.ends, settings.index, lambda: live_ends.cookies(self.ends))
         self.bound_clients = BoundClients(self.ends, self.diag)
         self.peer_ports: Final = PeerPorts(self.ends, self.accepted)
-        self.port_claims = PortClaims()
+        self.port_claims = PortClaims(self.table.lookup)
+        self.udp_ports = UdpPorts(self.table)
         self.relay = RelayClient(self.events)  # talks to the process that forwards UDP
         self.listeners: Final = Listeners(
             self.table,
@@ -300,6 +302,7 @@ class Worker:
         self.accepted.forget_program(program.number)
         self.bound_clients.forget_program(program)
         self.port_claims.forget_program(program)
+        self.udp_ports.forget_program(program)
         identity = program.identity
         if not any(other.identity.vip == identity.vip for other in self.programs.values()):
             self.source_ports.forget(identity.source4)

@@ -1,6 +1,7 @@
 """An application on several hosts: what each host starts, refuses and shows."""
 
 import json
+from pathlib import Path
 
 import pytest
 
@@ -94,6 +95,22 @@ def test_ps_reports_an_exclusive_port_that_parts_hold_on_different_hosts(hosts, 
     listed = a.app("ps", "--all-hosts", "-o", "json")
     assert listed.stderr.count("shop/one on a and shop/two on b each hold port 29400") == 1
     assert [row["detail"] for row in json.loads(listed.stdout)] == ["another part also holds port 29400"] * 2
+
+
+@pytest.mark.parametrize(("value", "ports"), [('"cluster"', {29400, 29401}), ("true", {29400}), ("false", {29400})])
+def test_a_part_finds_another_hosts_port_in_use(hosts, folder_on, python, value, ports):
+    lab = cluster(hosts, 2)
+    run = f'run = "{python} {Path(__file__).with_name("src")}/first_free_port.py 29400"\nready = "listen"'
+    text = f"[one]\nexclusive-ports = {value}\ninstances = 1\n{run}\n[two]\n{run}"
+    a, b = (folder_on(host, "shop", text) for host in lab)
+    a.app("up", "-d", "--only", "one")
+    lab[1].wait_service("shop", 29400)
+    b.app("up", "-d", "--only", "one")  # instances of one part always share
+    assert {row["port"] for row in lab[1].services("shop")} == {29400}
+    b.app("down", "one")
+    errors = b.app("up", "-d", "--only", "two").stderr
+    assert {row["port"] for row in lab[1].services("shop")} == ports
+    assert errors.count('exclusive-ports = "cluster"') == (len(ports) == 1)
 
 
 def test_an_absent_host_keeps_its_singleton(hosts, folder_on):

@@ -6,13 +6,15 @@ import select
 import signal
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 
 import pytest
 
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import ULA
+from appswitch.model.serving.port_blocks import BLOCK_SIZE, BLOCKS_BEFORE_REUSE, RECORD
+from appswitch.table.store import Table
 from support import modes
 from support.hosts import Host, Hosts
 from support.program import DEADLINE, wait_until
@@ -181,6 +183,29 @@ def test_the_last_datagrams_of_a_program_arrive(cluster: Hosts, application, far
         client.close()
         wait_until(lambda: pid not in [row["pid"] for row in cluster[0].cli("ps", "-o", "json")], lambda: "its end")
     assert server("sum(len(s.recv(10)) for _ in range(20))") == 20
+
+
+def test_programs_of_one_name_get_different_ports(cluster: Hosts, application) -> None:
+    """By chance alone, any two of them would share about 20 ports."""
+    seen: set[int] = set()
+    programs = application(0, 0, 1)
+    for index, program in enumerate(programs):
+        program("def reusing(): s = socket(type=SOCK_DGRAM); s.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1); return s")
+        program("socks = [reusing() for _ in range(800)]; _ = [s.bind(('', 0)) for s in socks]")
+        ports = set(program("[s.getsockname()[1] for s in socks]"))
+        assert (len(ports), ports & seen, program("socks[0].getsockopt(SOL_SOCKET, SO_REUSEADDR)")) == (800, set(), 1)
+        seen |= ports
+        program(f"marker = udp({2000 + index})")  # its row follows the blocks
+        for host in cluster:
+            host.wait_service(program("VIP"), 2000 + index)
+    client = programs[0]
+    client("del socks; once = lambda s: (s.bind(('', 0)), s.getsockname()[1], s.close())[1]")
+    again = set(client("[once(reusing()) for _ in range(1500)]"))
+    assert 800 < len(again) <= BLOCK_SIZE * BLOCKS_BEFORE_REUSE
+    for program in programs:
+        program.close()
+    with closing(Table(f"{cluster[0].run_dir}/table", readonly=True)) as table:
+        wait_until(lambda: not table.records.of_kind(RECORD), lambda: "the blocks to be released")
 
 
 def test_each_name_has_its_own_loopback(application) -> None:

@@ -45,7 +45,7 @@ def test_no_other_worker_can_claim_during_a_check(directory):
             fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
         checks.append(arguments)
 
-    claims = port_claims.PortClaims()
+    claims = port_claims.PortClaims(lambda *_: ([], False))
     claims.check = check
     with socket.socket() as sock:
         claim(claims, 1, sock, 80)
@@ -53,7 +53,7 @@ def test_no_other_worker_can_claim_during_a_check(directory):
 
 
 def test_closed_sockets_and_exited_programs_leave_nothing(directory):
-    claims = port_claims.PortClaims()
+    claims = port_claims.PortClaims(lambda *_: ([], False))
     with socket.socket() as kept, socket.socket() as rival:
         claim(claims, 1, kept, 80)
         for port in range(1000, 1500):

@@ -63,6 +63,10 @@ class Part(NamedTuple):
         return "--exclusive-ports" in self.options
 
     @property
+    def is_exclusive_in_cluster(self) -> bool:
+        return f"--tag={app_tags.EXCLUSIVE_IN_CLUSTER}=true" in self.options
+
+    @property
     def is_singleton(self) -> bool:
         return f"--tag={app_tags.SINGLETON}=true" in self.options
 

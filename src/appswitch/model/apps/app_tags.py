@@ -27,7 +27,9 @@ PRIVATE = "app.private"
 SINGLETON = "app.singleton"
 #: Marks a part that runs without those ports of `open` and `expose` that are in use outside its switch.
 OPTIONAL_PORTS = "app.optional-ports"
-KEYS = (PART, NEEDS, FILE, MANAGED, PRIVATE, SINGLETON, OPTIONAL_PORTS)
+#: Marks a part with `exclusive-ports = "cluster"`.
+EXCLUSIVE_IN_CLUSTER = "app.exclusive-in-cluster"
+KEYS = (PART, NEEDS, FILE, MANAGED, PRIVATE, SINGLETON, OPTIONAL_PORTS, EXCLUSIVE_IN_CLUSTER)
 #: The part name under which listings and policies see a command of `app run`.
 COMMAND_PART = "app-run"
 #: The process name of a runner, which is the parent of the programs that `app up` starts.

@@ -5,6 +5,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from appswitch.model.address import ANY, is_any, is_v4
+from appswitch.model.apps import app_tags
+from appswitch.model.identity import Identity
+from appswitch.model.service import Service
 
 
 class Claimant(NamedTuple):
@@ -37,6 +40,15 @@ def conflicts(new: PortBinding, held: PortBinding) -> bool:
     if new.reuses_port and held.reuses_port:
         return False
     return not (new.reuses_address and held.reuses_address and not held.is_listening)
+
+
+def conflicts_across_hosts(identity: Identity, new: PortBinding, row: Service) -> bool:
+    """Return whether a row is a different part's on another host, and either part excludes others in the cluster."""
+    part, other = app_tags.part_of(identity.name, identity.tags), app_tags.part_of(row.name, row.tags)
+    if not row.remote or row.name != identity.name or None in (part, other) or part == other:
+        return False
+    held = PortBinding(row.port, row.proto, row.bound, row.dual, False, False, True)  # a row has no socket options
+    return app_tags.EXCLUSIVE_IN_CLUSTER in dict((*identity.tags, *row.tags)) and conflicts(new, held)
 
 
 def _covers(one: PortBinding, other: PortBinding) -> bool:

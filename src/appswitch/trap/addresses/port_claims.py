@@ -4,6 +4,8 @@ Each program has its own network namespace and may have its own worker, so the k
 worker appends a *claim* for each socket to the program's file in `state/ports/VIP/`, after it has read the other files
 there under the directory's lock. A claim counts only while a process has its socket, which is checked at each conflict.
 So a port is free the moment that it is closed, and a new worker needs no recovery.
+
+Parts with `exclusive-ports = "cluster"` also compete with the rows of other hosts. That is no lock.
 """
 
 from __future__ import annotations
@@ -13,8 +15,8 @@ import fcntl
 import os
 import socket
 import struct
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from socket import SOL_SOCKET
 from typing import NamedTuple
 
@@ -24,7 +26,8 @@ from appswitch.linux.sockets.sockopt import SO_PROTOCOL
 from appswitch.linux.sockets.view import View
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.apps import app_tags
-from appswitch.model.serving.port_conflicts import Claimant, PortBinding, conflicts
+from appswitch.model.service import Service
+from appswitch.model.serving.port_conflicts import Claimant, PortBinding, conflicts, conflicts_across_hosts
 from appswitch.trap.inspection import socket_holders
 from appswitch.trap.inspection.socket_holders import Descriptor
 from appswitch.trap.program import Failure, TrappedProgram, as_int
@@ -71,7 +74,8 @@ def binding_for(sock: View, name: tuple[bytes, int], *, is_listening: bool = Fal
 class PortClaims:
     """Reads all programs' claims, and writes those of one worker's programs."""
 
-    def __init__(self) -> None:
+    def __init__(self, lookup: Callable[[bytes, int, int], tuple[list[Service], bool]]) -> None:
+        self._lookup = lookup  # `Table.lookup`
         #: The number of records at which each program's file is pruned.
         self._limits: dict[int, int] = {}
 
@@ -79,6 +83,11 @@ class PortClaims:
         """Raise Failure(EADDRINUSE) if another program's socket excludes this binding."""
         if any(_still_open(claim for claim in _rivals(program, binding.port) if conflicts(binding, claim.binding))):
             raise Failure(errno.EADDRINUSE)
+        identity = program.identity
+        if app_tags.part_of(identity.name, identity.tags):
+            rows, _ = self._lookup(identity.vip, binding.port, binding.protocol)
+            if any(conflicts_across_hosts(identity, binding, row) for row in rows):
+                raise Failure(errno.EADDRINUSE)
 
     def is_claimed(self, program: TrappedProgram, port: int) -> bool:
         """Return whether another program may keep this one from using a port."""
@@ -103,7 +112,7 @@ class PortClaims:
                 number=as_int(call.a0),
             )
             try:
-                with _locked(_directory(program)):
+                with locked_ports(program):
                     self.check(program, binding)
                     size_before = self._append(program, claim)
             except OSError:  # the disk is full, which must not stop a program that has asked for no lock
@@ -137,9 +146,10 @@ class PortClaims:
 
     def forget_program(self, program: TrappedProgram) -> None:
         self._limits.pop(program.number, None)
-        with suppress(OSError):  # it has claimed nothing, or other programs remain
+        with suppress(OSError):  # it has claimed nothing
             os.unlink(_path(program))
-            with _locked(_directory(program)):
+        if os.path.isdir(_directory(program)):
+            with suppress(OSError), locked_ports(program):  # other programs may remain
                 os.rmdir(_directory(program))
 
 
@@ -155,6 +165,11 @@ def _directory(program: TrappedProgram) -> str:
 def _path(program: TrappedProgram) -> str:
     claimant = _claimant(program)
     return f"{_directory(program)}/{program.number}.{_EXCLUSIVE if claimant.is_exclusive else _SHARED}.{claimant.part}"
+
+
+def locked_ports(program: TrappedProgram) -> AbstractContextManager[None]:
+    """Keep other workers from taking ports of the program's virtual IP during a `with` block."""
+    return _locked(_directory(program))
 
 
 @contextmanager

@@ -22,7 +22,6 @@ from appswitch.linux.sockets.view import View
 
 #: An open file shows the range of the namespace in which it was opened.
 _RANGE_FILE = "/proc/sys/net/ipv4/ip_local_port_range"
-LOCAL_PORT_RANGE = (IPPROTO_IP, IP_LOCAL_PORT_RANGE)
 #: The ports that are tried for one bind(), which then fails with EADDRINUSE. The first ones are not recently used.
 _MAX_TRIES, _FIRST_TRIES = 1024, 64
 
@@ -50,14 +49,15 @@ def namespace_bounds(file: int) -> tuple[int, int]:
     return first, last
 
 
-def bounds(file: int, sock: View, narrowed: bool) -> tuple[int, int]:
-    """Return the first and last port. `file` is from `open_range`; `narrowed` says that IP_LOCAL_PORT_RANGE is set."""
+def bounds(file: int, sock: View) -> tuple[int, int]:
+    """Return the first and last port for a socket. `file` is from `open_range`."""
     first, last = namespace_bounds(file)
-    if narrowed:
-        raw: bytes = sock.getsockopt(*LOCAL_PORT_RANGE, 4)
-        lowest, highest = (int.from_bytes(part, "little") for part in (raw[:2], raw[2:]))
-        return (lowest if first <= lowest <= last else first), (highest if first <= highest <= last else last)
-    return first, last
+    try:
+        raw: bytes = sock.getsockopt(IPPROTO_IP, IP_LOCAL_PORT_RANGE, 4)
+    except OSError:  # before Linux 6.3
+        return first, last
+    lowest, highest = (int.from_bytes(part, "little") for part in (raw[:2], raw[2:]))
+    return (lowest if first <= lowest <= last else first), (highest if first <= highest <= last else last)
 
 
 def candidates(first: int, last: int, is_recent: Callable[[int], bool]) -> Iterator[int]:

@@ -1,7 +1,9 @@
 """Handles a program's trapped bind(2), which takes effect in its own network namespace, whose `lo` has its virtual IP.
 
 For TCP, an ephemeral port must be one that no other program of the same virtual IP serves, or the two would become
-instances of one service. Any other port is left to the kernel, unless connections use it (`trap.addresses.bound_ports`)
+instances of one service. UDP avoids that too (`trap.addresses.udp_ports`).
+
+Any other port is left to the kernel, unless connections use it (`trap.addresses.bound_ports`)
 or it is exclusive (`trap.addresses.port_claims`). UDP has no listen(), so its bind() creates the service, and is
 reported to the relay, the process that forwards datagrams. Sockets are identified by `cookie` (SO_COOKIE).
 """
@@ -24,6 +26,7 @@ from socket import (
     IPV6_V6ONLY,
     SO_DOMAIN,
     SO_REUSEADDR,
+    SO_REUSEPORT,
     SO_TYPE,
     SOCK_STREAM,
     SOL_SOCKET,
@@ -266,7 +269,7 @@ def _claim_and_bind_udp(worker: Worker, program: TrappedProgram, call: Call, soc
     """Return the errno, or 0."""
     try:
         with claiming_port(worker, program, call, sock, sock, raw):
-            code = raw_bind(sock.fileno(), raw)
+            code = raw_bind(sock.fileno(), raw) if any(raw[2:4]) else _bind_any_udp_port(worker, program, sock, raw)
             if code == errno.EADDRINUSE and int.from_bytes(raw[2:4], "big") == DNS_PORT:
                 code = _bind_beside_resolver(sock, raw)
             if code:
@@ -274,6 +277,24 @@ def _claim_and_bind_udp(worker: Worker, program: TrappedProgram, call: Call, soc
     except Failure as failure:
         return failure.errno
     return 0
+
+
+def _bind_any_udp_port(worker: Worker, program: TrappedProgram, sock: Borrowed, raw: bytes) -> int:
+    """Bind to a port that no other program of this name has, or else to any. Return the errno, or 0."""
+    if program.identity.named and len(raw) >= sockaddr.IN_SIZE:
+        off = bytes(4)  # with either option, the kernel would accept a port of the program's other sockets
+        with (
+            temporary_option(sock, SOL_SOCKET, SO_REUSEADDR, off),
+            temporary_option(sock, SOL_SOCKET, SO_REUSEPORT, off),
+        ):
+            for port in worker.udp_ports.candidates(program, port_range.bounds(program.port_range(), sock)):
+                if (code := raw_bind(sock.fileno(), _with_port(raw, port))) != errno.EADDRINUSE:
+                    return code
+    return raw_bind(sock.fileno(), raw)
+
+
+def _with_port(raw: bytes, port: int) -> bytes:
+    return raw[:2] + port.to_bytes(2, "big") + raw[4:]
 
 
 def _bind_beside_resolver(sock: Borrowed, raw: bytes) -> int:
@@ -311,8 +332,7 @@ def bind_ephemeral(
     (address, _) = sockaddr.decode(raw)
     vip = program.identity.vip
     recent = worker.pending_binds.recent_ports
-    narrowed = bool(program.touched) and port_range.LOCAL_PORT_RANGE in program.touched.get(cookie_of(sock), ())
-    first, last = port_range.bounds(program.port_range(), sock, narrowed)
+    first, last = port_range.bounds(program.port_range(), sock)
     code = errno.EADDRINUSE
     for port in port_range.candidates(first, last, lambda port: (vip, port) in recent):
         if port in taken or worker.table.lookup(vip, port)[0]:
@@ -323,7 +343,7 @@ def bind_ephemeral(
             continue
         if program.options.forward and is_taken_on_loopback(port):  # the machine must have it too
             continue
-        code = raw_bind(fd, raw[:2] + port.to_bytes(2, "big") + raw[4:])
+        code = raw_bind(fd, _with_port(raw, port))
         if code != errno.EADDRINUSE:
             break
     if code:

@@ -1,9 +1,13 @@
-"""Listens on the first free port from 5173 on, as Vite does."""
+"""first_free_port.py PORT: listens at the first free port from PORT on, as development servers do."""
 
-import contextlib
+import itertools
 import signal
 import socket
+import sys
 
-for port in range(5173, 5180):
-    with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-        signal.pause()
+for port in itertools.count(int(sys.argv[1])):
+    try:
+        listener = socket.create_server(("", port))
+    except OSError:
+        continue
+    signal.pause()

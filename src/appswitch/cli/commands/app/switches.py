@@ -19,7 +19,7 @@ from appswitch.features.apps.host_ports import in_use
 from appswitch.features.apps.plan import Plan
 from appswitch.launch import confine
 from appswitch.model.apps.focus import MAX_REMEMBERED
-from appswitch.model.capabilities import EXCLUSIVE_PORTS, HOST_PORTS, SANDBOX
+from appswitch.model.capabilities import CLUSTER_PORTS, EXCLUSIVE_PORTS, HOST_PORTS, SANDBOX
 
 
 def is_named(values: Values) -> bool:
@@ -68,6 +68,8 @@ def ensure(values: Values, plan: Plan, own: Sequence[Copy], others: Sequence[Cop
     with find_or_start_switch(next(usable, values.one("--run-dir"))) as switch:
         needed = {"`appswitch app`": "apps"} | ({"host ports": HOST_PORTS} if in_use(plan) else {})
         needed |= {"--sandbox": SANDBOX} if plan.sandbox else {}
+        if any(part.is_exclusive_in_cluster for part in plan.parts.values()):
+            needed['exclusive-ports = "cluster"'] = CLUSTER_PORTS
         client.require(switch.run_dir, needed)
         if any(part.has_exclusive_ports for part in plan.parts.values()):
             try:

@@ -238,6 +238,10 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
 
 def _to_option(key: str, value: object) -> list[str]:
     """Return the values of an option of `appswitch run`."""
+    if key == ProgramSpec.exclusive_ports.option and not isinstance(value, bool):
+        if not isinstance(value, str) or value.strip().lower() != document.IN_CLUSTER:
+            raise ValueError(f'takes true, false or "{document.IN_CLUSTER}", not {format_value(value)}')
+        return [document.IN_CLUSTER]
     if isinstance(_OPTIONS[key], Flag):
         if not isinstance(value, bool):
             raise ValueError(f"takes true or false, not {format_value(value)}")

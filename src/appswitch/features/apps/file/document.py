@@ -18,6 +18,8 @@ LISTEN, START, AUTO = "listen", "start", "auto"
 
 #: The key of an entry of the kind RUN that forwards to a server outside.
 OUTSIDE = "outside"
+#: The value of `exclusive-ports` that extends it to other hosts.
+IN_CLUSTER = "cluster"
 STOP_SIGNALS = ("TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH", "KILL")
 
 MAX_PARTS, MAX_INSTANCES, MAX_ENV_FILES = 500, 100, 32

@@ -21,6 +21,7 @@ from appswitch.features.apps.file.allow_lists import AUDIT, Outbound
 from appswitch.features.apps.file.document import (
     AUTO,
     EXTERNAL,
+    IN_CLUSTER,
     INCLUDE,
     LISTEN,
     ONCE,
@@ -186,7 +187,8 @@ class Planner:
             )
         options = {key: list(values) for key, values in entry.options.items()} | {"name": [host]}
         options.pop(AUDIT, None)
-        if options.pop(_EXCLUSIVE, document.options.get(_EXCLUSIVE)) == ["true"]:
+        exclusive = options.pop(_EXCLUSIVE, document.options.get(_EXCLUSIVE))
+        if exclusive in (["true"], [IN_CLUSTER]):
             options[_EXCLUSIVE] = ["true"]
         if options.get("egress") != ["deny"]:
             options |= scope.outbound(entry).options()
@@ -207,6 +209,7 @@ class Planner:
         tags = [f"{app_tags.PART}={host}/{entry.name}", f"{app_tags.FILE}={self._digest}"]
         tags += [f"{app_tags.PRIVATE}=true"] if entry.opens_privately else []
         tags += [f"{app_tags.SINGLETON}=true"] if entry.singleton else []
+        tags += [f"{app_tags.EXCLUSIVE_IN_CLUSTER}=true"] if exclusive == [IN_CLUSTER] else []
         for target in dict.fromkeys(_reachable_targets(scope, entry)):
             tags.append(f"{app_tags.NEEDS}={target if target.endswith('*') else target.removeprefix(f'{host}/')}")
         arguments = [] if entry.kind == EXTERNAL else _run_arguments(document.path, entry, options, tags, links)

@@ -353,6 +353,9 @@ class Runner:
                 text = f"warning: {' and '.join(labels)} listen on port {port}, so they share its connections"
                 if not instance.part.has_exclusive_ports:
                     text += ": to refuse the second, set exclusive-ports = true"
+                    text += ', or across hosts exclusive-ports = "cluster"'
+                elif not instance.part.is_exclusive_in_cluster:
+                    text += ': to refuse the second on another host too, set exclusive-ports = "cluster"'
                 self._report(instance.part.key, instance.name, text)
 
     # starting and stopping --------------------------------------------------------------------------

@@ -56,9 +56,9 @@ def early_readiness(part: Part, listeners: Iterable[ObservedListener]) -> str | 
 
 
 def shared_ports(observation: Observation) -> set[tuple[int, tuple[str, ...]]]:
-    """Return the TCP ports on which several parts of one virtual host listen, each with those parts' labels."""
-    labels: dict[tuple[str | None, int], set[str]] = {}
+    """Return the ports on which several parts of one virtual host serve, each with those parts' labels."""
+    labels: dict[tuple[str | None, str, int], set[str]] = {}
     for listener in observation.listeners:
-        if listener.protocol == "tcp" and listener.label and listener.label != listener.name:
-            labels.setdefault((listener.name, listener.port), set()).add(listener.label)
-    return {(port, tuple(sorted(sharing))) for (_, port), sharing in labels.items() if len(sharing) > 1}
+        if listener.is_server and listener.label and listener.label != listener.name:
+            labels.setdefault((listener.name, listener.protocol, listener.port), set()).add(listener.label)
+    return {(port, tuple(sorted(sharing))) for (*_, port), sharing in labels.items() if len(sharing) > 1}
