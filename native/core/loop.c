@@ -45,6 +45,9 @@ static void dispatch(void *argument)
     case SYS_epoll_create1:
         handler = handle_epoll_create;
         break;
+    case SYS_epoll_ctl:
+        handler = handle_epoll_ctl;
+        break;
     default:
         handler = NULL;
     }

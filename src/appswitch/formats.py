@@ -133,9 +133,10 @@ PART_HOSTS_FILE = 1
 #: standby's snapshot has the touched socket options, and the rows of UDP ports. Ends may have a `substitute_port`,
 #: in bytes that were zero before, and workers store the ports of hostnames.
 #: Programs may have a TAP device, `direct_dns` and `outside_links`.
-STATE = 10
+#: 11: programs may have `trap_epoll`, and their filters then trap epoll_ctl(2).
+STATE = 11
 #: The earlier formats that this version can take over.
-EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8, 9)
+EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
 
 #: The protocol with the two programs in native/container, unchanged since 0.2.0. runc.c has the same number.
 CONTAINER_RUNTIME = 1

@@ -94,10 +94,8 @@ enum registered epoll_find_by_reader(struct attempt *attempt, Object epolls, boo
 /* Call this once the caller has `ours`. If another thread has changed the old socket's registration since it was read,
  * Python repeats that change for the new socket.
  */
-void epoll_correct(const struct attempt *attempt, int ours)
+void epoll_correct_by_reader(const struct attempt *attempt, int ours)
 {
-    if (!attempt->is_read)
-        return;
     struct reading reading = read_file(attempt->sock);
     struct registration copied = {attempt->epoll_identity, attempt->number, attempt->registration.events,
                                   attempt->registration.data.u64};

@@ -259,6 +259,8 @@ enum registered epoll_find(struct attempt *attempt, bool is_required)
         return MOVABLE;
     if (core.epoll_reader >= 0)
         return epoll_find_by_reader(attempt, epolls, is_required);
+    if (is_required && epoll_find_record(attempt))
+        return MOVABLE;
     bool crowded = is_crowded(attempt);
     if (crowded && !is_required)
         return IMMOVABLE;
@@ -278,39 +280,13 @@ enum registered epoll_find(struct attempt *attempt, bool is_required)
     return search(attempt, epolls, candidates, crowded);
 }
 
-/* Call epoll_ctl(). Another thread of the program may have deleted the item already. */
-static int control(const struct attempt *attempt, int operation)
+/* Finish what epoll_find() has begun. Call this once the caller has `ours`. */
+void epoll_correct(const struct attempt *attempt, int ours)
 {
-    struct epoll_event event = attempt->registration;
-    int result = epoll_ctl(attempt->epoll, operation, attempt->number, &event);
-    return result < 0 && operation == EPOLL_CTL_DEL && errno == ENOENT ? 0 : result;
-}
-
-/* Add one of our files to that epoll, or delete it. An epoll identifies an item by file and descriptor number, so the
- * file is briefly placed at the caller's number in our own descriptor table.
- */
-void epoll_change(const struct attempt *attempt, int operation, int fd)
-{
-    if (attempt->epoll < 0)
-        return;
-    int number = attempt->number;
-    if (fd == number) {
-        checked(control(attempt, operation));
-        return;
-    }
-    int saved = fcntl(number, F_DUPFD_CLOEXEC, 0);
-    if (saved >= 0 || errno != EBADF)
-        own(saved);
-    checked(dup3(fd, number, O_CLOEXEC));
-    int result = control(attempt, operation), error = errno;
-    if (saved >= 0) {
-        dup3(saved, number, O_CLOEXEC);
-        close_now(saved);
-    } else {
-        close(number);
-    }
-    errno = error;
-    checked(result);
+    if (attempt->is_read)
+        epoll_correct_by_reader(attempt, ours);
+    else
+        epoll_follow_record(attempt, ours);
 }
 
 /* Raises unless each epoll lacks the caller's old socket, which must be listening (trap/inspection/epoll_probe.py). */

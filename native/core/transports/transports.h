@@ -38,6 +38,8 @@ struct attempt {
     uint64_t epoll_identity;
     /* The process's epolls, if epoll_find() has left them to epoll_probe_and_move(). */
     Object epolls_to_probe;
+    /* Whether epoll_find() has left a recorded registration to epoll_correct(). */
+    bool is_recorded;
 };
 
 /* attempt.c */
@@ -70,15 +72,24 @@ void flow_record(const struct attempt *, int error);
 enum registered { MOVABLE, IMMOVABLE, UNKNOWN };
 bool handle_epoll_create(struct call *);
 enum registered epoll_find(struct attempt *, bool is_required);
-void epoll_change(const struct attempt *, int operation, int fd);
+void epoll_correct(const struct attempt *, int ours);
 void epoll_probe_and_move(struct attempt *, int ours);
+
+/* epoll_change.c */
+int epoll_try_change(const struct attempt *, int operation, int fd);
+void epoll_change(const struct attempt *, int operation, int fd);
+
+/* epoll_records.c */
+bool handle_epoll_ctl(struct call *);
+bool epoll_find_record(struct attempt *);
+void epoll_follow_record(const struct attempt *, int ours);
 
 /* epoll_reader.c */
 long reference_count(int fd);
 bool is_epoll(int directory, const char *name);
 int epoll_copy(const struct attempt *, long number);
 enum registered epoll_find_by_reader(struct attempt *, Object epolls, bool is_required);
-void epoll_correct(const struct attempt *, int ours);
+void epoll_correct_by_reader(const struct attempt *, int ours);
 
 /* touched.c */
 void touched_add(Object program, Object cookie, int name);

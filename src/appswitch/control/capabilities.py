@@ -22,6 +22,7 @@ from appswitch.model.capabilities import (
     KERNEL_BIND,
     RESTART_CALLS,
     SANDBOX,
+    TRAP_EPOLL,
     WAIT_IN_BACKGROUND,
 )
 from appswitch.model.capabilities import CURRENT as CURRENT
@@ -65,6 +66,7 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
         (options.get("generator") == "ptrace", "--generator ptrace", "generators"),
         (options.get("generator") == "kernel", "this version's --generator kernel", KERNEL_BIND),
         (options.get("restart_calls") == "always", "--restart-calls always", RESTART_CALLS),
+        (options.get("trap_epoll") == "always", "--trap-epoll", TRAP_EPOLL),
         (options.get("egress") == "gateway", "--egress gateway", "gateways"),
     ):
         if used:

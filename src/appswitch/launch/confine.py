@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from appswitch.launch import filter, landlock_filter, namespace_setup, outer_listener, sysfs
+from appswitch.launch import epoll_filter, filter, landlock_filter, namespace_setup, outer_listener, sysfs
 from appswitch.launch.namespace_setup import NamespacePlan
 from appswitch.linux import arch
 from appswitch.linux.bpf.classic import NOTIFY, TRACE
@@ -100,6 +100,7 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         raise LaunchError(f"the program cannot be confined ({error.strerror or error}): {remedy}") from None
     trap = NOTIFY if ptrace_filter is None else TRACE
     prefix = landlock_filter.build(trap, rulesets=plan.traps_rulesets) if plan.traps_landlock else b""
+    prefix += epoll_filter.build(trap) if plan.traps_epoll else b""
     try:
         if ptrace_filter is not None:
             seccomp.install(prefix + ptrace_filter, listener=False)

@@ -74,6 +74,7 @@ class NamespacePlan(NamedTuple):
     traps_debuggers: bool = False  # the filter traps ptrace(), because the program may get a signal tracer
     traps_landlock: bool = False  # the filter lets the switch apply the program's own Landlock rules
     traps_rulesets: bool = False  # the switch also answers landlock_create_ruleset(), under every generator
+    traps_epoll: bool = False  # the filter traps epoll_ctl()
     sandbox: bool = False  # the filter also keeps the program away from other processes
     allow_renames: bool = False  # its Landlock layers let files move between folders, and so forbid mounts
     hostname_address: str = ""  # the instance address of its own hostname, or "" if that resolves to its virtual IP

@@ -69,6 +69,7 @@ X86_64 = COMMON | {
     "timer_create": 222,
     "timer_settime": 223,
     "epoll_wait": 232,
+    "epoll_ctl": 233,
     "tgkill": 234,
     "add_key": 248,
     "request_key": 249,
@@ -100,6 +101,7 @@ X86_64 = COMMON | {
 AARCH64 = COMMON | {
     "io_getevents": 4,
     "epoll_create1": 20,
+    "epoll_ctl": 21,
     "epoll_pwait": 22,
     "dup3": 24,
     "ioctl": 29,

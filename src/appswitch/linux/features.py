@@ -26,8 +26,8 @@ NFTABLES = "nftables"
 EPOLL_READER = "epoll-reader"
 #: These are not kernel features, but optional C code: of the worker (trap/core.py) and of `run` (launch/launcher.py).
 CORE, LAUNCHER = "core", "launcher"
-#: Fast paths of the worker (trap/inspection/epoll_probe.py and features/kernel/worker/direct.py).
-EPOLL_PROBE = "epoll-probe"
+#: Fast paths of the worker (epoll_probe.py and epoll_records.py in trap/inspection/, features/kernel/worker/direct.py).
+EPOLL_PROBE, EPOLL_RECORDS = "epoll-probe", "epoll-records"
 KERNEL_DIRECT = "kernel-direct"
 #: The compiled core's fast path for connects that may fail over (trap/other_hosts/core_placeholders.py).
 CORE_PLACEHOLDER = "core-placeholder"
@@ -113,7 +113,7 @@ FEATURES = {
 }
 #: Features that can be disabled, but are reported separately or not at all.
 _UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE, KERNEL_DIRECT})
-_UNREPORTED |= {UDP_BATCHES, UDP_CORE, DNS_REPEATS, CORE_PLACEHOLDER, CACHED_CHECKS, DIRECT_FAILOVER}
+_UNREPORTED |= {UDP_BATCHES, UDP_CORE, DNS_REPEATS, CORE_PLACEHOLDER, CACHED_CHECKS, DIRECT_FAILOVER, EPOLL_RECORDS}
 _left_out: frozenset[str] = frozenset()
 
 

@@ -25,7 +25,7 @@ from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.options.proxy import Proxies, ProxyServer
 from appswitch.model.options.publication import GatewayPort
 from appswitch.text.number import whole
-from appswitch.trap.options import ALLOW, DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, WaitFor
+from appswitch.trap.options import ALLOW, ALWAYS, DENY, KERNEL, NEVER, PTRACE, SECCOMP, UNIX, ProgramOptions, WaitFor
 
 #: The maximum number of characters of a command line that are stored for `appswitch ps`.
 MAX_COMMAND_LENGTH = 4096
@@ -67,6 +67,11 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
         options = replace(options, outside_links=outside_links)
     if options.generator == KERNEL:
         _check_kernel(options)
+    if options.trap_epoll == ALWAYS and options.restart_calls == NEVER and options.generator != PTRACE:
+        raise Refusal(
+            "--trap-epoll cannot be used with --restart-calls never, because a signal could make epoll_ctl() fail: "
+            "leave one of them out"
+        )
     if options.forward and app_tags.file_digests(tags):
         raise Refusal(forwarding.NOT_FOR_PARTS)
     anonymous = spec.name is None and spec.ip is None
@@ -136,6 +141,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         sandbox=spec.sandbox,
         forward=spec.forward,
         direct_dns=spec.direct_dns,
+        trap_epoll=spec.trap_epoll if ProgramSpec.trap_epoll in spec.given else NEVER,
     )
 
 
@@ -210,6 +216,7 @@ def _check_kernel(options: ProgramOptions) -> None:
         (options.host_port, "--host-port", "its hooks cannot tell the machine's ports from other programs'"),
         (options.forward, "--forward", "its listeners are sockets of the host"),
         (options.wait_for, "--wait-for", "the kernel cannot hold a connect() back"),
+        (options.trap_epoll == ALWAYS, "--trap-epoll", "its connects need no search of its epolls"),
         (options.transport == UNIX, "--transport unix", "its connections are always TCP"),
         (options.balance == "least-connections", "--balance least-connections", "the kernel does not count them"),
     ):

@@ -125,7 +125,7 @@ class ProgramEntry:
 
     @property
     def wants_signal_tracer(self) -> bool:
-        is_needed = self.options.restart_calls == trap_options.ALWAYS or self.interrupted_call is not None
+        is_needed = self.options.restarts_all_calls or self.interrupted_call is not None
         return is_needed and self.options.allows_signal_tracer
 
     @property

@@ -73,6 +73,7 @@ class RunOptions(TypedDict, total=False):
     workdir: StrPath
     generator: Literal["auto", "seccomp", "ptrace", "kernel"]
     restart_calls: Literal["auto", "always", "never"]
+    trap_epoll: Literal["auto", "always", "never"]
     allow_renames: bool
     trace: bool | StrPath
 

@@ -71,6 +71,7 @@ from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inspection import epolls
 from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
+from appswitch.trap.inspection.epoll_records import EpollRecords
 from appswitch.trap.inspection.epolls_by_reader import EpollsByReader
 from appswitch.trap.inspection.failover_clients import FailoverClients
 from appswitch.trap.listeners.accepting import BlockedAccepts
@@ -113,7 +114,7 @@ CLASSES = (
     worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp, CachedDecision,
     EgressPlan, NameDependency, Stamp, Grants, ByEngine, ProgramNetwork, RecordLog, OrderedDict, WakeUps,
     EpollsByReader, EpollReader, SlowPaths, GateDialer, CorePlaceholder, core_placeholders.CorePlaceholders,
-    FailoverClients,
+    FailoverClients, EpollRecords,
 )  # fmt: skip
 
 #: The counters' indexes, in the order of `enum counter` in native/core/worker/worker.h.

@@ -33,6 +33,7 @@ from appswitch.linux.storage import reserve
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.options.exposure import PublishedSocket
+from appswitch.model.serving.slow_paths import EPOLLS
 from appswitch.model.serving.wait_budget import WaitBudget
 from appswitch.table import changes
 from appswitch.table.connections import end_index
@@ -50,7 +51,7 @@ from appswitch.trap.idle import IdleReport
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.listeners.queue_export import QueueExport
-from appswitch.trap.options import ALWAYS, PTRACE, ProgramOptions, WorkerSettings
+from appswitch.trap.options import PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import TrappedProgram, caller_key
 from appswitch.trap.recovery.restart import Recovery
 from appswitch.trap.signals.handler_search import HandlerSearch
@@ -69,6 +70,15 @@ _DETACH_BATCH = 8
 def _unknown(_: Worker, program: TrappedProgram, call: Call) -> None:
     """Fail a call of a refused program, or one trapped by a filter that another client of the control socket made."""
     program.fail(call, errno.ENOSYS)
+
+
+def _suggest_trap(number: int, label: str, path: str) -> None:
+    if path == EPOLLS:
+        log.warning(
+            "program %d (%s) connects slowly, because the switch searches its epolls each time. If it adds its sockets "
+            "to an epoll before connect(), run it with --trap-epoll",
+            number, label,
+        )  # fmt: skip
 
 
 class ListenerReactions:
@@ -257,7 +267,9 @@ class WorkerLoop:
     def _attach(self, message: messages.AttachProgram) -> None:
         options = ProgramOptions.from_message(message.options)
         generator = self._generator(options, message)
-        slow_paths = SlowPaths(f"{self._worker.settings.run_dir}/state", message.number)
+        may_gain_by_trap = self._worker.epoll_reader is None and not options.traps_epoll
+        on_report = partial(_suggest_trap, message.number, message.identity.label) if may_gain_by_trap else None
+        slow_paths = SlowPaths(f"{self._worker.settings.run_dir}/state", message.number, on_report)
         program = TrappedProgram(
             message.number,
             message.identity,
@@ -336,7 +348,7 @@ class WorkerLoop:
 
     def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
         """Start a program's health checks and the search for its signal handlers, and accept on its ports."""
-        if program.options.allows_signal_tracer and program.options.restart_calls != ALWAYS:
+        if program.options.allows_signal_tracer and not program.options.restarts_all_calls:
             self._handler_search.attach(program, message.pid, partial(self._answer, program))
         self._monitor.attach(program, -1 if message.runner is None else message.runner)
         self._open_ports(program, dict(zip(message.places, message.ports, strict=True)))

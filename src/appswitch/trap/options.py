@@ -89,6 +89,18 @@ class ProgramOptions:
     direct_dns: bool = False
     #: The aliases in `link` whose name is looked up outside while no program has it.
     outside_links: tuple[str, ...] = ()
+    #: Once the program is admitted, `auto` means that the switch has chosen the trap.
+    trap_epoll: str = NEVER
+
+    @property
+    def traps_epoll(self) -> bool:
+        """Whether its filter traps epoll_ctl()."""
+        return self.trap_epoll != NEVER
+
+    @property
+    def restarts_all_calls(self) -> bool:
+        """Whether it is traced from its start. No program expects EINTR from epoll_ctl()."""
+        return self.restart_calls == ALWAYS or self.traps_epoll
 
     @property
     def enforces_allow_list(self) -> bool:
@@ -118,6 +130,8 @@ class ProgramOptions:
             del message["generator"]
         if self.restart_calls == NEVER:
             del message["restart_calls"]
+        if self.trap_epoll == NEVER:
+            del message["trap_epoll"]
         if self.proxies == NO_PROXIES:
             del message["proxies"]
         if not self.forward:

@@ -18,6 +18,7 @@ from socket import SOL_SOCKET, socket
 from typing import Protocol
 
 from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.linux import features
 from appswitch.linux.arch import NR
 from appswitch.linux.bpf.epoll_reader.reader import EpollReader
 from appswitch.linux.isolation import namespace, program_cgroup
@@ -37,6 +38,7 @@ from appswitch.trap.addresses.hostname_ports import HostnamePorts
 from appswitch.trap.addresses.port_range import open_range
 from appswitch.trap.answering import answers
 from appswitch.trap.generators import Generator
+from appswitch.trap.inspection.epoll_records import EpollRecords
 from appswitch.trap.inspection.epolls import CROWDED, Epolls
 from appswitch.trap.inspection.epolls_by_reader import EpollsByReader
 from appswitch.trap.inspection.failover_clients import FailoverClients
@@ -283,8 +285,10 @@ class TrappedProgram:
         self._groups = BoundedDict[int, int](_MAX_CACHED_THREADS, evict_all=True)  # each thread's process id
         self._reader = reader
         self._slow_paths = slow_paths or SlowPaths()
+        has_records = options.traps_epoll and not features.left_out(features.EPOLL_RECORDS)
+        records = EpollRecords(self._processes, is_enabled=has_records)
         self.epolls = (
-            Epolls(self.group, self._fdinfo_file, self._slow_paths)
+            Epolls(self.group, self._fdinfo_file, self._slow_paths, records)
             if reader is None
             else EpollsByReader(self.group, self._fdinfo_file, self._slow_paths, reader)
         )
@@ -482,6 +486,9 @@ class TrappedProgram:
             if pid != group:
                 descriptors += [(pid, n) for n in procfs.descriptors_of_kind(pid, link)]
         return descriptors
+
+    def _processes(self) -> list[int]:
+        return namespace_processes.of(namespace.of_socket(self.diag.fileno()))
 
     def threads(self) -> list[int]:
         """Return every thread in the program's network namespace."""

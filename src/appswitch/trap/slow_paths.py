@@ -6,6 +6,7 @@ The worker creates an empty file for each such program and path, and removes it 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -17,12 +18,15 @@ _PREFIX = "slow-"
 
 
 class SlowPaths:
-    """Counts the slow calls of one program. Without a `directory`, nothing is reported."""
+    """Counts the slow calls of one program. Without a `directory`, nothing is reported.
 
-    __slots__ = ("_counts", "_directory", "_program", "reported")
+    `on_report` receives each path once, when it is reported.
+    """
 
-    def __init__(self, directory: str = "", program: int = 0) -> None:
-        self._directory, self._program = directory, program
+    __slots__ = ("_counts", "_directory", "_on_report", "_program", "reported")
+
+    def __init__(self, directory: str = "", program: int = 0, on_report: Callable[[str], None] | None = None) -> None:
+        self._directory, self._program, self._on_report = directory, program, on_report
         self._counts: dict[str, int] = {}
         #: The paths that need no further `note`.
         self.reported: Final[set[str]] = set()
@@ -32,6 +36,8 @@ class SlowPaths:
         self._counts[path] = self._counts.get(path, 0) + 1
         if self._counts[path] == REPORT_AFTER:
             self.reported.add(path)
+            if self._on_report is not None:
+                self._on_report(path)
             if self._directory:
                 with suppress(OSError):  # the disk is full
                     os.mknod(self._file(path))

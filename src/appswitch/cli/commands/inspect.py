@@ -81,6 +81,8 @@ def _sandbox_rows(program: Row) -> list[tuple[int, str, str]]:
 
 
 def _restart_lines(program: Row) -> list[tuple[str, str]]:
+    if program["options"].get("trap_epoll"):
+        return [("trap epoll", "on"), ("restart calls", "always")]
     if call := program.get("interrupted_call"):
         return [("restart calls", f"auto: on for program {program['id']} since a signal interrupted {call}")]
     return [("restart calls", "always")] if program["options"].get("restart_calls") == "always" else []

@@ -277,6 +277,7 @@ def _confine_and_attach(
         traps_debuggers=registration.get("traps_debuggers", False),  # up to 0.4.0, the call would fail
         traps_landlock=registration.get("traps_landlock", False),  # likewise
         traps_rulesets=registration.get("traps_rulesets", False),  # likewise, up to 0.6.0
+        traps_epoll=registration.get("traps_epoll", False),
         sandbox=spec.sandbox,
         allow_renames=spec.allow_renames,
         hostname_address=registration.get("hostname_address", ""),
@@ -475,6 +476,9 @@ trusted services, because the program keeps the host's network namespace.
 in the whole program (always), or in processes with such a handler for children or timers, and everywhere after a
 failure (auto). Debuggers cannot attach from outside to a traced process.
 
+--trap-epoll is for a server with thousands of clients that adds a socket to its epoll before it connects it, under a
+switch without the epoll reader. It implies --restart-calls always. Turn it off with --trap-epoll=never.
+
 --allow-renames is for programs that confine their own files with Landlock, as coding agents do. Without it, moving or
 linking a file to another folder fails there with EXDEV. With it, nothing in the program can mount, as bubblewrap does.
 
@@ -510,6 +514,6 @@ Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be exe
             "--direct-dns"
         ),
         "Sandbox": "--sandbox --profile --read --write --hide --home --leftovers --pass-env --env-prefix --workdir",
-        "Compatibility and debugging": "--generator --restart-calls --allow-renames --trace",
+        "Compatibility and debugging": "--generator --restart-calls --trap-epoll --allow-renames --trace",
     },
 )

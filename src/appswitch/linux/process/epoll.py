@@ -22,10 +22,10 @@ from appswitch.linux.process import forked
 _KCMP_FILE = 0
 _KCMP_EPOLL_TFD = 7
 EVENTPOLL = "anon_inode:[eventpoll]"
-_CTL_ADD, _CTL_DEL, _CTL_MOD = 1, 2, 3
+CTL_ADD, CTL_DEL, CTL_MOD = 1, 2, 3
 _epoll_ctl = libc.epoll_ctl
 _epoll_ctl.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_char_p)
-_EVENT = struct.Struct("=IQ" if os.uname().machine == "x86_64" else "I4xQ")  # packed only on x86-64
+EVENT = struct.Struct("=IQ" if os.uname().machine == "x86_64" else "I4xQ")  # packed only on x86-64
 
 #: Our descriptor numbers that `_borrow_number` must not use, because their files have record locks. Closing any
 #: descriptor of a file releases all of those (fcntl(2)).
@@ -69,15 +69,15 @@ def is_same(first: tuple[int, int], second: tuple[int, int]) -> bool:
 
 def add(epoll: int, fd: int, events: int, data: int) -> None:
     """Register a descriptor with arbitrary user data. select.epoll always uses the descriptor's number."""
-    _control(epoll, _CTL_ADD, fd, events, data)
+    _control(epoll, CTL_ADD, fd, events, data)
 
 
 def modify(epoll: int, fd: int, events: int, data: int) -> None:
-    _control(epoll, _CTL_MOD, fd, events, data)
+    _control(epoll, CTL_MOD, fd, events, data)
 
 
 def _control(epoll: int, operation: int, fd: int, events: int, data: int) -> None:
-    if _epoll_ctl(epoll, operation, fd, _EVENT.pack(events, data)) < 0:
+    if _epoll_ctl(epoll, operation, fd, EVENT.pack(events, data)) < 0:
         raise last_error()
 
 
@@ -158,25 +158,34 @@ def data_of(fdinfo: str) -> set[int]:
 
 def put(epoll: int, item: EpollItem, new: int) -> None:
     """Register our descriptor `new` in a program's epoll, as if the program had registered it at `item.number`."""
-    _change_at_number(epoll, item.number, (new, _CTL_ADD, item.events, item.data))
+    _change_at_number(epoll, item.number, (new, CTL_ADD, item.events, item.data))
 
 
 def update(epoll: int, item: EpollItem, fd: int) -> None:
     """Change the events and the data of a registration that `put` has made."""
-    _change_at_number(epoll, item.number, (fd, _CTL_MOD, item.events, item.data))
+    _change_at_number(epoll, item.number, (fd, CTL_MOD, item.events, item.data))
 
 
 def take(epoll: int, number: int, fd: int) -> None:
     """Remove the registration of our `fd` under the program's `number`, if there is one."""
     try:
-        _change_at_number(epoll, number, (fd, _CTL_DEL, 0, 0))
+        _change_at_number(epoll, number, (fd, CTL_DEL, 0, 0))
     except FileNotFoundError:
         pass
 
 
 def move(epoll: int, number: int, old: int, new: int, events: int, data: int) -> None:
     """Replace the registration of `old` under `number` in a program's epoll with one of `new`."""
-    _change_at_number(epoll, number, (new, _CTL_ADD, events, data), (old, _CTL_DEL, 0, 0))
+    _change_at_number(epoll, number, (new, CTL_ADD, events, data), (old, CTL_DEL, 0, 0))
+
+
+def move_if_present(epoll: int, item: EpollItem, old: int, new: int) -> bool:
+    """Like `move`, but return False and change nothing if `old` is not registered."""
+    try:
+        _change_at_number(epoll, item.number, (old, CTL_DEL, 0, 0), (new, CTL_ADD, item.events, item.data))
+    except FileNotFoundError:
+        return False
+    return True
 
 
 _Change = tuple[int, int, int, int]

@@ -56,6 +56,8 @@ def project_names(profile: str, folder: str) -> tuple[str, str]:
 
 
 def _values(key: str, value: object, option: Option) -> list[str]:
+    if value is False and option.optional and "never" in option.choices:
+        return ["never"]
     if isinstance(value, bool) and (not option.metavar or option.optional):
         return [""] if value else []
     if not option.metavar:

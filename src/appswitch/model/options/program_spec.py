@@ -93,6 +93,19 @@ class OneOf(Field[str]):
         return str(given)
 
 
+class When(OneOf):
+    """An option that the switch decides by default. Alone it means `always`. Files may also write true or false."""
+
+    def __init__(self, help: str) -> None:
+        super().__init__("WHEN", help, ("auto", "always", "never"))
+
+    def parse(self, given: object) -> str:
+        return super().parse(self.encode(given))
+
+    def encode(self, given: object) -> object:
+        return {"": "always", "true": "always", "false": "never"}.get(str(given).strip().lower(), given)
+
+
 class Count(Field[int]):
     def __init__(self, help: str, *, default: int, maximum: int) -> None:
         super().__init__("N", f"{help} (default: {default})")
@@ -195,6 +208,9 @@ class ProgramSpec:
         "WHEN",
         "restart trapped calls that a signal interrupts: auto (where that is likely), always or never",
         ("auto", "always", "never"),
+    )
+    trap_epoll = When(
+        "trap epoll_ctl(), so that large servers connect quickly without root: auto (for nginx), always or never"
     )
 
     def __init__(self, given: Mapping[Field[Any], object]) -> None:

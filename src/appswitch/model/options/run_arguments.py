@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from appswitch.model.options.program_spec import FIELDS, Field, Flag, ProgramSpec, Repeated
+from appswitch.model.options.program_spec import FIELDS, Field, Flag, ProgramSpec, Repeated, When
 from appswitch.text.command_line import Option, UsageError, Values
 
 _MAX_COMMAND_LENGTH = 4096
 
 
 def _option(field: Field[Any]) -> Option:
-    many, optional = isinstance(field, Repeated), field is ProgramSpec.hostname
+    many, optional = isinstance(field, Repeated), field is ProgramSpec.hostname or isinstance(field, When)
     return Option(field.flag, field.metavar, field.help, field.choices, many, optional=optional)
 
 
@@ -27,6 +27,8 @@ def spec_of(values: Values) -> ProgramSpec:
 def _given(field: Field[Any], values: Values) -> object:
     if isinstance(field, Flag):
         return values.flag(field.flag) or None
+    if isinstance(field, When) and not values.flag(field.flag):
+        return field.default  # an earlier release sends nothing, and could not follow the switch's decision
     return values.all(field.flag) if isinstance(field, Repeated) else values.one(field.flag)
 
 

@@ -115,6 +115,7 @@ def _options_as_given(entry: ProgramEntry) -> Row:
         "no_proxy": options.proxies.no_proxy.split() if options.proxies.used else [],
         "direct_dns": options.direct_dns,
         "restart_calls": options.restart_calls,
+        "trap_epoll": options.traps_epoll,
         "wait_for": [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         "wait_timeout": options.wait_timeout,
         "wait_in_background": options.wait_in_background,

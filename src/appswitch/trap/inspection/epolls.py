@@ -5,7 +5,7 @@ kcmp(2) then tells whether an epoll contains a given socket. An epoll is identif
 A process that was costly to scan gets a census (epoll_census.py), which replaces most of its later scans. One with
 many descriptors is first probed (epoll_probe.py), because most programs register a socket only after connect().
 
-Root's switch avoids most of this with the subclass in epolls_by_reader.py.
+Root's switch avoids most of this with the subclass in epolls_by_reader.py, and `--trap-epoll` with epoll_records.py.
 
 Where the search would take too long, the connection stays TCP. This happens in a process that has hundreds of file
 descriptors and keeps creating epolls. Without the epoll reader, it also happens in these cases:
@@ -31,6 +31,7 @@ from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.serving.slow_paths import EPOLL_SEARCH, EPOLLS
 from appswitch.trap.inspection import epoll_probe
 from appswitch.trap.inspection.epoll_census import EpollCensus
+from appswitch.trap.inspection.epoll_records import EpollRecords
 from appswitch.trap.slow_paths import SlowPaths
 
 #: The maximum number of cached processes, of cached large epolls, and of remembered creators.
@@ -63,13 +64,18 @@ class Epolls:
     """
 
     __slots__ = ("_censuses", "_created", "_creators", "_fdinfo", "_group", "_known", "_large", "_round", "_scan_skips",
-                 "may_probe", "slow_paths")  # fmt: skip
+                 "may_probe", "records", "slow_paths")  # fmt: skip
 
     def __init__(
-        self, group: Callable[[int], int], fdinfo: Callable[[int, int], int], slow_paths: SlowPaths | None = None
+        self,
+        group: Callable[[int], int],
+        fdinfo: Callable[[int, int], int],
+        slow_paths: SlowPaths | None = None,
+        records: EpollRecords | None = None,
     ) -> None:
         self._group, self._fdinfo = group, fdinfo
         self.slow_paths = slow_paths or SlowPaths()
+        self.records = records or EpollRecords(list, is_enabled=False)
         self.may_probe = not features.left_out(features.EPOLL_PROBE)
         self._created = 0  # the number of epoll_create() calls so far
         #: The threads whose epoll_create() the kernel may not have executed yet, so that a scan would miss the epoll.
@@ -271,7 +277,7 @@ class Epolls:
 
     def move(self, call: Call, number: int, old: int, new: int) -> None:
         """Replace `old` by `new` under this number in the caller's epolls. Both are our own descriptors."""
-        if not self._round:
+        if not self._round or self.records.move(call.tid, number, old, new):
             return
         locations = self.containing(call, number, old) or ()
         _, searched = self._known.get(self._group(call.tid), (0, []))
@@ -313,6 +319,8 @@ class Epolls:
 
         `old` must be an unbound socket of the program's namespace, which the caller no longer has at `number`.
         """
+        if self.records.move(call.tid, number, old.fileno(), new):
+            return
         _, candidates = self._known[self._group(call.tid)]
         with epoll_probe.listening(old) as is_listening:
             absences = (epoll_probe.is_absent(call.tid, n, number, old.fileno()) for _, n in candidates)
@@ -328,6 +336,7 @@ class Epolls:
 
         Call this once the caller has `new` at `number`, because it can then no longer change those of `old`.
         """
+        self.records.on_replaced(call.tid, old, new)
 
 
 def _is_crowded(tid: int, number: int) -> bool:

@@ -95,6 +95,7 @@ class Recovery:
         events = worker.events
         program.is_recovered = True
         program.epolls.on_create()  # only the previous worker saw its epoll_create() calls
+        program.epolls.records.forget()
         stored = self._stored.pop(program.number, {})
         landlock.recover(program, stored)
         program.hostname_ports.recover(stored)

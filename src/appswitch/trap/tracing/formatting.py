@@ -9,6 +9,7 @@ import socket
 from collections.abc import Callable
 
 from appswitch.linux.arch import NUMBERS
+from appswitch.linux.process import epoll
 from appswitch.linux.sockets import sockaddr
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import show
@@ -63,6 +64,8 @@ def call_text(call: Call, given: bytes, written: bytes, name_of: NameLookup) -> 
         parts.append(_REQUESTS.get(request, f"{request:#x}"))
     elif name == "epoll_create1":
         parts = ["EPOLL_CLOEXEC" if as_int(call.a0) == os.O_CLOEXEC else parts[0]]
+    elif name == "epoll_ctl":
+        parts += ["EPOLL_CTL_ADD" if as_int(call.a1) == epoll.CTL_ADD else "EPOLL_CTL_MOD", str(as_int(call.a2))]
     return f"{name}({', '.join(parts)})"
 
 

@@ -20,7 +20,7 @@ from appswitch.features.apps.file.document import (
 )
 from appswitch.model.identity import Refusal, check_address, check_name
 from appswitch.model.options import host_ports
-from appswitch.model.options.program_spec import FIELDS, Flag, ProgramSpec, Repeated
+from appswitch.model.options.program_spec import FIELDS, Flag, ProgramSpec, Repeated, When
 from appswitch.model.policy.document.positions import Positions
 from appswitch.text import duration, toml_errors
 from appswitch.text.similar import similar_names
@@ -246,6 +246,8 @@ def _to_option(key: str, value: object) -> list[str]:
         if not isinstance(value, bool):
             raise ValueError(f"takes true or false, not {format_value(value)}")
         return [str(value).lower()]
+    if isinstance(_OPTIONS[key], When):
+        return [str(_OPTIONS[key].encode(value if isinstance(value, bool) else _to_string(value).strip().lower()))]
     if isinstance(_OPTIONS[key], Repeated):
         return _to_strings(value)
     return [_to_string(value).strip().lower() if _OPTIONS[key].choices else _to_string(value)]

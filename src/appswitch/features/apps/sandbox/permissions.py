@@ -26,7 +26,7 @@ HOST_PORT = "host-port"
 _HARMLESS = frozenset(
     {
         *("health", "health-interval", "health-timeout", "health-failures", "health-successes", "health-cut"),
-        *("balance", "weight", "exclusive-ports", "transport", "restart-calls"),
+        *("balance", "weight", "exclusive-ports", "transport", "restart-calls", "trap-epoll"),
         *("wait-for", "wait-timeout", "wait-in-background"),
     }
 )

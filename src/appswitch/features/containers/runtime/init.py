@@ -17,7 +17,7 @@ import struct
 from pathlib import Path
 
 from appswitch.features.containers.runtime import profile
-from appswitch.launch import filter, landlock_filter
+from appswitch.launch import epoll_filter, filter, landlock_filter
 from appswitch.linux import features, libc
 from appswitch.linux.isolation import landlock
 from appswitch.linux.process import pidfd
@@ -65,7 +65,13 @@ def copy_from(pid: int, number: int) -> int:
 
 
 def confine(
-    sock: socket.socket, capabilities: list[int], runtime: socket.socket, *, shared: int | None, guarded: bool
+    sock: socket.socket,
+    capabilities: list[int],
+    runtime: socket.socket,
+    *,
+    shared: int | None,
+    guarded: bool,
+    traps_epoll: bool,
 ) -> tuple[int, int]:
     """Tell the helper to confine itself, and return its pid and the listener of its seccomp filter.
 
@@ -73,7 +79,7 @@ def confine(
     installed by 0.2.0 or 0.3.0. Unless it is `guarded` by the switch's cgroup hook, it applies Landlock's rule.
     Raises Refusal if it fails or times out, or if the connection to the runtime wrapper closes first.
     """
-    bpf_filter = seccomp_filter()
+    bpf_filter = (epoll_filter.build() if traps_epoll else b"") + seccomp_filter()
     use_landlock = not (guarded or features.left_out(features.LANDLOCK)) and landlock.abi() >= landlock.NETWORK_ABI
     poll = select.poll()
     poll.register(sock, select.POLLIN)

@@ -381,7 +381,10 @@ class _RuntimeCall:
         """
         capabilities = spec.capability_masks(config["process"])
         shared = None if sibling is None else network_sharing.open_namespace(sibling)
-        pid, listener = init.confine(to_init, capabilities, self._runtime, shared=shared, guarded=container.guarded)
+        traps_epoll = ProgramSpec.from_request(request).trap_epoll == "always"
+        pid, listener = init.confine(
+            to_init, capabilities, self._runtime, shared=shared, guarded=container.guarded, traps_epoll=traps_epoll
+        )
         joined = sibling if sibling is not None and network_sharing.has_joined(pid, sibling) else None
         container = container._replace(first_program=grantee(joined.number, joined.container) if joined else 0)
         argv = check_request({}, config["process"]["args"]).argv
@@ -430,6 +433,7 @@ def _request_like(entry: ProgramEntry) -> wire.Message:
         ProgramSpec.weight: options.weight,
         ProgramSpec.exclusive_ports: options.exclusive_ports or None,
         ProgramSpec.restart_calls: options.restart_calls,
+        ProgramSpec.trap_epoll: options.trap_epoll,
         ProgramSpec.egress: options.egress,
         ProgramSpec.egress_allow: [options.egress_allow] if options.egress_allow else [],
         ProgramSpec.egress_audit: options.egress_audit or None,

@@ -13,7 +13,7 @@ from functools import cache
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import CheckLaunch, DescribeVeth, Launch, RegisterProgram
-from appswitch.launch import filter, host_files, landlock_filter, launcher, namespace_setup, nsswitch
+from appswitch.launch import epoll_filter, filter, host_files, landlock_filter, launcher, namespace_setup, nsswitch
 from appswitch.linux import features
 from appswitch.linux.network import device
 from appswitch.model.address import unpack
@@ -66,7 +66,7 @@ class LaunchRequests:
         own_sources = nsswitch.for_programs(sources)
         entry, warnings = self._programs.admit(client, registration)
         client.is_launcher = True
-        address = unpack(entry.identity.vip)
+        address, options = unpack(entry.identity.vip), entry.options
         plan = namespace_setup.NamespacePlan(
             user=client.uid != 0,
             addresses=[address],
@@ -83,7 +83,7 @@ class LaunchRequests:
             namespace_setup.netlink_requests(plan, request.ifindex, request.device_kind),
             host_files.hosts(hosts, hostname, address),
             b"" if own_sources == sources else own_sources,
-            _filter(debuggers=entry.options.allows_signal_tracer, sandbox=entry.options.sandbox),
+            _filter(debuggers=options.allows_signal_tracer, sandbox=options.sandbox, epoll=options.traps_epoll),
         )
 
     def _parse(self, request: CheckLaunch, uid: int) -> tuple[RegisterProgram, Values, int]:
@@ -129,8 +129,9 @@ class LaunchRequests:
 
 
 @cache
-def _filter(*, debuggers: bool, sandbox: bool) -> bytes:
-    return landlock_filter.build() + filter.build(debuggers=debuggers, sandbox=sandbox)
+def _filter(*, debuggers: bool, sandbox: bool, epoll: bool) -> bytes:
+    prefix = landlock_filter.build() + (epoll_filter.build() if epoll else b"")
+    return prefix + filter.build(debuggers=debuggers, sandbox=sandbox)
 
 
 def _bytes(value: str) -> bytes:

@@ -49,7 +49,7 @@ from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.extension import ProgramControl
 from appswitch.switch.supervisor.listeners.orphanage import Orphanage
 from appswitch.switch.supervisor.listeners.takeover import Takeovers
-from appswitch.switch.supervisor.programs import attach_messages, confinement, container_claims, descriptors
+from appswitch.switch.supervisor.programs import attach_messages, confinement, container_claims, descriptors, epoll_trap
 from appswitch.switch.supervisor.programs.allow_lists import AllowListChanges
 from appswitch.switch.supervisor.programs.confirmations import Confirmations
 from appswitch.switch.supervisor.programs.device_closer import DeviceCloser
@@ -66,7 +66,7 @@ from appswitch.switch.supervisor.workers.worker_pool import WorkerPool
 from appswitch.table import changes
 from appswitch.table.store import Table
 from appswitch.trap.extension import ProgramFeature
-from appswitch.trap.options import KERNEL, PTRACE, SECCOMP, ProgramOptions
+from appswitch.trap.options import ALWAYS, KERNEL, PTRACE, SECCOMP, ProgramOptions
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -100,6 +100,7 @@ class Programs:
         self._control = context.control
         self._relay = context.roles.relay
         self._workers = context.roles.workers
+        self._has_epoll_reader = context.roles.epoll_reader.reason is None
         self._cluster = cluster
         self._isolation = isolation
         self._shutdown = shutdown
@@ -191,6 +192,7 @@ class Programs:
             "label": entry.identity.name_or_address,
             "warnings": warnings,
             "traps_debuggers": entry.options.allows_signal_tracer,
+            "traps_epoll": entry.options.traps_epoll,
             "uses_proxy": entry.options.proxies.used is not None,
             "traps_landlock": True,
             "traps_rulesets": True,
@@ -209,6 +211,7 @@ class Programs:
         uid = self._user(request, client)
         pid, container = container_claims.process_of(client, registration)
         request = self._default_proxy.apply(request, container)
+        request = epoll_trap.apply(request, pid, has_reader=self._has_epoll_reader, is_container=container is not None)
         self._check_features(request.options, container)
         confinement.check_enforceable(request.options, container)
         confinement.check_direct_dns(request.options, self._dns_forward)
@@ -234,6 +237,7 @@ class Programs:
         self._control.reset_timeout(client)
         warnings += group_typo_warnings(key for key, _ in entry.identity.tags)
         warnings += option_warnings(entry.options)
+        warnings += epoll_trap.warnings(entry.options, has_reader=self._has_epoll_reader)
         warnings += published_ports.gateway_warnings(entry.options.at, self._run_dir.table)
         warnings += unit_filters.warnings(systemd_units.of_process(pid), entry.options)
         if container and not container.is_exec:
@@ -384,10 +388,16 @@ class Programs:
         self.holds.give_up(client, request)
 
     def _on_traced(self, number: int, refusal: str | None) -> None:
-        if refusal is None:
+        if refusal is None or not self._has_asked_for_tracer(number):
             self.starting.on_attached(number, "tracer")
         elif (client := self.starting.forget(number)) is not None:
             self._control.refuse(client, refusal)
+
+    def _has_asked_for_tracer(self, number: int) -> bool:
+        """Return False if the program's tracer is the switch's own choice, which must not prevent its start."""
+        if (entry := self._registry.entries.get(number)) is None:
+            return True
+        return entry.options.generator == PTRACE or ALWAYS in (entry.options.restart_calls, entry.options.trap_epoll)
 
     def _on_ready(self, client: ControlClient) -> None:
         self.launched += 1 if client.is_launcher else 0

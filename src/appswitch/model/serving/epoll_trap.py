@@ -1,0 +1,16 @@
+"""Decides whether a program's epoll_ctl() is trapped without being asked for (`--trap-epoll=auto`).
+
+The trap slows down a program that changes its registrations for each request. So only those commands get it that were
+measured to gain: they register a socket once, before they connect it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+_TESTED_COMMANDS = ("nginx", "nginx-debug")
+
+
+def is_worthwhile(argv: Sequence[str], *, has_reader: bool) -> bool:
+    """Return whether the trap makes a command faster, under a switch with or without the epoll reader."""
+    return not has_reader and bool(argv) and argv[0].rpartition("/")[2] in _TESTED_COMMANDS
