@@ -1,8 +1,8 @@
 """The cases of busy servers. Each starts its servers on a network, and returns a client for each of its rows.
 
 wrk keeps its connections to a proxy, and the idle clients send nothing. For the bridge and pasta, the other host is the
-same as the outside. nginx adds a socket to its epoll before it connects it, so without root it cannot connect more
-often than the kernel can list that epoll, which takes several milliseconds with 5,000 sockets.
+same as the outside. nginx adds a socket to its epoll before it connects it, so without root `run` gives it
+`--trap-epoll`. Listing that epoll instead takes several milliseconds with 5,000 sockets.
 
 Go connects for each request, because its default would keep a share of the connections that varies from run to run.
 On the bridge and with pasta, both servers of `kernel-server` are alike, so their difference shows the noise.

@@ -148,7 +148,10 @@ def test_nginx_stays_untraced(shared: GeneratorSwitch, handling: Path) -> None:
     folder.mkdir()
     shared.mode.program_owner.give(folder)
     (folder / "nginx.conf").write_text(f"user root; {settings} {server}")
-    nginx = shared.run([need("nginx"), "-e", "stderr", "-p", folder, "-c", "nginx.conf"], name="nginx")
+    command = [need("nginx"), "-e", "stderr", "-p", folder, "-c", "nginx.conf"]
+    # Without the epoll reader, nginx would get the trap of epoll_ctl(), and a tracer for that.
+    has_reader = shared.ask("status")["epoll_reader"]["in_use"]
+    nginx = shared.run(command, name="nginx", options=[] if has_reader else ["--trap-epoll=never"])
     shared.wait_service("nginx", 80)
     shared.check(["curl", "-sSf", "http://nginx/"], status=0)
     await_verdict(shared, start(shared, handling, "plain", "idle").pid)  # nginx would have come first

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from appswitch.model.options import epoll_trap
 from appswitch.model.options.program_spec import FIELDS, Field, Flag, ProgramSpec, Repeated, When
 from appswitch.text.command_line import Option, UsageError, Values
 
@@ -21,14 +22,15 @@ OPTIONS = tuple(map(_option, FIELDS))
 
 def spec_of(values: Values) -> ProgramSpec:
     given = {field: _given(field, values) for field in FIELDS}
+    # The switch decides only if it is asked to, because the `run` of an earlier release could not follow.
+    if given[ProgramSpec.trap_epoll] is None and epoll_trap.is_tested(values.args):
+        given[ProgramSpec.trap_epoll] = ProgramSpec.trap_epoll.default
     return ProgramSpec({**given, ProgramSpec.hostname: _hostname(values)})
 
 
 def _given(field: Field[Any], values: Values) -> object:
     if isinstance(field, Flag):
         return values.flag(field.flag) or None
-    if isinstance(field, When) and not values.flag(field.flag):
-        return field.default  # an earlier release sends nothing, and could not follow the switch's decision
     return values.all(field.flag) if isinstance(field, Repeated) else values.one(field.flag)
 
 

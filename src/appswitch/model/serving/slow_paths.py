@@ -43,5 +43,7 @@ def warnings(reports: Iterable[tuple[str, str]], *, has_reader: bool) -> list[st
         remedy = _REMEDIES[path]
         if not has_reader and path != WAITING_THREADS:
             remedy = f"use a switch of root's that has the epoll reader (see `appswitch doctor`), or {remedy}"
+        if not has_reader and path == EPOLLS:
+            remedy += ". If sockets are added to an epoll before connect(), --trap-epoll helps"
         texts.append(f"{', '.join(names[:_MAX_NAMED])}{more} may be slow, because {_CAUSES[path]}: {remedy}")
     return texts

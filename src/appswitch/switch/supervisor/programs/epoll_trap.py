@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from appswitch.linux import features
 from appswitch.linux.process.program_processes import status_numbers
-from appswitch.model.serving.epoll_trap import is_worthwhile
+from appswitch.model.options.epoll_trap import is_tested
 from appswitch.switch.program_request import ProgramRequest
 from appswitch.trap.options import ALWAYS, AUTO, NEVER, SECCOMP, ProgramOptions
 
@@ -20,7 +20,8 @@ def apply(request: ProgramRequest, pid: int, *, has_reader: bool, is_container: 
     if options.trap_epoll != AUTO:
         return request
     is_chosen = (
-        is_worthwhile(request.argv, has_reader=has_reader)
+        is_tested(request.argv)
+        and not has_reader
         and not is_container
         and not features.left_out(features.EPOLL_RECORDS)
         and options.generator == SECCOMP

@@ -11,6 +11,6 @@ from collections.abc import Sequence
 _TESTED_COMMANDS = ("nginx", "nginx-debug")
 
 
-def is_worthwhile(argv: Sequence[str], *, has_reader: bool) -> bool:
-    """Return whether the trap makes a command faster, under a switch with or without the epoll reader."""
-    return not has_reader and bool(argv) and argv[0].rpartition("/")[2] in _TESTED_COMMANDS
+def is_tested(argv: Sequence[str]) -> bool:
+    """Return whether the trap is known to suit a command, under a switch without the epoll reader."""
+    return bool(argv) and argv[0].rpartition("/")[2] in _TESTED_COMMANDS
