@@ -76,7 +76,7 @@ class History:
         self.duplicates.append(os.dup(self.sock.fileno()))
 
     def in_child(self):
-        self.random.random()
+        self.random.random()  # the child's choices do not advance this process's generator
         if not (child := os.fork()):
             os._exit(self._control(self.random.choice((ADD, MOD, DEL))))
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
