@@ -72,7 +72,7 @@ def request_of_exec(request):
 @pytest.mark.security
 @pytest.mark.parametrize("field", FIELDS, ids=lambda field: field.option)
 def test_an_exec_inherits_each_option_that_is_not_exempt(field):
-    labels = GIVEN | {"open": "5173", "link": "db=db.shop", "tag.a": "b", "restart-calls": "never"}
+    labels = GIVEN | {"open": "5173", "link": "db=db.shop", "tag.a": "b", "restart-calls": "always"}
     labels |= {"egress-allow": "a.test:22,443 *.b.test", "egress-audit": "true", "egress": "gateway"}
     labels |= {"exclusive-ports": "true", "wait-in-background": "true", "direct-dns": "true", "trap-epoll": "true"}
     request = from_labels(labels).request
