@@ -65,6 +65,21 @@ def test_a_container_and_its_execs_get_signal_tracers(docker: Machine) -> None:
 
 
 @pytest.mark.extended
+def test_a_label_traps_epoll_ctl_in_a_container_and_its_execs(docker: Machine) -> None:
+    def traps_of_modifications(container: str) -> int:
+        code = "import select; e = select.epoll(); e.register(1); [e.modify(1, 1) for _ in range(1000)]"
+        before = docker.ask("status")["counters"]["traps"]
+        docker.sh(f"docker exec {container} /usr/bin/python3 -c '{code}'")
+        return docker.ask("status")["counters"]["traps"] - before
+
+    for name, value in (("trapped", "true"), ("untrapped", "false")):
+        docker.sh(f"{RUN} -d --name {name} --label appswitch.trap-epoll={value} {GROUP}=1 {BOX} sleep inf")
+    assert traps_of_modifications("untrapped") < 1000 <= traps_of_modifications("trapped")
+    assert docker.sh("docker exec trapped wget -qO- http://web/") == "hello"
+    docker.sh("docker rm -f trapped untrapped")
+
+
+@pytest.mark.extended
 def test_a_containers_process_is_traced_if_its_timers_handler_lacks_sa_restart(docker: Machine) -> None:
     handlers = {"plain": "signal.signal(14, print)", "restart": "libc.signal(14, libc.getpid)"}
     is_traced = {}

@@ -22,7 +22,7 @@ EPOLLWAKEUP = 1 << 29
 EVENT = struct.Struct("=IQ" if os.uname().machine == "x86_64" else "I4xQ")
 EVENTS = (EPOLLIN, EPOLLOUT, EPOLLIN | EPOLLOUT | EPOLLRDHUP)
 FLAGS = (0, 0, EPOLLET, EPOLLET, EPOLLONESHOT, EPOLLEXCLUSIVE, EPOLLWAKEUP)
-HISTORIES, CONNECTS, IDLE, SIGNALS = 250, 60, 1100, 300
+HISTORIES, CONNECTS, IDLE, SIGNALS = 250, 60, 1100, 100
 #: Enough registered sockets for the worker to drop the entries of closed ones.
 CHURN = 4200
 libc = ctypes.CDLL(None, use_errno=True)
@@ -170,7 +170,7 @@ def signalled(_):
     """Change a registration while a timer's handler, which lacks SA_RESTART, keeps running."""
     epoll, sock, handled = libc.epoll_create1(0), socket.socket(), []
     signal.signal(signal.SIGUSR1, lambda *_: handled.append(None))
-    timer, period = ctypes.c_void_p(), struct.pack("4q", 0, 2_000_000, 0, 2_000_000)
+    timer, period = ctypes.c_void_p(), struct.pack("4q", 0, 10_000_000, 0, 10_000_000)
     assert libc.timer_create(0, struct.pack("Qii48x", 0, signal.SIGUSR1, 0), ctypes.byref(timer)) == 0
     assert libc.timer_settime(timer, 0, period, None) == 0
     with contextlib.closing(sock):

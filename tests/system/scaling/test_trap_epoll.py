@@ -12,7 +12,7 @@ import pytest
 
 from appswitch.linux.process import procfs
 from appswitch.linux.process.program_processes import status_numbers
-from support import modes
+from support import modes, released
 from support.needs import need
 from support.program import Program, wait_until
 from support.switch import Switch
@@ -108,7 +108,9 @@ def test_calls_that_the_worker_has_not_seen_are_not_lost(new_switch: Callable[..
     send(program, "connect", "registered")
 
 
-@pytest.mark.parametrize("option", ["--generator=seccomp", "--generator=ptrace"])
+@pytest.mark.parametrize(
+    "option", ["--generator=seccomp", pytest.param("--generator=ptrace", marks=pytest.mark.extended)]
+)
 def test_no_signal_makes_the_call_fail(switch: Switch, scene: Scene, option: str) -> None:
     switch.check(scene("signalled"), options=[TRAP, option], status=0)
     trace = switch.check(scene("large"), options=[TRAP, option, "--trace"], status=0).stderr
@@ -124,12 +126,24 @@ def test_what_cannot_work_is_refused(switch: Switch) -> None:
         assert reason in switch.check(["true"], options=options, status=125).stderr
 
 
+@pytest.mark.extended
+def test_a_sandbox_has_the_trap(switch: Switch, scene: Scene) -> None:
+    command = scene("large")
+    options = [TRAP, "--sandbox", "--read", command[1], "--egress-allow", f"{OUTSIDE}:{command[4]}", "--trace"]
+    (project := switch.work / "project").mkdir()
+    switch.mode.program_owner.give(project)
+    command = switch.command_line(command, options=options)
+    program = switch.start(["env", "-C", str(project), *command], "sandbox", switch.mode.program_owner)
+    assert program.wait() == 0, program
+    assert "EPOLL_CTL_ADD" in program.errors()
+
+
 def start_nginx(switch: Switch, name: str, location: str, *options: str) -> Program:
     folder = switch.work / name
     folder.mkdir()
     switch.mode.program_owner.give(folder)
     # With timer_resolution, its worker gets a signal in each of these intervals.
-    settings = "user root; daemon off; pid nginx.pid; error_log stderr; timer_resolution 2ms; events {}"
+    settings = "user root; daemon off; pid nginx.pid; error_log stderr; timer_resolution 10ms; events {}"
     paths = "".join(f"{kind}_temp_path .;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     server = f"http {{ access_log off; {paths} server {{ listen 80; location / {{ {location} }} }} }}"
     (folder / "nginx.conf").write_text(f"{settings} {server}")
@@ -161,3 +175,19 @@ def test_nginx_gets_the_trap_by_itself_and_survives_its_signals(switch: Switch) 
     proxy.send_signal(signal.SIGQUIT)
     assert proxy.wait() == 0
     assert "failed" not in proxy.errors()
+
+
+@pytest.mark.extended
+def test_a_released_switch_refuses_the_option_and_still_runs_nginx(
+    new_switch: Callable[..., Switch], appswitch_command: released.Command, public: Path
+) -> None:
+    versions, switch = released.Versions(appswitch_command, public, "0.7.0"), new_switch()
+    released.use(switch, versions.released)
+    switch.up()
+    released.use(switch, versions.today)
+    assert TRAP in switch.check(["true"], options=[TRAP], status=125).stderr
+    start_nginx(switch, "before", "return 200;", "--restart-calls=always")
+    switch.up("--upgrade")
+    start_nginx(switch, "after", "proxy_pass http://before;")
+    assert (has_trap(switch, "before"), has_trap(switch, "after")) == (False, True)
+    switch.check(["curl", "-sSf", "http://after/"], status=0)

@@ -118,6 +118,13 @@ def test_a_flag_that_is_false_is_not_passed(project):
     assert "--direct-dns" not in project.up().parts["web"].arguments()
 
 
+@pytest.mark.parametrize(("written", "passed"), [("true", "always"), ("false", "never"), ('"auto"', "auto")])
+def test_the_trap_of_epoll_ctl_is_no_permission(project, written, passed):
+    project.up("--sandbox")
+    project.write("app.toml", f"{FILE}trap-epoll = {written}\n")
+    assert f"--trap-epoll={passed}" in project.up().parts["web"].arguments()
+
+
 def test_only_a_parts_own_links_to_foreign_names_lead_outside(project):
     links = 'link = ["pg=pg.corp.example", "store=db.shop"]\n'
     project.write("app.toml", f'{FILE}{links}[db]\nrun = "db"\nname = "db"\n[mail]\napp = {{ name = "mail.corp" }}\n')

@@ -35,6 +35,12 @@ def test_the_command_line_adds_to_lists_and_overrides_the_rest(path):
     assert given == ["typed", "5", "5432", None, "", None]
 
 
+@pytest.mark.parametrize(("written", "given"), [("true", ""), ("false", "never"), ('"auto"', "auto")])
+def test_an_option_that_the_switch_decides_can_be_turned_on_and_off(path, written, given):
+    path.write_text(f"trap-epoll = {written}")
+    assert merged()[0].one("--trap-epoll") == given
+
+
 def test_a_sandbox_gets_its_defaults_unless_the_profile_says_otherwise(path, tmp_path, monkeypatch):
     (tmp_path / "link").symlink_to(path.parent)
     monkeypatch.chdir(tmp_path / "link")
