@@ -61,17 +61,11 @@ def test_datagrams_sent_during_a_lookup_arrive_intact_and_in_order(pair: Hosts, 
     known(here, "ask-many")
     client = udp_on(here, "ask-many-client")
     vip = client("gethostbyname('ask-many')")
-    whole = 0
-    while whole < 10:
-        lost = here.counters()["udp_unanswered"]
+    for _ in range(10):
         server("s = udp(0); s.settimeout(20)")
         port = server("s.getsockname()[1]")
         client(f"c = udp(); [c.sendto(b'%d' % n, ('{vip}', {port})) for n in range(30)]")
-        heard = server("outcome_of(lambda: [int(s.recv(10)) for _ in range(30)])")
-        if heard == list(range(30)):
-            whole += 1
-        else:  # what is asked for is given up after half a second, which may be too early on a busy machine
-            assert here.counters()["udp_unanswered"] > lost, heard
+        assert server("outcome_of(lambda: [int(s.recv(10)) for _ in range(30)])") == list(range(30))
 
 
 @pytest.mark.extended

@@ -17,11 +17,12 @@ from appswitch.linux.network import device
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.verdict import Access
-from appswitch.model.service import PeerEndpoint
+from appswitch.model.service import UDP, PeerEndpoint
 from appswitch.relay.other_hosts import receiver_queries
 from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import (
     ATTEMPTS,
+    MAX_BUSY_PROBES,
     PROBE_INTERVAL,
     RETRY_INTERVAL,
     SILENT_TIMEOUT,
@@ -32,6 +33,7 @@ from appswitch.relay.other_hosts.receiver_queries import ReceiverQueries
 from appswitch.relay.packets import packets
 from appswitch.relay.packets.packets import Packet, Reason
 from appswitch.relay.program import RelayProgram
+from appswitch.relay.udp.bound_ports import MAX_ROWS
 from support.manual_clock import ManualClock
 
 SERVER, CLIENT = "10.0.0.2", "10.0.0.1"
@@ -50,6 +52,7 @@ class Cluster:
         self.policy = SimpleNamespace(access=Access)
         self.clock = ManualClock(Timers)
         self.places = dict(PLACES)
+        self.row_count = 0
         self.queries = RelayQueries(self.clock.timers, self, self, self)  # type: ignore[arg-type]
         leases = HeldLeases(self.clock.timers.now, lambda relay, request: None)
         self.asking = ReceiverQueries(self.queries, leases, self, self, self.on_result)  # type: ignore[arg-type]
@@ -67,6 +70,12 @@ class Cluster:
     def relay(self, host: str) -> PeerEndpoint | None:
         return self.places.get(host)
 
+    def version(self) -> int:
+        return self.row_count
+
+    def under(self, vip: bytes) -> list[Any]:
+        return [SimpleNamespace(remote=True, proto=UDP)] * self.row_count
+
     def add(self, name: str, n: int = 1) -> None:
         self.stats[name] += n
 
@@ -76,8 +85,8 @@ class Cluster:
         else:
             self.outcome.append((Reason.POLICY if result.verdict == datagram.DENIED else Reason.PORT, query.covered))
 
-    def ask(self, program: RelayProgram, port: int = 1000) -> bool:
-        packet, _ = sent(port)
+    def ask(self, program: RelayProgram, port: int = 1000, server_port: int = 2000) -> bool:
+        packet, _ = sent(port, server_port=server_port)
         return self.asking.begin(program, packet, pack(SERVER), (pack(CLIENT), pack(SERVER)))
 
     def miss_a_query(self, program: RelayProgram) -> None:
@@ -110,8 +119,8 @@ class Cluster:
         self.queries.on_answer(said)
 
 
-def sent(port: int, payload: bytes = b"payload") -> tuple[Packet, bytes]:
-    raw = packets.udp(socket.inet_aton(CLIENT), port, socket.inet_aton(SERVER), 2000, payload)
+def sent(port: int, payload: bytes = b"payload", server_port: int = 2000) -> tuple[Packet, bytes]:
+    raw = packets.udp(socket.inet_aton(CLIENT), port, socket.inet_aton(SERVER), server_port, payload)
     packet = packets.parse(raw or b"")
     assert packet is not None
     key = packets.key(packet)
@@ -186,6 +195,40 @@ def test_a_silent_host_is_not_waited_for(cluster: Cluster, program: RelayProgram
     cluster.tell("c", 2, datagram.NOBODY)
     cluster.clock.advance(SILENT_TIMEOUT)
     assert cluster.outcome == ([] if has_returned else [(Reason.PORT, 1)])
+
+
+def wait_for_probes(cluster: Cluster, count: int) -> None:
+    for _ in range(ATTEMPTS):
+        cluster.clock.advance(RETRY_INTERVAL)
+    for _ in range(count):
+        cluster.clock.advance(PROBE_INTERVAL)
+
+
+@pytest.mark.parametrize(("server_port", "row_count"), [(40000, 0), (2000, MAX_ROWS)])
+def test_a_port_that_can_have_no_row_waits_for_a_busy_host(
+    cluster: Cluster, program: RelayProgram, server_port: int, row_count: int
+) -> None:
+    cluster.row_count = row_count
+    cluster.ask(program, server_port=server_port)
+    wait_for_probes(cluster, MAX_BUSY_PROBES - 1)
+    cluster.tell("d", 1, datagram.DATA, 7)
+    assert cluster.outcome == [("d", PLACES["d"], 7, 1)]
+
+
+def test_a_host_that_stays_silent_is_waited_for_only_once(cluster: Cluster, program: RelayProgram) -> None:
+    cluster.ask(program, server_port=40000)
+    wait_for_probes(cluster, MAX_BUSY_PROBES)
+    assert cluster.outcome == [(Reason.PORT, 1)]
+    cluster.ask(program, server_port=40001)
+    cluster.clock.advance(SILENT_TIMEOUT)
+    assert cluster.outcome == [(Reason.PORT, 1)] * 2
+
+
+def test_a_silent_host_that_leaves_the_table_is_not_waited_for(cluster: Cluster, program: RelayProgram) -> None:
+    cluster.ask(program, server_port=40000)
+    cluster.places.clear()
+    wait_for_probes(cluster, 0)
+    assert cluster.outcome == [(Reason.PORT, 1)]
 
 
 def test_probes_end_when_a_silent_host_leaves_the_table(cluster: Cluster, program: RelayProgram) -> None:

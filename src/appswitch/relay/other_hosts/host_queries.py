@@ -1,8 +1,9 @@
 """Sends a query to the relays of other hosts and collects their answers, without waiting long for a host that is down.
 
 A query is repeated until each host has answered. A host that misses all attempts is *silent*: later queries still go to
-it, but wait only briefly. It is probed until it answers again or leaves the table. A relay is known by its epoch, the
-random id of its process. `receiver_queries.py` asks about UDP, and `listener_queries.py` about TCP.
+it, but wait only briefly. It is probed until it answers again or leaves the table. If only the host can know the
+answer, a query waits through the first seconds of its silence, because it may just be busy. A relay is known by its
+epoch, the random id of its process. `receiver_queries.py` asks about UDP, and `listener_queries.py` about TCP.
 """
 
 from __future__ import annotations
@@ -31,6 +32,8 @@ RETRY_INTERVAL = 0.125
 #: Seconds for which a query waits for a silent host, which may just have returned.
 SILENT_TIMEOUT = 0.02
 PROBE_INTERVAL = 0.25
+#: Until it has missed this many probes, a silent host may just be busy.
+MAX_BUSY_PROBES = 20
 
 
 class HostAnswer(NamedTuple):
@@ -48,9 +51,18 @@ class _Query:
     payload: bytes
     pending: dict[bytes, RemotePeer]
     on_result: Callable[[HostAnswer], None]
+    needs_answer: Callable[[], bool]
     refusal: int = datagram.NOBODY
     attempts: int = 0
     timer: int = 0
+
+
+@dataclass(slots=True)
+class _Silence:
+    """A silent host's name, and the number of probes that it has missed."""
+
+    host: str
+    probes: int = 0
 
 
 def relays_for(table: Table, vip: bytes) -> tuple[dict[str, PeerEndpoint], bool]:
@@ -70,7 +82,7 @@ class RelayQueries:
         self._stats = stats
         self._last_number = last_number
         self._queries: dict[bytes, _Query] = {}  # by payload
-        self._silent: dict[bytes, str] = {}  # the hosts' names, by epoch
+        self._silent: dict[bytes, _Silence] = {}  # by epoch
         self._probe_timer = Timer(timers, self._probe)
 
     @property
@@ -78,15 +90,24 @@ class RelayQueries:
         """Whether this host has an address at which answers can arrive."""
         return self._relays.endpoint is not None
 
-    def ask(self, peers: Iterable[RemotePeer], on_result: Callable[[HostAnswer], None], suffix: bytes = b"") -> None:
-        """Ask these hosts. `on_result` is called once, later: at the first yes, or when no more answers are awaited."""
+    def ask(
+        self,
+        peers: Iterable[RemotePeer],
+        on_result: Callable[[HostAnswer], None],
+        suffix: bytes = b"",
+        needs_answer: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """Ask these hosts. `on_result` is called once, later: at the first yes, or when no more answers are awaited.
+
+        `needs_answer` returns whether to wait for a silent host that may just be busy.
+        """
         pending = {peer.epoch: peer for peer in peers}
         if not pending:
             self._timers.call_later(0, partial(on_result, HostAnswer(datagram.NOBODY)))
             return
         self._last_number += 1
         payload = QUERY_NUMBER.pack(self._last_number) + suffix
-        query = _Query(payload, pending, on_result)
+        query = _Query(payload, pending, on_result, needs_answer)
         self._queries[payload] = query
         self._stats.add("udp_asked", len(query.pending))
         self._send(query)
@@ -124,11 +145,23 @@ class RelayQueries:
         if query.attempts < ATTEMPTS and not self._awaits_only_silent(query):
             self._send(query)
             return
-        self._silent.update((epoch, peer.host) for epoch, peer in query.pending.items())
+        for epoch, peer in query.pending.items():
+            self._silent.setdefault(epoch, _Silence(peer.host))
         if not self._probe_timer.pending:
             self._probe_timer.start(PROBE_INTERVAL)
+        if self._awaits_busy_host(query) and query.needs_answer():
+            self._send(query)
+            self._wait(query, PROBE_INTERVAL)
+            return
         self._stats.add("udp_unanswered")
         self._finish(query, HostAnswer(query.refusal))
+
+    def _awaits_busy_host(self, query: _Query) -> bool:
+        """Return whether a silent host may still answer. The attempts limit the wait for one that answers others."""
+        return query.attempts < ATTEMPTS + MAX_BUSY_PROBES and any(
+            self._silent[epoch].probes < MAX_BUSY_PROBES and self._table.relay(peer.host) == (peer.address, epoch)
+            for epoch, peer in query.pending.items()
+        )
 
     def _finish(self, query: _Query, result: HostAnswer) -> None:
         self._timers.cancel(query.timer)
@@ -137,8 +170,9 @@ class RelayQueries:
 
     def _probe(self) -> None:
         """Ask each silent host about an address that nobody has. Any answer ends its silence."""
-        for epoch, host in list(self._silent.items()):
-            endpoint = self._table.relay(host)
+        for epoch, silence in list(self._silent.items()):
+            silence.probes += 1
+            endpoint = self._table.relay(silence.host)
             if endpoint is None or endpoint.incarnation != epoch:
                 del self._silent[epoch]
             else:

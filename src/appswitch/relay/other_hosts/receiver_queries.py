@@ -2,6 +2,7 @@
 
 A client can learn of a port before this host does, because the server told it (iperf 3, TFTP, RTSP), and ephemeral UDP
 ports are never in the table. The query goes to the hosts that have programs with the virtual IP (`host_queries.py`).
+For a port that can have no row, it waits longer for a busy host, whose silence would otherwise lose the datagrams.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from functools import partial
+from functools import lru_cache, partial
 
 from appswitch.dns.forward import Stats
 from appswitch.header import datagram
@@ -21,6 +22,7 @@ from appswitch.relay.other_hosts.host_queries import HostAnswer, RelayQueries, r
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.packets.packets import Packet
 from appswitch.relay.program import RelayProgram
+from appswitch.relay.udp.bound_ports import MAX_ROWS
 from appswitch.relay.udp.source_ports import EPHEMERAL_PORTS
 from appswitch.table.store import Table
 
@@ -37,6 +39,7 @@ class ReceiverQuery:
 
     program: RelayProgram
     key: bytes
+    vip: bytes
     #: Whether only some of the virtual IP's programs were asked about.
     is_partial: bool
     packets: list[Packet] = field(default_factory=list)
@@ -142,7 +145,7 @@ class ReceiverQueries:
         if only_hosts:
             for peer in peers:
                 peer.instance = only_hosts[peer.host]
-        query = ReceiverQuery(program, sent.key(), is_partial)
+        query = ReceiverQuery(program, sent.key(), vip, is_partial)
         backlog = self._backlogs.setdefault(program, _Backlog())
         if backlog.add(query, packet):
             backlog.unsent.append((query, peers))
@@ -154,7 +157,13 @@ class ReceiverQueries:
     def _send_next(self, backlog: _Backlog) -> None:
         if backlog.unsent and len(backlog.queries) - len(backlog.unsent) < _WINDOW:
             query, peers = backlog.unsent.popleft()
-            self._hosts.ask(peers, partial(self._finish, query))
+            self._hosts.ask(peers, partial(self._finish, query), needs_answer=partial(self._needs_answer, query))
+
+    def _needs_answer(self, query: ReceiverQuery) -> bool:
+        """Return whether the packets would be refused although the table says nothing about their port."""
+        if query.is_partial:  # they are routed again instead
+            return False
+        return query.packets[0].port in EPHEMERAL_PORTS or _may_lack_rows(self._table, query.vip, self._table.version())
 
     def _finish(self, query: ReceiverQuery, result: HostAnswer) -> None:
         backlog = self._backlogs[query.program]
@@ -163,3 +172,9 @@ class ReceiverQueries:
         if not backlog.queries:
             del self._backlogs[query.program]
         self._on_result(query, result)
+
+
+@lru_cache(maxsize=16)
+def _may_lack_rows(table: Table, vip: bytes, version: int) -> bool:
+    """Return whether a program with this virtual IP on another host may have more UDP ports than get rows."""
+    return sum(row.remote and row.proto == UDP for row in table.under(vip)) >= MAX_ROWS
