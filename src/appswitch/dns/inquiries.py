@@ -8,6 +8,10 @@ share one inquiry, so that a forger has only one id to guess (RFC 5452, 5).
 Servers may know different names, as a VPN's and a public one do. So, as with the C library, a server's answer counts
 only when those before it have failed or timed out. One that has timed out is still asked first, but is hardly waited
 for until it responds again (`silent_servers.py`). With `rotate` the servers have no order, and the first answer counts.
+
+While many clients wait, a missing answer is more likely queued than lost, at the server or at this process. Early
+repeats would lengthen that queue, and an early failure would discard the answer. So a server is then asked again only
+after one `timeout`, and the inquiry fails after two, as with the C library.
 """
 
 from __future__ import annotations
@@ -28,6 +32,8 @@ from appswitch.linux.events.timers import Timers
 
 #: An owner with more waiting clients repeats a query on the same socket, because a new attempt holds another one.
 BUSY_OWNER = 256
+#: While more clients than this wait in all, inquiries wait longer for their answers.
+MANY_CLIENTS = 256
 TIMEOUT_FRACTION = 0.9  # of the client's `timeout`, after which it gets a failure
 
 _RETRY_RCODES = (dns.FORMERR, dns.SERVFAIL, dns.NOTIMP, dns.REFUSED)
@@ -110,6 +116,12 @@ class _Inquiry:
         """Return the servers whose answers would count instead of this server's."""
         earlier = self.ranking[: self.ranking.index(server)] if self.ranking else ()
         return [each for each in earlier if each not in self.failed]
+
+    def postpone(self) -> None:
+        """Wait longer for the servers that have been asked. Any other is still asked in its turn."""
+        self.deadline = self.max_deadline
+        if any(attempt.server in self.servers_left[:1] for attempt in self.pending.values()):
+            self.next_attempt_at = max(self.next_attempt_at, self.started_at + self.timeout)
 
 
 @dataclass(frozen=True, slots=True)
@@ -316,6 +328,8 @@ class Inquiries:
         inquiry.timer = self._timers.call_at(when, partial(self._on_timer, inquiry))
 
     def _on_timer(self, inquiry: _Inquiry) -> None:
+        if self._waiting > MANY_CLIENTS and inquiry.best is None:
+            inquiry.postpone()
         self._on_timeout(self._advance(inquiry, self._timers.now()))
 
     def _abandon(self, attempt: int) -> list[Effect]:

@@ -7,8 +7,18 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from appswitch.dns import message as m
-from appswitch.dns.inquiries import BUSY_OWNER, TIMEOUT_FRACTION, Abandon, Deliver, Effect, Inquiries, Send
-from appswitch.dns.resolv_conf import parse
+from appswitch.dns.inquiries import (
+    BUSY_OWNER,
+    MANY_CLIENTS,
+    TIMEOUT_FRACTION,
+    Abandon,
+    Deliver,
+    Effect,
+    Inquiries,
+    Resend,
+    Send,
+)
+from appswitch.dns.resolv_conf import ResolvConf, parse
 from appswitch.dns.silent_servers import MAX_MISSES, MISSES_UNTIL_DEAD, SHORT_WAIT, SILENT_PENALTY
 from appswitch.dns.upstream import Cache
 from appswitch.linux.events.timers import Timers
@@ -83,8 +93,30 @@ def test_a_busy_program_opens_only_one_socket_for_each_server() -> None:
     for number in range(BUSY_OWNER + 50):
         core.ask(query(f"n{number}.test"), "busy", number, False, ONE, 0.0)
     core.ask(query(), "quiet", "c", False, ONE, 0.0)
-    repeated = [effect.owner for effect in core.due(TIMEOUT * 0.9) if isinstance(effect, Send)]
+    repeated = [effect.owner for effect in core.due(TIMEOUT) if isinstance(effect, Send)]
     assert repeated == ["busy"] * BUSY_OWNER + ["quiet"]
+
+
+def ask_many(core: TimedInquiries, conf: ResolvConf) -> list[Send]:
+    effects = (core.ask(query(f"n{n}.test"), n % 10, n, False, conf, 0.0) for n in range(2 * MANY_CLIENTS))
+    return [send for (send,) in effects]
+
+
+def test_a_server_with_many_questions_gets_no_early_repeats_and_its_late_answers_count() -> None:
+    core = TimedInquiries()
+    asked = ask_many(core, ONE)
+    assert core.due(TIMEOUT * 0.99) == []
+    assert len([effect for effect in core.due(TIMEOUT) if isinstance(effect, Send | Resend)]) == len(asked)
+    assert core.due(now := TIMEOUT * 1.99) == []
+    for number, send in enumerate(asked[1:], 1):
+        assert delivered(core.on_response(send.attempt, answer(send.wire), now)) == [(number, m.NOERROR)]
+    assert delivered(core.due(2 * TIMEOUT)) == [(0, m.SERVFAIL)]
+
+
+def test_many_questions_reach_the_second_server_as_soon_as_a_single_one() -> None:
+    core = TimedInquiries()
+    asked = ask_many(core, HOST)
+    assert sends(core.due(TIMEOUT / 5)) == [("192.0.2.2", False)] * len(asked)
 
 
 def test_rotate_begins_with_another_server_each_time() -> None:

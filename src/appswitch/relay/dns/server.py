@@ -20,6 +20,7 @@ from appswitch.relay.dns import streams
 from appswitch.relay.dns.queries import DnsQueries
 from appswitch.relay.dns.query import Deliver
 from appswitch.relay.dns.repeats import DnsRepeats
+from appswitch.relay.dns.retransmissions import Retransmissions
 from appswitch.relay.packets import packets
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.open_queries import OpenQueries
@@ -40,6 +41,7 @@ class DnsServer:
         self._streams = streams.DnsStreams(loop, os.path.join(run_dir, streams.SOCKET_NAME), self._resolve_stream)
         self.repeats = DnsRepeats(loop, table, stats, queries)
         self.open_queries = OpenQueries(run_dir)
+        self._retransmissions = Retransmissions()
 
     def attach(self, program: RelayProgram) -> None:
         for sock in program.dns_sockets:
@@ -78,9 +80,17 @@ class DnsServer:
         if (answer := self._queries.reuse(query, program, server)) is not None:
             _deliver_to_device(program, packet, answer)
             return answer
-        resolve = partial(self._queries.resolve, query, program.id, program, server, over_tcp=False)
         origin = program.id, query, None, packet.four_tuple
-        return self.open_queries.track(origin, partial(_deliver_to_device, program, packet), resolve)
+        return self._resolve_datagram(program, query, server, origin, partial(_deliver_to_device, program, packet))
+
+    def _resolve_datagram(
+        self, program: RelayProgram, query: bytes, server: bytes | None, origin: tuple[Any, ...], deliver: Deliver
+    ) -> bytes | None:
+        """Resolve a query that no cache answers. `origin` has all that the next relay would need to answer it."""
+        if self._retransmissions.join(origin):
+            return None
+        resolve = partial(self._queries.resolve, query, program.id, program, server, over_tcp=False)
+        return self.open_queries.track(origin, self._retransmissions.add(origin, deliver), resolve)
 
     # ---- Queries at a socket, and on a stream ----
 
@@ -97,9 +107,8 @@ class DnsServer:
         if (answer := self._queries.reuse(query, program, server)) is not None:
             _deliver_to_socket(sock, client, answer)
             return
-        resolve = partial(self._queries.resolve, query, program.id, program, server, over_tcp=False)
         origin = program.id, query, program.dns_sockets.index(sock), client
-        self.open_queries.track(origin, partial(_deliver_to_socket, sock, client), resolve)
+        self._resolve_datagram(program, query, server, origin, partial(_deliver_to_socket, sock, client))
 
     def _resolve_stream(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         owner = self._programs.owner_for(program)
