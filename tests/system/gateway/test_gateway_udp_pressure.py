@@ -2,13 +2,16 @@
 
 import resource
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
 
+from appswitch.dns.inquiries import MANY_CLIENTS
 from appswitch.linux.network.device import QUEUE_LENGTH
 from appswitch.linux.sockets.buffers import BUFFER_SIZE
 from appswitch.relay.device_queue import MAX_BYTES
+from appswitch.relay.other_hosts.host_queries import ATTEMPTS, RETRY_INTERVAL
 from appswitch.relay.udp.bound_ports import MAX_ROWS
 from support import modes
 from support.program import wait_until
@@ -136,12 +139,19 @@ def test_a_server_answers_thousands_of_clients(peers, scaled, path):
 @pytest.mark.extended
 @pytest.mark.parametrize("path", ["local", "hosts", "outside", "egress"])
 def test_a_poller_hears_thousands_of_targets(peers, scaled, path):
-    # A port without a row is refused if its host stalls for half a second, as it may on a busy machine.
-    ports = min(MAX_ROWS, scaled(5000)) if path == "hosts" else scaled(5000)
-    senders = scaled(5000) // ports
-    client, server = peers(path, ports)
-    client(f"send_all(sockets := [roomy() for _ in range({senders})], to, range({PORT}, {PORT + ports}))")
-    assert_all_are_answered(client, server, senders * ports)
+    client, server = peers(path, scaled(5000))
+    client(f"send_all(sockets := [roomy()], to, range({PORT}, {PORT + scaled(5000)}))")
+    assert_all_are_answered(client, server, scaled(5000))
+
+
+@pytest.mark.extended
+def test_datagrams_for_ports_without_a_row_outlast_a_stall_of_their_host(edge, peers):
+    count = MAX_ROWS + 100
+    client, server = peers("hosts", count)
+    with stopped(edge.a.role("relay")):
+        client(f"send_all(sockets := [roomy()], to, range({PORT}, {PORT + count}))")
+        time.sleep(3 * ATTEMPTS * RETRY_INTERVAL)  # the stall
+    assert_all_are_answered(client, server, count)
 
 
 @pytest.mark.extended
@@ -175,7 +185,26 @@ def test_what_a_queue_cannot_hold_is_counted(edge, peers, direction, count, size
 def test_parallel_lookups_at_a_slow_resolver_succeed(edge, program, outsider, scaled, host):
     outsider("serve_dns(1)")
     count = scaled(2000)
-    assert program(getattr(edge, host))(f"look_up('{host}.test', {count})") == count
+    assert program(getattr(edge, host))(f"resolved(send_queries('{host}.test', {count}), {count})") == count
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("host", ["g1", "a"])
+def test_many_lookups_outlast_a_backlog_of_the_resolver(edge, program, outsider, host):
+    """The C library accepts an answer for 10 s."""
+    outsider("serve_dns(5)")
+    count = 2 * MANY_CLIENTS
+    assert program(getattr(edge, host))(f"resolved(send_queries('{host}.backlog', {count}), {count})") == count
+
+
+def test_a_retransmitted_query_shares_the_answer_of_the_original(edge, program, outsider):
+    outsider("serve_dns(1)")
+    client = program(edge.g1)
+    before = edge.g1.counters()["dns_forwarded"]
+    with stopped(edge.g1.role("relay")):
+        client("sock = roomy(); [sock.sendto(query('repeated.test'), RESOLVER) for _ in range(3)]")
+    assert client("resolved(sock, 3)") == 3
+    assert edge.g1.counters()["dns_forwarded"] == before + 1
 
 
 @pytest.mark.extended
@@ -186,4 +215,4 @@ def test_floods_for_a_dead_zone_fail_no_other_programs_lookups(edge, program, ou
     for number, flooder in enumerate(flooders):
         flooder(f"flood = send_queries('{host}{number}.dead', 2000)")
     for number in range(20):
-        assert quiet(f"look_up('{host}{number}.quiet', 50)") == 50
+        assert quiet(f"resolved(send_queries('{host}{number}.quiet', 50), 50)") == 50

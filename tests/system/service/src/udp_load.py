@@ -11,8 +11,6 @@ from __main__ import TIMEOUT
 
 SO_RCVBUFFORCE = 33
 RESOLVER = "192.0.2.53", 53  # the switch answers at any address
-QUERY_HEADER = struct.pack("!6H", 7, 0x100, 1, 0, 0, 0)
-RECORD = struct.pack("!HHHIH", 0xC00C, 1, 1, 60, 4) + inet_aton("192.0.2.80")
 
 _, max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (max_fds, max_fds))
@@ -55,7 +53,7 @@ def reply_all(received):
 
 def query(name):
     labels = b"".join(bytes([len(label)]) + label for label in name.encode().split(b"."))
-    return QUERY_HEADER + labels + struct.pack("!xHH", 1, 1)
+    return struct.pack("!6H", 7, 0x100, 1, 0, 0, 0) + labels + struct.pack("!xHH", 1, 1)
 
 
 def send_queries(zone, count):
@@ -66,26 +64,20 @@ def send_queries(zone, count):
     return sock
 
 
-def look_up(zone, count):
-    """Return how many names of a zone resolve at once. Like a resolver, ask for each up to three times."""
-    missing = {query(f"n{number}.{zone}")[12:] for number in range(count)}
-    with roomy() as sock:
-        for _ in range(3):
-            for question in missing:
-                sock.sendto(QUERY_HEADER + question, RESOLVER)
-            answers = (answer for _, answer, _ in collect([sock], len(missing)) if answer[3] & 15 == 0)
-            missing -= {answer[12 : -len(RECORD)] for answer in answers}
-    return count - len(missing)
+def resolved(sock, count):
+    """Return how many of the next answers are successful."""
+    return sum(answer[3] & 15 == 0 for _, answer, _ in collect([sock], count))
 
 
 def serve_dns(delay):
     """In a thread, answer each query after a delay, but none for the zone `dead`."""
     sock = roomy(53)
+    record = struct.pack("!HHHIH", 0xC00C, 1, 1, 60, 4) + inet_aton("192.0.2.80")
 
     def serve():
         while True:
             answers = [
-                (sock, asked[:2] + struct.pack("!5H", 0x8180, 1, 1, 0, 0) + asked[12:] + RECORD, sender)
+                (sock, asked[:2] + struct.pack("!5H", 0x8180, 1, 1, 0, 0) + asked[12:] + record, sender)
                 for _, asked, sender in collect([sock], 64, 0.02)
                 if b"\4dead" not in asked
             ]
