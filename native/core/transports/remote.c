@@ -3,6 +3,11 @@
  */
 #include "transports.h"
 
+#ifndef IP_LOCAL_PORT_RANGE
+#define IP_LOCAL_PORT_RANGE 51
+#endif
+#define ALL_PORTS 0xffff0000u
+
 /* Return whether earlier connections to this host have worked, including Fast Open. */
 static bool is_healthy_host(Object address)
 {
@@ -17,6 +22,8 @@ static int open_socket(const struct attempt *attempt, int family, Object options
     uid_t uid = (uid_t)GET_INT(GET(program, identity), uid);
     if (uid != core.uid)
         checked(fchown(ours, uid, (gid_t)-1)); /* for `ss`, and for routing rules by user */
+    uint32_t all_ports = ALL_PORTS; /* see `search_all_ports` in peer/tcp.py */
+    setsockopt(ours, IPPROTO_IP, IP_LOCAL_PORT_RANGE, &all_ports, sizeof all_ports);
     attempt_copy_options(attempt, ours);
     touched_apply_to_remote(options, ours);
     set_int_option(ours, IPPROTO_TCP, TCP_FASTOPEN_NO_COOKIE, 1);

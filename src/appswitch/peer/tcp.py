@@ -11,7 +11,7 @@ from contextlib import suppress
 from socket import AF_INET6, IPPROTO_TCP, SOL_SOCKET
 
 from appswitch.linux import libc
-from appswitch.linux.sockets.sockopt import TCP_CLOSE, TCP_ESTABLISHED, TCP_SYN_SENT
+from appswitch.linux.sockets.sockopt import IP_LOCAL_PORT_RANGE, TCP_CLOSE, TCP_ESTABLISHED, TCP_SYN_SENT
 
 #: The SO_LINGER values that make close() send a reset, or a normal FIN.
 RESET_AT_CLOSE, END_AT_CLOSE = struct.pack("ii", 1, 0), bytes(8)
@@ -23,6 +23,7 @@ _MSG_FASTOPEN = 0x20000000
 _WITH_SYN = int(_MSG_FASTOPEN | socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 _NO_WAIT = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 _UNSPEC = bytes(16)
+_ALL_PORTS = _U32.pack(0xFFFF << 16)  # the upper and the lower bound
 _LOOPBACK = {_INET: "127.0.0.1", AF_INET6: "::ffff:127.0.0.1"}
 
 
@@ -50,6 +51,17 @@ def is_connected(sock: _socket.socket) -> bool:
     if state == TCP_CLOSE:
         raise OSError(sock.getsockopt(SOL_SOCKET, socket.SO_ERROR) or errno.ECONNREFUSED, "connect")
     return state != TCP_SYN_SENT
+
+
+def search_all_ports(sock: _socket.socket) -> None:
+    """Let a connect take its source port from the whole of ip_local_port_range, unless the socket has its own range.
+
+    All programs of a host share those ports. By default the kernel first tries all of one parity, and once half of the
+    range is taken, that holds each connect for milliseconds. Since Linux 6.8, a socket with a range is spared that.
+    """
+    with suppress(OSError):  # before Linux 6.3
+        if not sock.getsockopt(socket.IPPROTO_IP, IP_LOCAL_PORT_RANGE):
+            sock.setsockopt(socket.IPPROTO_IP, IP_LOCAL_PORT_RANGE, _ALL_PORTS)
 
 
 def connect(sock: _socket.socket, peer: tuple[str, int]) -> None:

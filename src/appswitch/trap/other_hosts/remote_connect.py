@@ -86,6 +86,7 @@ class RemoteConnect(Dialer):
 
     def start(self, sock: _socket.socket) -> State:
         self._sock = sock
+        tcp.search_all_ports(sock)
         return self.next()
 
     def take_over(self, unsent: bytes) -> None:
