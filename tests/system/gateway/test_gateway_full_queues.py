@@ -1,11 +1,14 @@
 """A full accept queue only delays clients, by every way in. The switches have lowered limits and timeouts."""
 
+import platform
+import re
 import select
 import socket
 from contextlib import ExitStack
 
 import pytest
 
+from appswitch.header.proxy2 import SIGNATURE
 from support.constants import environment_with
 from support.policies import apply, rule
 from support.program import DEADLINE, wait_until
@@ -124,6 +127,36 @@ def test_a_new_policy_applies_to_waiting_clients(edge, waiting):
     apply(edge.a, "default = 'allow'\n" + rule("deny", server="name = 'ruled'"))
     full("greet(l, 'hello')")
     assert client("greetings(socks)") == {"hello": 2, "ECONNRESET": CROWD - 2}
+
+
+def test_clients_of_another_host_take_source_ports_of_both_parities(edge, waiting):
+    """The kernel would otherwise search half of the range in vain for each connect, once that half is taken."""
+    if tuple(map(int, re.findall(r"\d+", platform.release())[:2])) < (6, 8):
+        pytest.skip("needs Linux 6.8")
+    waiting("spread")
+    lines = edge.g1.namespace.do("ss", "-Htn", f"dport = {row_of(edge.a, 'spread').real[1]}").splitlines()
+    assert {int(line.split()[3].rpartition(":")[2]) % 2 for line in lines} == {0, 1}
+
+
+@pytest.mark.not_in("user", reason="needs eBPF")
+@pytest.mark.not_in("restart", reason="its set-up leaves clients waiting at a port that `down` closes")
+@pytest.mark.also_secure
+def test_a_request_that_overtakes_its_header_is_not_reset(edge, waiting):
+    """Under a SYN cookie, the header is lost as it would be at a full queue, and the request behind it arrives."""
+    full, client = waiting("crowded")
+    full(f"served = greet_next(l, {CROWD})")
+    port = row_of(edge.a, "crowded").real[1]
+    namespace = edge.a.namespace
+    namespace.sysctl("net/ipv4/tcp_syncookies", 2)
+    namespace.drop(f"tcp dport {port} tcp flags & syn == 0 @ih,0,32 0x{SIGNATURE[:4].hex()}")
+    try:
+        client("s = socket(); s.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1); s.connect(('crowded', 80)); s.send(b'ping')")
+        wait_until(lambda: namespace.dropped() > 1 or client("events(s, select.POLLIN, 0)"), lambda: "a retransmission")
+    finally:
+        namespace.pass_all()
+        namespace.sysctl("net/ipv4/tcp_syncookies", 1)
+    assert client("s.getsockopt(SOL_SOCKET, SO_ERROR)") == 0
+    assert full("take(l)[0].recv(10).decode()") == "ping"
 
 
 @pytest.mark.extended

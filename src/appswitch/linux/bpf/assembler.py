@@ -12,7 +12,7 @@ _LDDW, _PSEUDO_MAP_FD = 0x18, 1
 _LOAD, _STORE, _STORE_IMMEDIATE, _ATOMIC = 0x61, 0x63, 0x62, 0xC3
 _ALU, _JUMP, _REGISTER = 0x07, 0x05, 0x08
 _CALL, _EXIT = 0x85, 0x95
-_ADD, _MULTIPLY, _MOV = 0x00, 0x20, 0xB0
+_ADD, _MULTIPLY, _SHIFT_RIGHT, _MOV = 0x00, 0x20, 0x70, 0xB0
 _JUMPS = {"always": 0x00, "==": 0x10, ">=": 0x30, "&": 0x40, "!=": 0x50, "<": 0xA0}
 _SIZES = {1: 0x10, 2: 0x08, 4: 0x00, 8: 0x18}
 
@@ -43,6 +43,9 @@ class Assembler:
 
     def multiply(self, destination: Register, value: Register | int) -> None:
         self._emit_with_operand(_ALU | _MULTIPLY, destination, value, 0)
+
+    def shift_right(self, destination: Register, bits: int) -> None:
+        self._emit_with_operand(_ALU | _SHIFT_RIGHT, destination, bits, 0)
 
     def jump(self, target: str, condition: str = "always", left: Register = R0, right: Register | int = 0) -> None:
         """Jump to a label on a condition: "==", "!=", "<", ">=" (both unsigned), "&" (any common bit) or "always"."""

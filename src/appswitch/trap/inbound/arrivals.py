@@ -21,8 +21,10 @@ import resource
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
+from weakref import WeakSet
 
 from appswitch.header import proxy2
 from appswitch.header.connection import Header, pattern, verify
@@ -71,6 +73,8 @@ class Arrivals:
         self._known_hosts = BoundedDict[str, None](_MAX_KNOWN_HOSTS)
         #: The number of connections that wait for queue space, by their listener's cookie.
         self._queued: Counter[int] = Counter()
+        #: The real ports whose listeners have had a full queue.
+        self._crowded = WeakSet[Acceptor]()
         #: Handles a readable real port. The C extension (`core`) replaces it, and calls `take` for what it declines.
         self.on_ready: Callable[[Worker, Listener], None] = self.take
 
@@ -149,6 +153,7 @@ class Arrivals:
         listener.full_at = time.monotonic()
         for acceptor in _acceptors(listener):
             acceptor.stop()
+            self._prepare_for_crowd(acceptor)
 
         def retry() -> None:
             try:
@@ -157,6 +162,15 @@ class Arrivals:
                 self._end_wait(listener)
 
         worker.backlog_waiters.hold(full, sock.fileno(), note, retry)
+
+    def _prepare_for_crowd(self, acceptor: Acceptor) -> None:
+        if acceptor in self._crowded:
+            return
+        self._crowded.add(acceptor)
+        from appswitch.trap.inbound import header_first  # imported late, because most queues never fill
+
+        with suppress(OSError):  # a user's switch may not use eBPF
+            header_first.attach(acceptor.fd)
 
     def _end_wait(self, listener: Listener) -> None:
         """Count one waiting connection less, and accept again if it was the listener's last."""
