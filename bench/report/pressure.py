@@ -64,6 +64,11 @@ cases need two hosts.
 The servers have their default backlogs. The benchmark's own clients never retry, and wait 90 s for a reply over TCP and
 30 s over UDP. Under AppSwitch, Caddy's instances have `--health-cut`.
 
+At ten times these loads (`BENCH_ARGS="--scale 10"`), most of the 50,000 clients fail on the bridge too, because Redis
+admits only 10,000. Under AppSwitch, they can also exceed the room for waiting clients in a worker, or the source ports
+of their host. Most of the 20,000 lookups fail under AppSwitch alone: glibc waits 10 s, and the relay cannot forward
+their 40,000 queries in that time. [Limits](../reference/limits.md) has the details.
+
 {_overload(run) if run.settings.scale > 1 else ""}
 
 {gaps(run.results)}
