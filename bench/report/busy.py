@@ -36,8 +36,8 @@ bridge and the outside are those of the [workloads](#method).
 {rates(results, "requests a second")}
 
 The proxy, like the other clients, connects for each request. In the *idle* rows, the proxy's only worker has that many
-silent clients, and Go has as many pipes in its epoll. Without root, the switch must
-[read the proxy's whole epoll](performance.md#without-root) for each connect. In the last row, only the server has the
+silent clients, and Go has as many pipes in its epoll. Without root, nginx gets
+[`--trap-epoll`](../reference/switch.md#trapping-epoll_ctl) by itself. In the last row, only the server has the
 [kernel generator](../reference/generators.md#the-kernel-generator).
 
 {failures(results)}
