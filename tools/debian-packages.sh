@@ -78,6 +78,7 @@ python3-pip     -
 bubblewrap      bwrap
 zsh             zsh
 fish            fish
+tcsh            tcsh
 groff-base      groff
 systemd         systemd-analyze
 '

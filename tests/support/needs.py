@@ -86,6 +86,7 @@ PACKAGES = {
     "gunicorn": "gunicorn",
     "zsh": "zsh",
     "fish": "fish",
+    "tcsh": "tcsh",
     "groff": "groff-base",
 }
 

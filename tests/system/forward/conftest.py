@@ -24,15 +24,15 @@ def internet(appswitch_command):
 
 @pytest.fixture
 def forward(appswitch_command):
-    """Starts `appswitch forward` as the ordinary user, and waits until it is ready or has exited."""
+    """Starts `appswitch forward` by default as the ordinary user, and waits until it is ready or has exited."""
     started = []
 
-    def start(host, *words, ssh=None, fails=False):
-        argv = [str(appswitch_command(modes.ORDINARY)), "forward", *words]
+    def start(host, *words, ssh=None, fails=False, user=modes.ORDINARY, env=None):
+        argv = [str(appswitch_command(user)), "forward", *words]
         if ssh is None:
-            program = host.start(argv, "forward", modes.ORDINARY)
+            program = host.start(argv, "forward", user, env)
         else:
-            program = host.start(ssh.with_account(argv, modes.ORDINARY), "forward", modes.MYSELF)
+            program = host.start(ssh.with_account(argv, user), "forward", modes.MYSELF)
         started.append(program)
         if fails:
             assert program.wait() in (1, 2), program

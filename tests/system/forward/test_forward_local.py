@@ -49,7 +49,23 @@ def test_neither_another_user_nor_a_host_port_gets_in(hosts, forward, actor_on):
         assert greeting(host, 5432, address) == "secret"
         assert greeting(host, 5432, address, MYSELF) == "reset"
         assert client(f"outcome({address!r}, 5432)") == "ECONNREFUSED"
-    program.wait_output("refused a client of user 0")
+    program.wait_output("refused a client of user 0.*--any-user")
+
+    forward(host, "127.0.0.1:15432:db:5432", "--any-user")
+    assert greeting(host, 15432, user=MYSELF) == "secret"
+    assert client("outcome('127.0.0.1', 15432)") == "ECONNREFUSED"
+    assert "--any-user is for" in forward(host, "--name=x", "--any-user", "db:5432", fails=True).errors()
+    assert "cannot listen at" in forward(host, "--name=x", "127.0.0.1:1:db:5432", fails=True).errors()
+
+
+@pytest.mark.slow
+@pytest.mark.security
+def test_under_sudo_only_the_user_who_typed_it_gets_in_too(internet, forward, actor_on):
+    host = internet[0]
+    actor_on(host, "web")("greet(listen(8000), 'page')")
+    for port, sudo_uid, expected in ((81, ORDINARY.uid, "page"), (82, ORDINARY.uid + 1, "reset"), (83, "x", "reset")):
+        forward(host, f"{port}:web:8000", user=MYSELF, env={"SUDO_UID": str(sudo_uid)})
+        assert (greeting(host, port, user=MYSELF), greeting(host, port)) == ("page", expected)
 
 
 @pytest.mark.slow

@@ -115,6 +115,22 @@ def test_failures_on_the_other_host_are_explained(internet, ssh, forward, actor_
         saved.rename(ssh.command)
 
 
+@pytest.mark.extended
+def test_the_advice_on_tags_lets_the_group_in(hosts, forward, actor_on, appswitch_command):
+    staging, laptop = hosts(2, mode=MODES[2])
+    staging.up()
+    laptop.up()
+    actor_on(staging, "db", tags=["group=shop"])("greet(listen(5432), 'staging')")
+    ssh = SshServer(staging, appswitch_command(ORDINARY))
+    program = forward(laptop, "--name=db", "--tag=group=shop", "db:5432", "--via=staging", ssh=ssh)
+    advice = program.wait_output("--tag applies only on staging.*run `appswitch (.*)`")[1]
+    await_state(laptop, "db", "up")
+    client = actor_on(laptop, "api", tags=["group=shop"])
+    assert client("outcome('db', 5432)") == "EACCES"
+    laptop.cli(*advice.split(), user=ORDINARY)
+    assert client("outcome('db', 5432)") == "staging"
+
+
 @pytest.mark.security
 def test_a_name_for_a_login_serves_only_its_users_programs_on_its_host(hosts, forward, actor_on, appswitch_command):
     staging, laptop, neighbour = lab = hosts(3, mode=MODES[2])

@@ -43,6 +43,19 @@ def test_an_invalid_forward_is_explained(words, message):
         job.parse_all(words.split())
 
 
+@pytest.mark.parametrize("text", ["127.0.0.1:15432:db:5432", " LocalHost:15432:db:5432/tcp", "15432:db:5432"])
+def test_the_form_of_ssh_is_accepted_for_localhost(text):
+    assert str(job.parse(job.without_loopback(text))) == "15432:db:5432"
+
+
+@pytest.mark.security
+@pytest.mark.parametrize("address", ["0.0.0.0", "*", "", "[::]", "192.0.2.1", "127.0.0.2", "laptop"])
+@pytest.mark.parametrize("host", ["db", "[::1]"])
+def test_no_other_listening_address_is_accepted(address, host):
+    with pytest.raises(ValueError, match=r"cannot listen at .*--name.*--expose"):
+        job.parse(job.without_loopback(f"{address}:15432:{host}:5432"))
+
+
 @pytest.mark.security
 @pytest.mark.parametrize("destination", ["", "-v", "me@-v", "ssh://-v", "a b", "a;b", "$(a)", "a\n", "%h"])
 def test_a_destination_is_never_an_option_or_code(destination):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 from contextlib import suppress
 
@@ -22,15 +23,18 @@ from appswitch.linux.sockets import sock_diag
 from appswitch.model.capabilities import FORWARDERS
 from appswitch.model.identity import Refusal, check_name, check_tags
 from appswitch.model.options import run_arguments
+from appswitch.text.number import whole
 
 _NAME = Option("--name", "NAME", "serve under this name, instead of on this machine's localhost")
 _VIA = Option("--via", "[USER@]HOST", "connect from this host, through ssh")
 _TAG = Option("--tag", "KEY=VALUE", "connect as a program with this tag", many=True)
+_ANY_USER = Option("--any-user", "", "admit every user of this machine, and not only your own")
 _STDIO = Option("--stdio", "", "be the far end of --via, which ssh runs")
 #: The options of `run` that apply to a forwarder with a name, and to one that connects from this host.
 _SERVER_OPTIONS = "--ip --balance --weight --health --health-interval --health-cut"
 _EGRESS_OPTIONS = "--egress --egress-allow --egress-proxy"
 _RUN_OPTIONS = [each for each in run_arguments.OPTIONS if each.name in f"{_SERVER_OPTIONS} {_EGRESS_OPTIONS}".split()]
+_MAX_UID = (1 << 32) - 2
 
 
 def main(values: Values) -> int:
@@ -41,8 +45,8 @@ def main(values: Values) -> int:
 
 
 def _near_end(values: Values) -> int:
-    job = Job(_parse(values.args), is_strict=True)
     name = values.one(_NAME.name)
+    job = Job(_parse([jobs.without_loopback(text) if name is None else text for text in values.args]), is_strict=True)
     via = values.one(_VIA.name)
     _check_options(values)
     given = [option.name for option in (_NAME, _TAG, *_RUN_OPTIONS) if values.flag(option.name)]
@@ -54,8 +58,12 @@ def _near_end(values: Values) -> int:
     if name is not None:
         job, options = jobs.as_server(job._replace(name=check_name(name)), options)
         run.find_or_start_switch(values.one(RUN_DIR.name)).close()
+        if job.remote_tags:
+            _warn_of_remote_tags(job)
     else:
         job = _with_machine_ports(job)
+        if not values.flag(_ANY_USER.name):
+            job = _with_user_check(job)
         options = jobs.as_client(job, options)
     if via is None or _has_switch(values):
         _require_support(values)
@@ -103,6 +111,8 @@ def _parse(texts: list[str]) -> list[PortForward]:
 def _check_options(values: Values) -> None:
     """Raise UsageError or Refusal for options that are invalid, or do not fit together."""
     check_tags(values.all(_TAG.name))
+    if values.flag(_ANY_USER.name) and values.flag(_NAME.name):
+        raise UsageError("--any-user is for this machine's localhost, where --name does not listen: leave one out")
     for option in filter(values.flag, _SERVER_OPTIONS.split()):
         if not values.flag(_NAME.name):
             raise UsageError(f"{option} is for a forwarder that serves under a name: add --name")
@@ -124,10 +134,20 @@ def _with_machine_ports(job: Job) -> Job:
     if confine.is_nested():
         raise ForwardError("a program's localhost is not the machine's: run this outside `appswitch run`")
     opened = [listeners.open_on_machine(forward) for forward in job.forwards]
-    return job._replace(
-        forwards=[forward for forward, _ in opened],
-        listeners=[fds for _, fds in opened],
-        netlink=sock_diag.open_socket().detach(),
+    return job._replace(forwards=[forward for forward, _ in opened], listeners=[fds for _, fds in opened])
+
+
+def _with_user_check(job: Job) -> Job:
+    """Admit only the forwarder's own user, and under sudo the user who typed it."""
+    sudo_uid = whole(os.environ.get("SUDO_UID", ""), 0, _MAX_UID)
+    return job._replace(netlink=sock_diag.open_socket().detach(), other_users=() if sudo_uid is None else [sudo_uid])
+
+
+def _warn_of_remote_tags(job: Job) -> None:
+    command = shlex.join(["appswitch", "tag", job.name, *job.remote_tags])
+    warn(
+        f"--tag applies only on {job.via}, so programs here that have the same tags may be denied {job.name}: to tag "
+        f"the name too, run `{command}`"
     )
 
 
@@ -180,12 +200,13 @@ COMMAND = Command(
     "forward",
     "[OPTIONS] [LOCAL:]HOST:PORT...",
     "Reach a service at this machine's localhost, or give a name to a server that is not under AppSwitch.",
-    (_NAME, _VIA, _TAG, *_RUN_OPTIONS, _STDIO, RUN_DIR),
+    (_NAME, _VIA, _TAG, _ANY_USER, *_RUN_OPTIONS, _STDIO, RUN_DIR),
     main,
     """
 It listens at port LOCAL, and forwards TCP connections to HOST:PORT until it is interrupted. LOCAL defaults to PORT, and
 0 chooses a free port. HOST is a program's name, a part such as shop/db, an outside name or address, or localhost for
-the machine's own. Once it is ready, it prints one line for each port. Without --name, only your own user gets in.
+the machine's own. Once it is ready, it prints one line for each port. Without --name, only your own user gets in,
+and under sudo the user who typed it. ssh's form 127.0.0.1:LOCAL:HOST:PORT works too.
 
 --via needs AppSwitch and a running switch on that host, but neither root nor a switch here. It uses ~/.ssh/config.
 After a lost link it logs in again, while new clients wait. With --name too, it serves only your programs on this host.
@@ -196,7 +217,7 @@ With --name, it is unhealthy while a target fails. It connects once at its start
 Exit code: 0 after SIGTERM; 1 if it cannot start.""",
     takes_args=True,
     option_groups={
-        "Options": "--name --via --tag",
+        "Options": "--name --via --tag --any-user",
         "With --name": _SERVER_OPTIONS,
         "Outside connections": _EGRESS_OPTIONS,
     },

@@ -15,4 +15,6 @@ row needs no switch.
 
 `target` connects to one target and tracks its health. `gateway.splice` copies between two sockets. `tunnel` carries
 many connections, each a `stream`, over one pair of pipes, and `tunnel_client` keeps such a tunnel up.
+`ssh_config` keeps its ssh apart from the user's other sessions, `logins` limits refused logins, and `waiting_clients`
+holds the clients while the link is down.
 """

@@ -21,6 +21,8 @@ from appswitch.text.number import whole
 MAX_FORWARDS = 256
 LOCALHOST = "localhost"
 _SYNTAX = re.compile(r"(?:([0-9]+):)?(\[[^]]*\]|[^:]+):([0-9]+)(?:/(tcp|udp))?")
+#: Matches the listening address in ssh's form, ADDRESS:LOCAL:HOST:PORT.
+_LISTEN_ADDRESS = re.compile(r"(\[[^]]*\]|[^:]*):(?=[0-9]+:(?:\[[^]]*\]|[^:]+):[0-9]+(?:/[a-z]+)?$)")
 _PROGRAM = (sys.executable, "-IS", os.path.join(os.path.dirname(os.path.abspath(__file__)), "__main__.py"))
 
 #: The values of options of `appswitch run`, by name without `--`.
@@ -56,6 +58,11 @@ def parse(text: str) -> PortForward:
     """Parse [LOCAL:]HOST:PORT. Raises ValueError with a message that follows the name of a command or key."""
     if "://" in text or "@" in text:  # it is not quoted, because it may have a password
         raise ValueError("takes HOST:PORT, not a URL: give only its host and port")
+    if address := _LISTEN_ADDRESS.match(text.strip().lower()):
+        raise ValueError(
+            f"cannot listen at {quoted(address[1])}: leave the address out. To serve programs, use `forward --name`, "
+            "and to serve other machines, start the server with `appswitch run --expose`"
+        )
     if (match := _SYNTAX.fullmatch(text.strip().lower())) is None:
         raise ValueError(f"takes [LOCAL:]HOST:PORT, such as db:5432 or 15432:db:5432, not {quoted(text)}")
     if match[4] == "udp":
@@ -68,6 +75,12 @@ def parse(text: str) -> PortForward:
         return PortForward(local_port, _host(match[2]), port)
     except Refusal:
         raise ValueError(f"takes [LOCAL:]HOST:PORT, and {quoted(match[2])} is neither a name nor an address") from None
+
+
+def without_loopback(text: str) -> str:
+    """Remove the listening address of ssh's form, if that is the machine's localhost."""
+    match = _LISTEN_ADDRESS.match(text.strip().lower())
+    return text.strip()[match.end() :] if match and match[1] in ("127.0.0.1", LOCALHOST) else text
 
 
 def _host(text: str) -> str:
@@ -123,6 +136,8 @@ class Job(NamedTuple):
     parts: Mapping[str, Mapping[str, Any]] = {}
     #: For each host that is not a program, what to advise if it does not resolve.
     advice: Mapping[str, str] = {}
+    #: The users whose clients `netlink` admits besides its own.
+    other_users: Sequence[int] = ()
 
     def command(self) -> list[str]:
         """Return the command line of the forwarder."""

@@ -96,6 +96,7 @@ class ForwarderPorts:
         self._backend = backend
         self._warn = warn
         self._next_warning = 0.0
+        self._users = sorted({os.geteuid(), *job.other_users})
         self._acceptors: list[Acceptor] = []
         groups: Sequence[Sequence[int]] = job.listeners or [_open_as_program(forward) for forward in job.forwards]
         for index, fds in enumerate(groups):
@@ -133,7 +134,7 @@ class ForwarderPorts:
         else:
             client.setblocking(False)
             owner = self._owners.find((pack(peer[0]), peer[1]), server)
-            if owner != os.geteuid():
+            if owner not in self._users:
                 self._refuse(client, server[1], owner)
                 return
         self._backend.forward(index, client)
@@ -146,4 +147,8 @@ class ForwarderPorts:
         if is_notable and self._loop.now() >= self._next_warning:
             self._next_warning = self._loop.now() + _WARNING_INTERVAL
             who = "that had closed before its user could be checked" if owner is None else f"of user {owner}"
-            self._warn(f"localhost:{port} serves only user {os.geteuid()}, so it has refused a client {who}")
+            users = " and ".join(f"user {uid}" for uid in self._users)
+            self._warn(
+                f"localhost:{port} serves only {users}, so it has refused a client {who}: to admit every user of "
+                "this machine, add --any-user"
+            )

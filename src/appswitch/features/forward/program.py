@@ -61,7 +61,9 @@ def _serve(loop: EventLoop, job: Job) -> None:
     """Forward the clients of the job's ports until SIGTERM."""
     signals = _watch_sigterm(loop)
     on_status = reporter.Reporter(loop, job).on_status
-    backend: ForwarderBackend = TunnelClient(loop, job, on_status) if job.via else _DirectClient(loop, job, on_status)
+    backend: ForwarderBackend = (
+        TunnelClient(loop, job, on_status, reporter.warn) if job.via else _DirectClient(loop, job, on_status)
+    )
     listeners = ForwarderPorts(loop, job, backend, reporter.warn)
     while not signals:
         loop.turn()

@@ -19,6 +19,8 @@ from appswitch.linux.events.timers import Timer
 #: Seconds between pings, and how many may pass without a byte from the other end before the link counts as lost.
 PING_INTERVAL = 5.0
 _MAX_MISSED_PINGS = 12
+#: Seconds without a byte after which the other end's ping is overdue.
+_STALL_TIMEOUT = PING_INTERVAL + 2.0
 _PIPE_SIZE = 1 << 20
 _MAX_PIECES_PER_WRITE = 512
 
@@ -54,6 +56,7 @@ class Tunnel:
         self._input = memoryview(bytearray(_PIPE_SIZE))
         self._input_size = 0
         self._missed_pings = 0
+        self._received_at = loop.now()
         self._ping_timer = Timer(loop, self._ping)
         for fd in (incoming, outgoing):
             os.set_blocking(fd, False)
@@ -61,6 +64,11 @@ class Tunnel:
                 fcntl.fcntl(fd, fcntl.F_SETPIPE_SZ, _PIPE_SIZE)
         loop.on_readable(incoming, self._read)
         self._ping_timer.start(PING_INTERVAL)
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether a ping is overdue, so that the link may be down."""
+        return self.loop.now() - self._received_at > _STALL_TIMEOUT
 
     def add_stream(self, number: int) -> TunnelStream:
         self.streams[number] = TunnelStream(self, number)
@@ -152,6 +160,7 @@ class Tunnel:
             self.close()
             return
         self._missed_pings = 0
+        self._received_at = self.loop.now()
         data = self._input[: self._input_size + size]
         try:
             rest = self._handle_frames(data)

@@ -10,11 +10,12 @@ import itertools
 import json
 import os
 import socket
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from appswitch.features.forward import ssh
+from appswitch.features.forward import logins, ssh
 from appswitch.features.forward.job import ForwardError, Job
 from appswitch.features.forward.protocol import (
     GREETING,
@@ -27,12 +28,14 @@ from appswitch.features.forward.protocol import (
 )
 from appswitch.features.forward.target import TargetStatus
 from appswitch.features.forward.tunnel import Tunnel
+from appswitch.features.forward.waiting_clients import WaitingClients
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
-from appswitch.peer.tcp import reset
 
-#: Seconds for which a client waits for a lost link. That is about as long as TCP retries a handshake.
-_CLIENT_TIMEOUT = 120.0
+#: Seconds for which a client that has closed may wait for the first login. It may have been started with the forwarder.
+_START_GRACE = 5.0
+#: Seconds between two checks of a stalled tunnel while clients wait.
+_STALL_INTERVAL = 0.25
 #: Seconds that any login but the first may take. ssh may be asking for a password.
 _LOGIN_TIMEOUT = 120.0
 #: The seconds between logins double up to a maximum, which is lower while a client waits.
@@ -44,20 +47,25 @@ _MAX_DELAY = 30.0
 class TunnelClient:
     """Keeps one tunnel up. `on_status` gets a forward's index and its status.
 
-    If the first login fails, the event loop raises ForwardError. After that, logins are retried without end.
+    If the first login fails, the event loop raises ForwardError. After that, logins are retried without end, but
+    refused ones only as `logins.retry_time` allows.
     """
 
-    def __init__(self, loop: EventLoop, job: Job, on_status: Callable[[int, TargetStatus], None]) -> None:
+    def __init__(
+        self, loop: EventLoop, job: Job, on_status: Callable[[int, TargetStatus], None], warn: Callable[[str], None]
+    ) -> None:
         self._loop = loop
         self._job = job
         self._on_status = on_status
         self._ssh = socket.socket(fileno=job.ssh)
         self._numbers = itertools.count(1)
-        #: The clients that wait for a tunnel, each with its forward's index and its timer.
-        self._waiting: dict[_socket.socket, tuple[int, int]] = {}
+        self._waiting = WaitingClients(loop, job.via, warn)
+        self._stall_check = Timer(loop, self._release_clients)
+        #: The times of the last logins that were refused, or whose prompt nobody answered.
+        self._refusals: deque[float] = deque(maxlen=logins.MAX_REFUSALS)
         self._delay = _FIRST_DELAY
         self._next_login = Timer(loop, self._log_in)
-        self._login_timeout = Timer(loop, partial(self._end_login, "the login takes too long"))
+        self._login_timeout = Timer(loop, self._on_login_timeout)
         self._was_ready = False
         self._parts: dict[str, object] = {}
         # The state of the current login:
@@ -65,7 +73,9 @@ class TunnelClient:
         self._received = b""
         self._tunnel: Tunnel | None = None
         self._is_ready = False
-        loop.on_readable(job.ssh, self._on_exit)
+        self._has_timed_out = False
+        self._is_paused = False  # it counts as a refusal
+        loop.on_readable(job.ssh, self._on_message)
         self._log_in()
 
     @property
@@ -73,23 +83,36 @@ class TunnelClient:
         return len(self._waiting) + (len(self._tunnel.streams) if self._tunnel else 0)
 
     def forward(self, index: int, client: _socket.socket) -> None:
-        if self._tunnel is not None and self._is_ready:
+        if self._tunnel is not None and self._is_ready and not self._tunnel.is_stalled:
             number = next(self._numbers)
             self._tunnel.send(FrameKind.OPEN, number, NUMBER.pack(index))
             self._tunnel.add_stream(number).attach(client)
             return
-        if not self._waiting and self._next_login.pending:
+        if self._is_ready:
+            if not self._stall_check.pending:
+                self._stall_check.start(_STALL_INTERVAL)
+        elif self._is_paused:
+            if self._has_timed_out:  # the user may be back to answer the prompt
+                self._resume_logins()
+        elif not self._waiting and self._next_login.pending:
             self._next_login.start(_FIRST_DELAY)
-        self._waiting[client] = index, self._loop.call_later(_CLIENT_TIMEOUT, partial(self._give_up, client))
+        self._waiting.add(index, client, 0.0 if self._was_ready else _START_GRACE)
 
-    def _give_up(self, client: _socket.socket) -> None:
-        del self._waiting[client]
-        reset(client)
+    def _release_clients(self) -> None:
+        if self._tunnel is None or not self._is_ready:
+            return
+        if not self._tunnel.is_stalled:
+            for index, client in self._waiting.take_all():
+                self.forward(index, client)
+        elif self._waiting:
+            self._stall_check.start(_STALL_INTERVAL)
 
     def _log_in(self) -> None:
+        self._has_timed_out = False
+        self._is_paused = False
         incoming, their_output = _channel()
         their_input, outgoing = _channel()
-        socket.send_fds(self._ssh, [b"+"], [their_input, their_output])
+        socket.send_fds(self._ssh, [ssh.START], [their_input, their_output])
         os.close(their_input)
         os.close(their_output)
         os.set_blocking(incoming, False)
@@ -148,42 +171,78 @@ class TunnelClient:
         self._was_ready = True
         self._delay = _FIRST_DELAY
         self._login_timeout.cancel()
-        for client, (index, timer) in self._waiting.items():
-            self._loop.cancel(timer)
-            self.forward(index, client)
-        self._waiting.clear()
+        self._release_clients()
+
+    def _on_login_timeout(self) -> None:
+        self._has_timed_out = True
+        self._end_login("the login takes too long")
+
+    def _report(self, failure: str) -> None:
+        for index in range(len(self._job.forwards)):
+            self._on_status(index, TargetStatus(failure))
 
     def _end_login(self, reason: str) -> None:
         """Close the pipes, and have ssh stopped. `_on_exit` follows, unless it has come first."""
         if reason and not self._was_ready:
             raise ForwardError(f"the link to {self._job.via} has failed: {reason}")
         self._login_timeout.cancel()
+        is_silent = self._has_timed_out
         if self._is_ready:
             self._is_ready = False
-            status = TargetStatus(
-                f"the link to {self._job.via} is lost{f' ({reason})' if reason else ''}: reconnecting"
-            )
-            for index in range(len(self._job.forwards)):
-                self._on_status(index, status)
+            is_silent = self._tunnel is not None and self._tunnel.is_stalled
+            self._report(f"the link to {self._job.via} is lost{f' ({reason})' if reason else ''}: reconnecting")
         for fd in self._pipes or ():
             self._loop.forget(fd)
             os.close(fd)
         self._pipes = None
         if self._tunnel is not None:
             self._tunnel.close()
-        with suppress(OSError):  # `_on_exit` reports a closed socket
-            self._ssh.send(b"-")
+        self._send(ssh.STOP_SILENT if is_silent else ssh.STOP)
 
-    def _on_exit(self) -> None:
-        try:
-            exit_code = int(self._ssh.recv(16))
-        except (OSError, ValueError):
-            raise ForwardError("the process that runs ssh was killed: start the forwarder again") from None
+    def _send(self, message: bytes) -> None:
+        with suppress(OSError):  # `_on_message` reports a closed socket
+            self._ssh.send(message)
+
+    def _on_message(self) -> None:
+        message = b""
+        with suppress(OSError):
+            message = self._ssh.recv(64)
+        if not message:
+            raise ForwardError("the process that runs ssh was killed: start the forwarder again")
+        if message != ssh.CREDENTIALS_CHANGED:
+            self._on_exit(ssh.SshExit(*json.loads(message)))
+        elif self._is_paused:
+            self._resume_logins()
+
+    def _on_exit(self, result: ssh.SshExit) -> None:
+        has_greeted = self._tunnel is not None
         if not self._was_ready:
-            raise ForwardError(ssh.failure(self._job.via, exit_code, has_greeted=self._tunnel is not None))
+            raise ForwardError(ssh.failure(self._job.via, result.code, has_greeted=has_greeted))
         self._end_login("")
+        if not has_greeted and (result.is_refused or (self._has_timed_out and not result.had_master)):
+            self._pause_logins()
+            return
         self._next_login.start(min(self._delay, _MAX_DELAY_WITH_CLIENTS) if self._waiting else self._delay)
         self._delay = min(2 * self._delay, _MAX_DELAY)
+
+    def _pause_logins(self) -> None:
+        """Stop logging in, because a server blocks an address that keeps failing."""
+        self._is_paused = True
+        self._refusals.append(self._loop.now())
+        self._next_login.start_at(logins.retry_time(self._refusals, may_succeed=False))
+        self._send(ssh.WATCH_CREDENTIALS)
+        via = self._job.via
+        if self._has_timed_out:
+            self._report(f"the login to {via} has timed out, perhaps at a prompt: the next client starts another")
+        else:
+            self._report(
+                f"the login to {via} was refused, so it is paused before the server blocks this address: make "
+                f"`ssh {via}` work, for example by renewing your key. It resumes when your keys change, or in "
+                f"{logins.REFUSAL_WINDOW / 60:g} minutes"
+            )
+
+    def _resume_logins(self) -> None:
+        self._next_login.start_at(logins.retry_time(self._refusals, may_succeed=True))
 
 
 def _channel() -> tuple[int, int]:

@@ -1,0 +1,300 @@
+"""`appswitch forward --via` beside the user's own ssh: masters, jump hosts, refusals, prompts and lost links."""
+
+import os
+import select
+import shlex
+import signal
+import socket
+import subprocess
+import time
+from contextlib import suppress
+
+import pytest
+
+from appswitch.features.forward.tunnel import PING_INTERVAL
+from support.modes import MYSELF, ORDINARY
+from support.needs import need
+from support.program import wait_until
+from support.sshd import SshServer, write_script
+from system.forward.machine import connect, listen
+
+pytestmark = pytest.mark.slow
+
+_CONFIG = """\
+{extra}
+Host *
+HostName {address}
+User guest
+IdentityFile {folder}/id
+UserKnownHostsFile {folder}/known-hosts
+StrictHostKeyChecking accept-new
+LogLevel QUIET
+ControlMaster auto
+ControlPath {folder}/master-%n
+"""
+_ROUTES = {
+    "direct": "",
+    "jump": "Host staging\nProxyJump bastion",
+    "two-jumps": "Host staging\nProxyJump bastion,guest@inner:22",
+    "command": "Host staging\nProxyCommand ssh -W %h:%p bastion",
+}
+#: crypt(3) of "secret".
+_PASSWORD_HASH = "$5$test$WWrwa4obi8ax3SJ0b/3aylCurOaJAsIBh2K09KObHWA"
+
+
+class Account:
+    """The user's side of ssh on the laptop: a usual configuration, and a key with a certificate."""
+
+    def __init__(self, server, laptop):
+        self.server = server
+        self.laptop = laptop
+        self.folder = server.folder
+        self.sessions = []
+        for name in ("id", "authority"):
+            self._keygen("-t", "ed25519", "-N", "", "-f", name)
+        ORDINARY.give(self.folder / "id")
+        with (self.folder / "key.pub").open("a") as authorized:
+            authorized.write(f"cert-authority {(self.folder / 'authority.pub').read_text()}")
+
+    def _keygen(self, *words):
+        subprocess.run([f"{need('ssh')}-keygen", "-q", *words], cwd=self.folder, check=True)
+
+    def configure(self, extra=""):
+        text = _CONFIG.format(extra=extra, folder=self.folder, address=self.server.host.address)
+        (self.folder / "ssh.conf").write_text(text)
+
+    def certify(self, validity="-1h:+1h"):
+        self._keygen("-s", "authority", "-I", "test", "-n", "guest", "-V", validity, "id.pub")
+        ORDINARY.give(self.folder / "id-cert.pub")
+
+    def expire(self):
+        self.certify("-2h:-1h")
+
+    def open_session(self, host="staging"):
+        argv = self.server.with_account(["ssh", host, "/bin/cat"], ORDINARY)
+        session = self.laptop.start(argv, "session", MYSELF, stdin=subprocess.PIPE)
+        self.sessions.append(session)
+        check_session(session, "opened")
+        return session
+
+    @property
+    def masters(self):
+        return sorted(path.name for path in self.folder.glob("master-*"))
+
+    @property
+    def refusals(self):
+        return self.server.process.errors().count("by authenticating user")
+
+    def end_far_ends(self):
+        for row in self.server.host.ask("ps"):
+            if row["command"][:2] == ["appswitch", "forward"]:
+                with suppress(ProcessLookupError):
+                    os.kill(row["pid"], signal.SIGKILL)
+
+
+def check_session(session, word):
+    session.stdin.write(f"{word}\n".encode())
+    session.stdin.flush()
+    session.wait_output(word)
+
+
+@pytest.fixture(scope="module")
+def shared_account(internet, appswitch_command):
+    return Account(SshServer(internet[0], appswitch_command(ORDINARY)), internet[1])
+
+
+@pytest.fixture
+def account(shared_account, internet):
+    shared_account.configure()
+    shared_account.certify()
+    saved = {name: (shared_account.folder / name).read_text() for name in ("passwd", "shell")}
+    yield shared_account
+    for name, text in saved.items():
+        (shared_account.folder / name).write_text(text)
+    internet[0].namespace.pass_all()
+    while shared_account.sessions:
+        shared_account.sessions.pop().stop()
+    for master in shared_account.folder.glob("master-*"):
+        master.unlink()
+    wait_until(lambda: not internet[0].ask("ps") or shared_account.end_far_ends(), lambda: "the far ends to exit")
+
+
+@pytest.fixture
+def server(internet):
+    """A listener at localhost:7000 of the other host."""
+    with listen(internet[0].namespace, "127.0.0.1", 7000) as listener:
+        yield listener
+
+
+@pytest.fixture
+def start(account, server, forward):
+    """Starts a forwarder from the laptop's port 7000 to the server."""
+    return lambda: forward(account.laptop, "localhost:7000", "--via=staging", ssh=account.server)
+
+
+def check_forwarding(laptop, server):
+    """Check that a new client is the next to reach the server, and that its half-close does too."""
+    with connect(laptop, 7000) as client:
+        client.sendall(b"new")
+        with server.accept()[0] as accepted, accepted.makefile("rb") as file:
+            assert file.read(3) == b"new"
+            client.shutdown(socket.SHUT_WR)
+            assert file.read() == b""
+            accepted.sendall(b"ok")
+            assert client.recv(2) == b"ok"
+
+
+@pytest.mark.parametrize("route", _ROUTES)
+def test_it_never_becomes_a_master(account, server, start, route):
+    account.configure(_ROUTES[route])
+    program = start()
+    check_forwarding(account.laptop, server)
+    assert account.masters == []
+    session = account.open_session("staging" if route == "direct" else "bastion")
+    assert program.terminate() == 0
+    check_session(session, "afterwards")
+
+
+@pytest.mark.parametrize(("route", "master", "logins"), [("direct", "staging", 0), ("jump", "bastion", 1)])
+def test_it_uses_an_existing_master(account, server, start, route, master, logins):
+    account.configure(_ROUTES[route])
+    session = account.open_session(master)
+    before = account.server.logins
+    program = start()
+    check_forwarding(account.laptop, server)
+    assert account.server.logins == before + logins
+    assert program.terminate() == 0
+    check_session(session, "afterwards")
+
+
+@pytest.mark.parametrize("route", ["direct", pytest.param("jump", marks=pytest.mark.extended)])
+def test_a_refused_login_is_repeated_only_after_a_renewal(account, server, start, route):
+    account.configure(_ROUTES[route])
+    program = start()
+    before = account.refusals
+    account.expire()
+    account.end_far_ends()
+    program.wait_output("was refused.*make `ssh staging` work")
+    with connect(account.laptop, 7000) as client:
+        assert not select.select([client], [], [], 2)[0], "it waits, and causes no login"
+        account.certify()
+        server.accept()[0].close()
+    assert account.refusals == before + 1
+
+
+@pytest.mark.parametrize("size", [10, 1 << 20])
+def test_a_client_that_gives_up_while_the_link_is_down_is_dropped(account, server, start, size):
+    program = start()
+    account.server.host.namespace.drop("tcp dport 22", verdict="reject with tcp reset")
+    account.end_far_ends()
+    program.wait_output("is lost")
+    with connect(account.laptop, 7000) as client:
+        client.sendall(bytes(size))
+    program.wait_output("dropped a client that had closed")
+    account.server.host.namespace.pass_all()
+    check_forwarding(account.laptop, server)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("shell", ["fish", "tcsh"])
+def test_other_login_shells_work_at_both_ends(account, server, start, shell):
+    account.configure(_ROUTES["two-jumps"])
+    write_script(account.folder / "shell", f'PATH=/usr/bin:/bin exec {need(shell)} "$@"')
+    wrapper = account.folder / "bin/ssh"
+    saved = wrapper.read_text()
+    wrapper.write_text(saved.replace("exec ", f"SHELL={need(shell)} exec "))  # ssh runs a ProxyCommand with it
+    try:
+        start()
+        check_forwarding(account.laptop, server)
+    finally:
+        wrapper.write_text(saved)
+
+
+@pytest.mark.extended
+def test_a_password_is_asked_on_the_terminal_at_each_login(account, server, appswitch_command):
+    passwd = account.folder / "passwd"
+    passwd.write_text(passwd.read_text().replace("guest:*:", f"guest:{_PASSWORD_HASH}:"))
+    account.configure("PubkeyAuthentication no\nNumberOfPasswordPrompts 1")
+    argv = [str(appswitch_command(ORDINARY)), "forward", "localhost:7000", "--via=staging"]
+    command = shlex.join(account.server.with_account(argv, ORDINARY))
+    program = account.laptop.start(["script", "-qfec", command, "/dev/null"], "terminal", MYSELF, stdin=subprocess.PIPE)
+    account.sessions.append(program)
+
+    def answer(number, password):
+        wait_until(lambda: program.output().count("password:") == number, lambda: f"a prompt from {program}")
+        program.stdin.write(password)
+        program.stdin.flush()
+
+    answer(1, b"secret\n")
+    program.wait_output(" -> ")
+    account.end_far_ends()
+    answer(2, b"secret\n")
+    check_forwarding(account.laptop, server)
+    account.end_far_ends()
+    answer(3, b"wrong\n")
+    program.wait_output("(?s)Permission denied.*was refused")
+    assert "secret" not in program.output()
+
+
+def port_of_the_only_login(account):
+    [line] = account.laptop.namespace.do("ss", "-Htn", "state", "established", "dport", "=", ":22").splitlines()
+    return line.split()[2].rpartition(":")[2]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("route", "master"), [("direct", "staging"), ("jump", "bastion")])
+def test_it_does_not_return_to_a_dead_master(account, server, start, route, master):
+    account.configure(_ROUTES[route])
+    account.open_session(master)
+    program = start()
+    account.server.host.namespace.drop(f"tcp sport {port_of_the_only_login(account)}")
+    program.wait_output("is lost")
+    check_forwarding(account.laptop, server)
+
+
+@pytest.mark.extended
+@pytest.mark.timeout(300)
+def test_it_survives_a_lost_link_an_expired_key_and_its_renewal_beside_another_session(account, server, start):
+    program = start()
+    session = account.open_session()
+    check_forwarding(account.laptop, server)
+    before = account.refusals
+
+    account.expire()
+    account.server.host.namespace.drop("tcp dport 22")
+    program.wait_output("is lost")
+    with connect(account.laptop, 7000) as client:
+        client.sendall(b"abandoned")
+    program.wait_output("dropped a client")
+
+    account.server.host.namespace.pass_all()
+    program.wait_output("was refused")
+    check_session(session, "after the loss")
+    with connect(account.laptop, 7000) as client:
+        client.sendall(b"waiting")
+        assert not select.select([client], [], [], 15)[0]
+        account.certify()
+        with server.accept()[0] as accepted:
+            assert accepted.recv(99) == b"waiting"
+    check_forwarding(account.laptop, server)
+    assert account.refusals == before + 1
+
+    assert program.terminate() == 0
+    check_session(session, "after the stop")
+
+
+@pytest.mark.extended
+def test_clients_wait_while_the_link_is_silent_for_a_short_time(account, server, start):
+    program = start()
+    account.server.host.namespace.drop("tcp dport 22")
+    account.laptop.namespace.drop("tcp sport 22")
+    try:
+        time.sleep(2 * PING_INTERVAL)  # the silence itself is the input
+        with connect(account.laptop, 7000) as client:
+            client.sendall(b"abandoned")
+        program.wait_output("dropped a client")
+    finally:
+        account.laptop.namespace.pass_all()
+    account.server.host.namespace.pass_all()
+    check_forwarding(account.laptop, server)
+    assert "is lost" not in program.errors()
