@@ -8,6 +8,9 @@ from system.hosts.conftest import actor_file, actor_on, hosts
 
 __all__ = ["actor_file", "actor_on", "hosts"]
 
+#: Otherwise ssh would ask for passwords on the terminal of pytest.
+_NO_TERMINAL = {"process_group": None, "start_new_session": True}
+
 
 @pytest.fixture(scope="module")
 def internet(appswitch_command):
@@ -32,7 +35,7 @@ def forward(appswitch_command):
         if ssh is None:
             program = host.start(argv, "forward", user, env)
         else:
-            program = host.start(ssh.with_account(argv, user), "forward", modes.MYSELF)
+            program = host.start(ssh.with_account(argv, user), "forward", modes.MYSELF, **_NO_TERMINAL)
         started.append(program)
         if fails:
             assert program.wait() in (1, 2), program

@@ -83,13 +83,17 @@ class Account:
 
     @property
     def refusals(self):
-        return self.server.process.errors().count("by authenticating user")
+        return self.server.process.errors().count("Certificate invalid: expired")
 
     def end_far_ends(self):
         for row in self.server.host.ask("ps"):
             if row["command"][:2] == ["appswitch", "forward"]:
                 with suppress(ProcessLookupError):
                     os.kill(row["pid"], signal.SIGKILL)
+
+
+def extended(*values):
+    return pytest.param(*values, marks=pytest.mark.extended)
 
 
 def check_session(session, word):
@@ -144,7 +148,7 @@ def check_forwarding(laptop, server):
             assert client.recv(2) == b"ok"
 
 
-@pytest.mark.parametrize("route", _ROUTES)
+@pytest.mark.parametrize("route", ["jump", *map(extended, ["direct", "two-jumps", "command"])])
 def test_it_never_becomes_a_master(account, server, start, route):
     account.configure(_ROUTES[route])
     program = start()
@@ -155,7 +159,7 @@ def test_it_never_becomes_a_master(account, server, start, route):
     check_session(session, "afterwards")
 
 
-@pytest.mark.parametrize(("route", "master", "logins"), [("direct", "staging", 0), ("jump", "bastion", 1)])
+@pytest.mark.parametrize(("route", "master", "logins"), [("direct", "staging", 0), extended("jump", "bastion", 1)])
 def test_it_uses_an_existing_master(account, server, start, route, master, logins):
     account.configure(_ROUTES[route])
     session = account.open_session(master)
@@ -167,7 +171,7 @@ def test_it_uses_an_existing_master(account, server, start, route, master, login
     check_session(session, "afterwards")
 
 
-@pytest.mark.parametrize("route", ["direct", pytest.param("jump", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("route", ["direct", extended("jump")])
 def test_a_refused_login_is_repeated_only_after_a_renewal(account, server, start, route):
     account.configure(_ROUTES[route])
     program = start()
@@ -179,10 +183,11 @@ def test_a_refused_login_is_repeated_only_after_a_renewal(account, server, start
         assert not select.select([client], [], [], 2)[0], "it waits, and causes no login"
         account.certify()
         server.accept()[0].close()
+    assert "Failed password" not in account.server.process.errors()
     assert account.refusals == before + 1
 
 
-@pytest.mark.parametrize("size", [10, 1 << 20])
+@pytest.mark.parametrize("size", [extended(10), 1 << 20])
 def test_a_client_that_gives_up_while_the_link_is_down_is_dropped(account, server, start, size):
     program = start()
     account.server.host.namespace.drop("tcp dport 22", verdict="reject with tcp reset")

@@ -60,6 +60,8 @@ def find_route(program: str, target: Sequence[str], dead: Collection[FileVersion
         options += ["-S", path]  # its name may depend on ProxyJump, which is replaced
     if _first(settings, "loglevel") in ("SILENT", "QUIET"):
         options.append("-oLogLevel=ERROR")  # only its messages tell a refusal from a network's failure
+    if not _can_prompt():  # ssh would send empty passwords, and the server counts each as a failure
+        options += ["-oPasswordAuthentication=no", "-oNumberOfPasswordPrompts=1"]
     proxy = _first(settings, "proxycommand")
     if jump_hosts := _first(settings, "proxyjump"):
         if jumps < _MAX_JUMPS and (jump := _jump_arguments(jump_hosts)):
@@ -86,6 +88,15 @@ def _read_settings(program: str, target: Sequence[str]) -> SshSettings:
         if value != "none":
             settings.setdefault(keyword, []).append(value)
     return settings
+
+
+def _can_prompt() -> bool:
+    """Return whether ssh has a terminal, or may use an askpass program."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDWR))
+    except OSError:
+        return any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "SSH_ASKPASS_REQUIRE")))
+    return True
 
 
 def _first(settings: SshSettings, keyword: str) -> str:
