@@ -50,6 +50,8 @@ class Account:
         self.laptop = laptop
         self.folder = server.folder
         self.sessions = []
+        #: The sessions' commands on the server, which outlive a dead connection.
+        self.remote_pidfds = []
         for name in ("id", "authority"):
             self._keygen("-t", "ed25519", "-N", "", "-f", name)
         ORDINARY.give(self.folder / "id")
@@ -71,9 +73,10 @@ class Account:
         self.certify("-2h:-1h")
 
     def open_session(self, host="staging"):
-        argv = self.server.with_account(["ssh", host, "/bin/cat"], ORDINARY)
+        argv = self.server.with_account(["ssh", host, "echo pid=$$; exec /bin/cat"], ORDINARY)
         session = self.laptop.start(argv, "session", MYSELF, stdin=subprocess.PIPE)
         self.sessions.append(session)
+        self.remote_pidfds.append(os.pidfd_open(int(session.wait_output(r"pid=(\d+)\n")[1])))
         check_session(session, "opened")
         return session
 
@@ -118,6 +121,11 @@ def account(shared_account, internet):
     internet[0].namespace.pass_all()
     while shared_account.sessions:
         shared_account.sessions.pop().stop()
+    while shared_account.remote_pidfds:
+        pidfd = shared_account.remote_pidfds.pop()
+        with suppress(ProcessLookupError):
+            signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+        os.close(pidfd)
     for master in shared_account.folder.glob("master-*"):
         master.unlink()
     wait_until(lambda: not internet[0].ask("ps") or shared_account.end_far_ends(), lambda: "the far ends to exit")
@@ -159,7 +167,8 @@ def test_it_never_becomes_a_master(account, server, start, route):
     check_session(session, "afterwards")
 
 
-@pytest.mark.parametrize(("route", "master", "logins"), [("direct", "staging", 0), extended("jump", "bastion", 1)])
+@pytest.mark.extended
+@pytest.mark.parametrize(("route", "master", "logins"), [("direct", "staging", 0), ("jump", "bastion", 1)])
 def test_it_uses_an_existing_master(account, server, start, route, master, logins):
     account.configure(_ROUTES[route])
     session = account.open_session(master)
