@@ -14,6 +14,7 @@ from functools import partial
 from typing import NamedTuple
 
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.sockets.sockopt import SO_RCVLOWAT
 from appswitch.peer.tcp import reset
 
 #: Seconds for which a client waits for a lost link. That is about as long as TCP retries a handshake.
@@ -45,7 +46,7 @@ class WaitingClients:
 
     def add(self, index: int, client: _socket.socket, grace: float) -> None:
         """Take a client of the forward with this index. For `grace` seconds, it stays even if it closes."""
-        client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, _ALL_DATA)
+        client.setsockopt(socket.SOL_SOCKET, SO_RCVLOWAT, _ALL_DATA)
         watch = self._loop.call_later(grace, partial(self._watch, client))
         timeout = self._loop.call_later(_CLIENT_TIMEOUT, partial(self._drop, client, "had waited too long"))
         self._clients[client] = _WaitingClient(index, (watch, timeout))
@@ -55,7 +56,7 @@ class WaitingClients:
         clients = [(waiting.forward, client) for client, waiting in self._clients.items()]
         for _, client in clients:
             self._remove(client)
-            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+            client.setsockopt(socket.SOL_SOCKET, SO_RCVLOWAT, 1)
         return clients
 
     def _watch(self, client: _socket.socket) -> None:
