@@ -27,7 +27,6 @@ from appswitch.channel.shortage import ShortageRecovery
 from appswitch.linux.events import signalfd
 from appswitch.linux.host import allocator
 from appswitch.linux.process import priority
-from appswitch.linux.process.sink import Sink
 from appswitch.linux.sockets import wrapped
 from appswitch.linux.storage import reserve
 from appswitch.linux.syscalls.seccomp import Call
@@ -283,13 +282,9 @@ class WorkerLoop:
         self._worker.flows.reports.open(program.number, message.report)
         program.proxy_password = message.proxy_password
         if message.trace is not None:
-            try:
-                from appswitch.trap.tracing.generator import TracingGenerator  # imported late: only --trace needs it
+            from appswitch.trap.tracing.generator import TracingGenerator  # imported late: only --trace needs it
 
-                sink = Sink(message.trace, program.identity.uid)
-                program.generator = TracingGenerator(program, self._worker, sink)
-            except OSError as error:
-                log.error("program %d cannot be traced: %s", program.number, error)
+            program.generator = TracingGenerator(program, self._worker, message.trace)
         if missing := needed_by(message, options) - {extension.provides for extension in self._extensions}:
             self._refuse(program, message, missing)
         else:

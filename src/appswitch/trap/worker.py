@@ -58,6 +58,7 @@ from appswitch.trap.inspection.namespaces import NestedNamespace, is_nested
 from appswitch.trap.listeners.listeners import Listeners
 from appswitch.trap.listeners.user_counts import UserCounts
 from appswitch.trap.memory import ExitCollector, MemoryReclaimer
+from appswitch.trap.notices import Notices
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
 from appswitch.trap.other_hosts.background import Background
@@ -139,6 +140,7 @@ class Worker:
         self.flows: Final = Outcomes(self.table, self.counters.add)  # records the outcome of each connect
         self.events: Final = Events(self.counters)
         self.pending: Final = PendingCalls(settings.pending, self.events)  # the calls that are not answered yet
+        self.notices = Notices(self.table, self.events)
         self.wake_ups: Final = WakeUps(self.events)  # chooses on which processor programs resume
         self.pending_binds = PendingBinds(settings.pending + ".bind")
         self.pending_installs: Final = PendingInstalls(f"{settings.run_dir}/state/installs-{settings.index}")

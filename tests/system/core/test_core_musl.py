@@ -5,7 +5,6 @@ import os
 import re
 import subprocess
 import sysconfig
-from contextlib import closing
 from pathlib import Path
 
 import build_core
@@ -13,7 +12,6 @@ import pytest
 
 from appswitch.linux import libc
 from appswitch.linux.process import priority
-from appswitch.linux.process.sink import Sink
 from support.needs import need
 
 pytestmark = pytest.mark.extended
@@ -58,15 +56,3 @@ def test_the_priority_is_raised_without_sched_getscheduler(monkeypatch: pytest.M
 
     monkeypatch.setattr(os, "sched_getscheduler", fail)
     subprocess.run(["true"], preexec_fn=priority.raise_priority, check=True)
-
-
-def test_a_pipe_is_written_without_pwritev2(monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(*_: object) -> int:
-        raise NotImplementedError("pwritev2: flags unavailable on this platform")
-
-    monkeypatch.setattr(os, "pwritev", fail)
-    reader, writer = os.pipe()
-    with open(reader) as pipe:
-        with closing(Sink(writer)) as sink:
-            sink.write("line")
-        assert pipe.read() == "line\n"

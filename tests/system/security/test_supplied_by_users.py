@@ -129,15 +129,15 @@ def test_the_reader_of_a_trace_sees_the_user_as_its_sender(switch, python):
         switch.check([python, "-c", LISTEN], options=["--trace"], stderr=theirs, status=0)
         _, [(_, _, sender)], _, _ = ours.recvmsg(4096, 64)
     pid, uid, _ = struct.unpack("=iII", sender)
-    assert (pid in switch.processes(), uid) == (True, ORDINARY.uid)
+    assert (pid in switch.processes(), uid) == (False, ORDINARY.uid)
 
 
 def test_a_trace_never_goes_to_another_terminal_of_the_same_name(switch, python):
     """Like /dev/tty, /dev/ptmx gives each process that opens it another terminal."""
     master, terminal = pty.openpty()
-    with open(master, "rb"), open(terminal, "rb"):
+    with open(master, "rb"), open(terminal, "rb") as reader:
         switch.check([python, "-c", LISTEN], options=["--trace"], stderr=master, status=0)
-    assert "its name leads to another terminal" in switch.cli("logs")
+        assert any(b"listen(" in line for line in reader)
 
 
 @pytest.mark.parametrize(

@@ -129,7 +129,7 @@ class Shop:
         with closing(self._start(self._switch, f"late-{self.name}", tags=["group=1"])) as late:
             late("greet(listen(80), 'here')")
             assert self._patient.end() == "here"
-        assert "connect(" in self._patient.program.errors()
+        wait_until(lambda: "connect(" in self._patient.program.errors(), self._patient.program.errors)
 
     def identities(self) -> list[tuple[object, ...]]:
         """What others know of the server."""

@@ -136,7 +136,7 @@ def test_a_slow_or_closed_reader_blocks_nothing(
     os.close(write)
     noisy, other = Actor(program), own_actor("other")
     try:
-        noisy("s = listen(80)\nfor _ in range(3000): s.getsockname()")
+        noisy("s = listen(80)\nfor _ in range(10000): s.getsockname()")
         assert noisy("os.get_blocking(2)") is True
         other("l = listen(80); s = call('127.0.0.1', 80)")
         text = b""
@@ -146,8 +146,8 @@ def test_a_slow_or_closed_reader_blocks_nothing(
             noisy("s.getsockname()")
         lost = sum(map(int, re.findall(rb"\.\.\. (\d+) lines lost\n", text)))
         shown = text.count(b"getsockname(")
-        assert 3000 <= shown + lost <= 3100
-        assert 0 < lost < 3000
+        assert 10000 <= shown + lost <= 11000
+        assert 0 < lost < 10000
         os.close(read)
         noisy("for _ in range(100): s.getsockname()")
         assert switch.cli("status", "-o", "json")["restarts"] == 0
@@ -166,6 +166,7 @@ def test_unusable_trace_destinations(switch: Switch) -> None:
     program = switch.start(["sh", "-c", 'exec "$@" 2>&-', "sh", *closed], "closed", switch.mode.program_owner)
     assert program.wait() == 125
     # To standard error, and the program's own output is as ever.
-    done = switch.check([curl, "-s", "http://127.0.0.1/"], options=["--trace"], status=7)
-    assert "<nothing listens there, " in done.stderr
-    assert done.stdout == ""
+    program = switch.run([curl, "-s", "http://127.0.0.1/"], options=["--trace"])
+    assert program.wait() == 7
+    wait_until(lambda: "<nothing listens there, " in program.errors(), program.errors)
+    assert program.output() == ""

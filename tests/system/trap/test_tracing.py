@@ -1,21 +1,16 @@
 """The parts of a trace: calls in words, and lines that never wait for their reader."""
 
-import os
-import pty
-import select
 import socket
-import termios
-from collections.abc import Iterator
-from pathlib import Path
+from contextlib import closing
 
 import pytest
 
 from appswitch.linux.arch import NUMBERS
-from appswitch.linux.process import sink
 from appswitch.linux.sockets import sockaddr
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import pack
 from appswitch.trap.tracing import formatting
+from appswitch.trap.tracing.sink import Sink
 
 WEB = sockaddr.encode(socket.AF_INET, pack("100.64.1.2"), 80)
 SIX = sockaddr.encode(socket.AF_INET6, pack("2001:db8::1"), 443)
@@ -60,93 +55,17 @@ def test_calls_are_formatted_as_text(
     assert formatting.call_text(call, given, written, name_of) == text
 
 
-@pytest.fixture
-def pipe() -> Iterator[tuple[int, int]]:
-    read, write = os.pipe()
-    yield read, write
-    for fd in (read, write):
-        try:
-            os.close(fd)
-        except OSError:
-            pass
-
-
-def test_a_named_pipe_gets_lines_but_not_through_its_read_end(tmp_path: Path) -> None:
-    os.mkfifo(path := tmp_path / "trace")
-    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
-        for fd, line in ((os.dup(reader.fileno()), "refused"), (os.open(path, os.O_WRONLY), "written")):
-            out = sink.Sink(fd)
-            out.write(line)
-            out.close()
-        assert reader.read(100) == b"written\n"
-
-
-def test_an_unread_pipe_drops_lines_and_reports_how_many(pipe: tuple[int, int]) -> None:
-    read, write = pipe
-    out = sink.Sink(os.dup(write))
-    for number in range(5000):
-        out.write(f"line {number} " + "x" * 50)
-    lost = out.lost
-    assert 0 < lost < 5000
-    assert os.get_blocking(write)  # what the program has is as it was
-    text = os.read(read, 1 << 20).decode()
-    out.write("after")
-    text += os.read(read, 1 << 20).decode()
-    lines = text.splitlines()
-    assert lines[-2:] == [f"... {lost} lines lost", "after"]
-    assert [line.split()[1] for line in lines[:-2]] == [str(number) for number in range(5000 - lost)]
-    os.close(read)
-    out.write("nobody")
-    assert out.lost == 1
-    out.close()
-
-
-def test_files_and_sockets(tmp_path: Path) -> None:
-    path = tmp_path / "trace"
-    with path.open("w") as file:
-        out = sink.Sink(os.dup(file.fileno()))
-        out.write("one")
-        file.write("the program's own\n")
-        file.flush()
-        out.write("two\udcff")
-        out.close()
-    assert path.read_text() == "one\nthe program's own\ntwo\\udcff\n"
-    ours, theirs = socket.socketpair()
-    with ours, theirs:
-        out = sink.Sink(os.dup(theirs.fileno()))
-        for _ in range(20000):
-            out.write("x" * 60)
-        assert out.lost
-        assert theirs.getblocking()
-        out.close()
-
-
-def test_a_terminal_that_is_stopped(tmp_path: Path) -> None:
-    ours, theirs = pty.openpty()
-    try:
-        assert sink.check(theirs, 1000) == theirs
-        out = sink.Sink(os.dup(theirs))
-        out.write("shown")
-        shown = b""
-        while b"\n" not in shown:  # the line discipline may pass on the line and its end one by one
-            shown += os.read(ours, 100)
-        assert shown == b"shown\r\n"
-        termios.tcflow(theirs, termios.TCOOFF)
-        for _ in range(5000):
-            out.write("x" * 60)
-        assert out.lost > 0
-        assert os.get_blocking(theirs)
-        termios.tcflow(theirs, termios.TCOON)
-        text = b""
-        while b"lines lost" not in text:
-            if select.select([ours], [], [], 0)[0]:
-                text += os.read(ours, 1 << 16)
-            out.write("after")
-        # None was cut: what did not fit came first when there was room.
-        assert set(text.split(b"\r\n")[:-2]) <= {b"x" * 60, b"after", f"... {out.lost} lines lost".encode()} | {
-            line for line in text.split(b"\r\n") if line.startswith(b"... ")
-        }
-        out.close()
-    finally:
-        os.close(ours)
-        os.close(theirs)
+def test_a_slow_writer_loses_lines_and_is_told_how_many() -> None:
+    writer, switch = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with closing(Sink(switch.detach())) as sink:
+        with writer:
+            for number in range(20000):
+                sink.write(f"line {number}")
+            lost = sink.lost
+            assert 0 < lost < 20000
+            kept = range(20000 - lost)
+            assert [writer.recv(100) for _ in kept] == [b"line %d\n" % number for number in kept]
+            sink.write("after\udcff")
+            assert writer.recv(100) == b"... %d lines lost\nafter\\udcff\n" % lost
+        sink.write("nobody")
+        assert sink.lost == 1

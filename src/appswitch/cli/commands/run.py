@@ -283,7 +283,8 @@ def _confine_and_attach(
         hostname_address=registration.get("hostname_address", ""),
         mac=bytes.fromhex(registration.get("mac", "")),
     )
-    trace_fds = _open_trace(values.one("--trace"), switch.uid)
+    trace_path = values.one("--trace")
+    trace_fds = [] if trace_path is None else [_start_trace_writer(trace_path)]
     report_fds = [_start_reporter()] if values.flag(_REPORT.name) else []
     connect_hosts_writer = _start_hosts_writer(plan, values) if values.flag(_HOSTS_CACHE.name) else None
     handover = confine_process(plan)
@@ -321,22 +322,24 @@ def _confine_for_kernel(
     return stack.enter_context(preparation.confined(plan, user.uid if user else 0))
 
 
-def _open_trace(path: str | None, uid: int) -> list[int]:
-    """Return the descriptor for --trace in a list, if any. "" is standard error. User `uid` will write to it."""
-    if path is None:
-        return []
-    from appswitch.linux.process.sink import check as check_sink
+def _start_trace_writer(path: str) -> int:
+    """Start the writer of --trace, and return the socket for the switch. The path "" is standard error."""
+    from appswitch.launch import trace_writer
 
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
     try:
         if not path and sys.stderr is None:  # it was closed at startup, so descriptor 2 is another file
             raise OSError(errno.EBADF, os.strerror(errno.EBADF))
-        return [check_sink(os.open(path, flags, 0o666) if path else os.dup(2), uid)]
+        file = os.open(path, flags, 0o666) if path else os.dup(2)
     except OSError as error:
         target = path or "standard error"
         raise SwitchError(
             f"the trace cannot be written to {target} ({error.strerror}): name a file with --trace=FILE"
         ) from None
+    try:
+        return trace_writer.start(file)
+    finally:
+        os.close(file)
 
 
 def _start_reporter() -> int:

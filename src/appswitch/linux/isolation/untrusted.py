@@ -32,7 +32,23 @@ _MAX_LINKS = 40  # as in path_resolution(7)
 
 def call_as(uid: int, function: Callable[[], _T]) -> _T:
     """Call `function` as this user, without any group. Raises OSError, or what `function` raises."""
-    return function() if uid == os.geteuid() else credentials.call_as(Credentials(uid, _NO_GROUP, []), function)
+    return function() if uid == os.geteuid() else credentials.call_as(without_groups(uid), function)
+
+
+def without_groups(uid: int) -> Credentials:
+    return Credentials(uid, _NO_GROUP, [])
+
+
+def become(account: Credentials) -> None:
+    """Make this forked process a user's for good, unless it already is. Raises OSError."""
+    if account.uid == os.geteuid():
+        return
+    if sorted(account.groups) != sorted(os.getgroups()):  # a user namespace may forbid even a no-op
+        os.setgroups(account.groups)
+    os.setresgid(account.gid, account.gid, account.gid)
+    os.setresuid(account.uid, account.uid, 0)  # the saved ID keeps the user's debuggers out until the next step
+    credentials.forbid_tracing()  # its memory has the switch's secrets
+    os.setresuid(account.uid, account.uid, account.uid)
 
 
 def controls_network(uid: int, sock: int) -> bool:
@@ -162,5 +178,5 @@ def account_of(uid: int) -> Credentials:
     try:
         found = user.find(str(uid))
     except LookupError:
-        return Credentials(uid, _NO_GROUP, [])
+        return without_groups(uid)
     return Credentials(uid, found.gid, found.groups)

@@ -1,4 +1,4 @@
-"""Limits how long a worker may block on one user's ptrace tracers, because all its other programs wait meanwhile."""
+"""Limits how long a worker may block on one user's tracers or notices, because its other programs wait meanwhile."""
 
 from __future__ import annotations
 

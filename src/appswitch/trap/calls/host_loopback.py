@@ -20,7 +20,6 @@ from appswitch.model.routing.results import Deny, Direct, Refuse
 from appswitch.model.service import TCP
 from appswitch.peer.tcp import has_failed
 from appswitch.table.own_ports import BOUND, USED
-from appswitch.trap import notices
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports import detached_egress, egress
 from appswitch.trap.transports.attempt import Attempt
@@ -79,7 +78,7 @@ def _decide(
     is_new = port not in program.explained_ports and len(program.explained_ports) < _MAX_NOTICES
     if route.is_notable and is_new and isinstance(decision, Refuse):
         program.explained_ports.add(port)
-        notices.send(worker.table, program, host_loopback.refusal_notice(to, decision))
+        worker.notices.send(program, host_loopback.refusal_notice(to, decision))
     return decision
 
 
@@ -121,4 +120,4 @@ def note_bind(worker: Worker, program: TrappedProgram, port: int) -> None:
     elif use.kind != USED:
         return
     if (earlier := own_ports.add(identity, port, BOUND)) is not None and earlier.kind == USED:
-        notices.send(worker.table, program, host_loopback.takeover_warning(port, earlier.label, identity.label))
+        worker.notices.send(program, host_loopback.takeover_warning(port, earlier.label, identity.label))

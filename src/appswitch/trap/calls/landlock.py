@@ -35,7 +35,6 @@ from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.sockopt import SO_PROTOCOL
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.serving.landlock_domains import FIRST_MARK, MAX_DOMAINS, Domain, domain_of
-from appswitch.trap import notices
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int
 from appswitch.trap.worker import Worker
 
@@ -88,7 +87,7 @@ def restrict_self(worker: Worker, program: TrappedProgram, call: Call) -> None:
 def _warn_once(worker: Worker, program: TrappedProgram, text: str) -> None:
     if text not in program.landlock_warnings:
         program.landlock_warnings.add(text)
-        notices.send(worker.table, program, text)
+        worker.notices.send(program, text)
 
 
 def check_connect(program: TrappedProgram, call: Call, port: int) -> None:

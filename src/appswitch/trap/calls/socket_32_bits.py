@@ -9,7 +9,6 @@ from collections import deque
 
 from appswitch.launch.filter_32_bits import TABLE
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.trap import notices
 from appswitch.trap.program import Failure, TrappedProgram
 from appswitch.trap.worker import Worker
 
@@ -28,5 +27,5 @@ def refuse(worker: Worker, program: TrappedProgram, call: Call) -> None:
     # The C library tries Unix sockets even in programs that need no network.
     if family in (socket.AF_INET, socket.AF_INET6) and program.number not in _notified:
         _notified.append(program.number)
-        notices.send(worker.table, program, _NOTICE)
+        worker.notices.send(program, _NOTICE)
     raise Failure(errno.ENOSYS)

@@ -18,7 +18,6 @@ from appswitch.model.states import UP
 from appswitch.table import names
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
-from appswitch.trap import notices
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
@@ -57,7 +56,7 @@ def explain_later(worker: Worker, program: TrappedProgram, name: str, port: int,
         worker.table_waiters.recheck()
         if is_missing:
             text = f"{service} is not up after {delay:g}s: {reason(worker.table, program, name, port)}"
-            notices.send(worker.table, program, text)
+            worker.notices.send(program, text)
 
     timer = Timer(worker.events, explain)
     timer.start(delay)

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 
 from appswitch.linux.arch import NR
 from appswitch.linux.process import procmem
-from appswitch.linux.process.sink import Sink
 from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.linux.sockets.view import view
@@ -29,6 +28,7 @@ from appswitch.trap.calls import dns_connects
 from appswitch.trap.inspection.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.tracing import formatting
+from appswitch.trap.tracing.sink import Sink
 from appswitch.trap.worker import Worker
 
 #: Seconds between checks for interrupted calls, which the kernel does not report.
@@ -62,15 +62,15 @@ class _OpenCall:
 
 
 class TracingGenerator:
-    """A `Generator` that passes everything on to the program's own, and writes a line for each call to `sink`."""
+    """A `Generator` that passes everything on to the program's own, and sends a line for each call to `writer`."""
 
-    def __init__(self, program: TrappedProgram, worker: Worker, sink: Sink) -> None:
+    def __init__(self, program: TrappedProgram, worker: Worker, writer: int) -> None:
         self._program = program
         self._inner = inner = program.generator
         self.fd, self.has_unanswered = inner.fd, inner.has_unanswered
         self.valid, self.replace, self.mark_waiting = inner.valid, inner.replace, inner.mark_waiting
         self._worker = worker
-        self._sink = sink
+        self._sink = Sink(writer)
         self._open: dict[int, _OpenCall] = {}
         self._check_scheduled = False
 

@@ -9,7 +9,6 @@ from itertools import count
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.trap import notices
 from appswitch.trap.answering.waiting_calls import WaitingCall
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.listeners import listen_barrier
@@ -59,7 +58,7 @@ class ForwardedListeners(WorkerExtension):
             return
         if (program := self._worker.programs.get(message.number)) is not None:
             for text in message.notices:
-                notices.send(self._worker.table, program, text)
+                self._worker.notices.send(program, text)
         if (waiting := self._waiting.get(message.request)) is not None:
             waiting.resume(partial(self._finish, waiting))
 

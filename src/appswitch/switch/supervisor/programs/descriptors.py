@@ -15,7 +15,7 @@ from appswitch.linux.network import device
 _LISTENER_LINK = "anon_inode:seccomp notify"
 _INOTIFY_LINK = "anon_inode:inotify"
 #: The allowed counts for each kind of descriptor, in the order in which they are sent. `listener` is the seccomp
-#: listener, `device` the program's network device, and `trace` the file to which its calls are logged. `acceptors` (TCP
+#: listener, `device` the program's network device, and `trace` leads to the writer of its trace. `acceptors` (TCP
 #: listeners), `diags` (sock_diag), `dns` and `route` (rtnetlink) are sockets in its network namespace. `runner` leads
 #: to the process that runs its health checks. `cgroup` and `fallback` come with `--generator kernel`, and `engine` is a
 #: socket in a container engine's network namespace. `restricted` becomes a sandbox's socket to the switch, and
@@ -81,7 +81,7 @@ def group_by_kind(request: AttachDescriptors, fds: list[int], *, has_listener: b
             and all(map(_is_writable, groups["trace"]))
             and (not groups["sandbox"] or _are_sandbox_files(*groups["sandbox"]))
         )
-    except OSError:  # a socket whose family cannot be read
+    except OSError:  # such as a file in place of a socket
         is_valid = False
     if not is_valid:
         raise malformed
@@ -109,6 +109,14 @@ def check_owner(groups: dict[str, list[int]], uid: int) -> None:
         raise SwitchError(f"the program's sockets are not in a namespace of user {uid}: start it with `appswitch run`")
 
 
+def leads_to_writer(trace: int) -> bool:
+    """Return whether a trace's descriptor is one end of a socket pair. Releases up to 0.7.0 send the file instead."""
+    try:
+        return _is_socket(trace, *_SOCKETS["report"]) and _is_pair(trace)
+    except OSError:  # it is no socket, or not connected
+        return False
+
+
 def _is_pair(fd: int) -> bool:
     with socket.socket(fileno=os.dup(fd)) as sock:
         return not sock.getpeername()
@@ -133,8 +141,7 @@ def _is_writable(fd: int) -> bool:
 
 
 def _is_socket(fd: int, families: tuple[int, ...], kind: int, protocol: int | None) -> bool:
-    if not stat.S_ISSOCK(os.fstat(fd).st_mode):
-        return False
+    """Raises OSError if it is no socket at all. fstat(2) is avoided, because it could wait for a file server."""
     sock = socket.socket(fileno=fd)
     try:
         return sock.family in families and sock.type & _SOCK_TYPE_MASK == kind and protocol in (None, sock.proto)

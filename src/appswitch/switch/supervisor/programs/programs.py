@@ -49,7 +49,14 @@ from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.extension import ProgramControl
 from appswitch.switch.supervisor.listeners.orphanage import Orphanage
 from appswitch.switch.supervisor.listeners.takeover import Takeovers
-from appswitch.switch.supervisor.programs import attach_messages, confinement, container_claims, descriptors, epoll_trap
+from appswitch.switch.supervisor.programs import (
+    attach_messages,
+    confinement,
+    container_claims,
+    descriptors,
+    epoll_trap,
+    trace_files,
+)
 from appswitch.switch.supervisor.programs.allow_lists import AllowListChanges
 from appswitch.switch.supervisor.programs.confirmations import Confirmations
 from appswitch.switch.supervisor.programs.device_closer import DeviceCloser
@@ -96,6 +103,7 @@ class Programs:
         self._registry = context.registry
         self._loop = context.loop
         self._keeper = context.keeper
+        self._forks = context.forks
         self._children = context.children
         self._control = context.control
         self._relay = context.roles.relay
@@ -134,6 +142,9 @@ class Programs:
 
     def resume(self) -> None:
         self._registry.resume(self._keeper.stored)
+        for entry in self._registry.entries.values():
+            if trace_files.replace_by_socket(entry.fds, entry.identity.uid, self._forks):
+                self._save(entry)
         for extension in self.extensions:
             extension.resume_programs()
         self._worker_fds.resume()
@@ -323,6 +334,8 @@ class Programs:
         fds = descriptors.group_by_kind(request, client.fds, has_listener=not traced)
         if not entry.is_made_by_root:
             descriptors.check_owner(fds, entry.identity.uid)
+        if trace_files.replace_by_socket(fds, entry.identity.uid, self._forks):
+            client.fds = [fd for group in fds.values() for fd in group]
         for extension in self.extensions:
             extension.attach(entry, fds)
         entry.fds |= (fds | self.tracers.start(entry)) if traced else fds
