@@ -83,6 +83,7 @@ struct waking {
 static void wake(void *argument)
 {
     struct waking *waking = argument;
+    core.pending_slots[0] = (uint64_t)GET_INT(GET(waking->listener, row), program) << 32;
     waking->done = wake_waiter(waking->listener);
 }
 
@@ -95,6 +96,7 @@ static void run_callback(void *argument)
         struct waking waking = {lookup(FINAL(GET(core.accepting, by_handle)), handle), false};
         if (!waking.listener || !guarded(wake, &waking) || !waking.done)
             METHOD(core.events, guard, callback, integer(loop->event.events));
+        core.pending_slots[0] = 0;
     } else if (loop->event.data.fd == core.handshakes_epoll) {
         handshakes_serve();
     } else if (loop->event.data.fd == core.placeholders_epoll) {
@@ -144,8 +146,11 @@ static void serve_program(void *argument)
         return;
     }
     uint64_t program = (uint64_t)GET_INT(call.program, number);
-    if (!call_receive(&call))
+    core.pending_slots[0] = program << 32; /* receiving blocks if the program takes the call from its own copy */
+    if (!call_receive(&call)) {
+        core.pending_slots[0] = 0;
         return;
+    }
     core.pending_slots[0] = program << 32 | call.raw.pid;
     count(TRAPS);
     if (!IS(core.listeners, _sweeping))

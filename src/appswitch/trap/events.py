@@ -1,4 +1,8 @@
-"""The worker's event loop: descriptor callbacks and timers. An idle worker never wakes up."""
+"""The worker's event loop: descriptor callbacks and timers. An idle worker never wakes up.
+
+All work has an *owner*, the program that the watchdog blames if it stalls. A callback inherits the owner of the work
+that has registered it. One that serves several programs must therefore name its owners with `owned_by`.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,8 @@ import resource
 import select
 import time
 from collections.abc import Callable
-from typing import Final
+from functools import partial
+from typing import Final, ParamSpec, TypeVar
 
 from appswitch.linux.events import timerfd
 from appswitch.linux.events.timers import Callback, Timers
@@ -27,6 +32,12 @@ _WATCHDOG_RESET_INTERVAL = WATCHDOG_TIMEOUT / 2
 #: Smaller handles are the descriptors of seccomp listeners. Python's epoll returns a handle as a signed 32-bit number.
 #: At the end of the range, handles start again, and skip those in use.
 _HANDLES = range(1 << 24, 1 << 31)
+#: The owner of work that belongs to no program.
+NOBODY = 0
+_TID = 0xFFFFFFFF
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
 
 
 class Events(Timers):
@@ -46,6 +57,28 @@ class Events(Timers):
         #: Called when work has been left undone for lack of descriptors.
         self.on_shortage: Callable[[], None] = lambda: None
         self._idle, self._watchdog_running = True, False
+        #: Its first word is `owner << 32 | calling thread`. `PendingCalls` replaces it by the watchdog's file.
+        self.current = memoryview(bytearray(8)).cast("Q")
+
+    def owned_by(self, program: int, function: Callable[_P, _T]) -> Callable[_P, _T]:
+        """Return `function` as the work of the program with this number."""
+        return partial(self._run_for, program, function)
+
+    def inherit_owner(self, function: Callable[_P, _T]) -> Callable[_P, _T]:
+        """Return `function` as the work of the current owner."""
+        owner = self.current[0] >> 32
+        return function if owner == NOBODY else self.owned_by(owner, function)
+
+    def _run_for(self, program: int, function: Callable[..., _T], *args: object) -> _T:
+        previous = self.current[0]
+        self.current[0] = program << 32 | previous & _TID
+        try:
+            return function(*args)
+        finally:
+            self.current[0] = previous
+
+    def call_at(self, deadline: float, callback: Callback) -> int:
+        return super().call_at(deadline, self.inherit_owner(callback))
 
     def add_listener(self, fd: int) -> None:
         """Watch a seccomp listener, or a descriptor that the C extension serves. Its handle is its own number."""
@@ -57,7 +90,7 @@ class Events(Timers):
     def watch(self, fd: int, callback: Callable[[int], object], events: int = select.EPOLLIN) -> int:
         """Call `callback` with the events of a descriptor. Returns the handle that ends the watch."""
         handle = next(self._handles)
-        self._callbacks[handle] = callback
+        self._callbacks[handle] = self.inherit_owner(callback)
         epoll.add(self._epoll.fileno(), fd, events, handle)
         return handle
 
@@ -83,7 +116,7 @@ class Events(Timers):
         limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         number = fcntl.fcntl(self._placeholder, fcntl.F_DUPFD_CLOEXEC, limit // 2)
         handle = next(self._handles)
-        self._callbacks[handle] = callback
+        self._callbacks[handle] = self.inherit_owner(callback)
         return handle, number
 
     def vacate(self, number: int) -> None:
@@ -143,7 +176,7 @@ class Events(Timers):
         timerfd.set_timeout(self.alarm, WATCHDOG_TIMEOUT if self._watchdog_running else 0)
         if self._watchdog_running:
             self._idle = True
-            self.call_later(_WATCHDOG_RESET_INTERVAL, self._reset_watchdog)
+            super().call_at(self.now() + _WATCHDOG_RESET_INTERVAL, self._reset_watchdog)  # `_fire` must recognize it
 
     def guard(self, function: Callable[..., object], *args: object) -> None:
         """Call a function. An exception is logged and counted, and the loop continues."""

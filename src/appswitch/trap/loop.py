@@ -41,6 +41,7 @@ from appswitch.table.telemetry.counters import Counters
 from appswitch.trap import core, core_support
 from appswitch.trap.answering import waiting_calls
 from appswitch.trap.calls import BY_NUMBER, accept
+from appswitch.trap.events import NOBODY
 from appswitch.trap.extension import NewExtension, ProgramFeature, needed_by
 from appswitch.trap.generators import Generator
 from appswitch.trap.generators.ptrace import PtraceGenerator
@@ -165,13 +166,15 @@ class WorkerLoop:
                 # POLLOUT alone means a call that a dead worker received. It will be repeated.
 
     def _trap(self, program: TrappedProgram) -> None:
+        worker = self._worker
+        worker.pending.begin(0, program.number)  # receiving blocks if the program takes the call from its own copy
         try:
             call = program.generator.receive()
         except OSError:
-            return
+            call = None
         if call is None:
+            worker.pending.end()
             return
-        worker = self._worker
         worker.pending.begin(call.tid, program.number)
         worker.counters.add("traps")
         worker.listeners.sweep_soon()
@@ -200,6 +203,9 @@ class WorkerLoop:
             self._worker.handle_fd_shortage(OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
             self._events.on_shortage()
             return
+        self._events.owned_by(getattr(message, "number", NOBODY), self._handle)(message)
+
+    def _handle(self, message: codec.Message) -> None:
         match message:
             case messages.Keep(key, fds, number):
                 self._recovery.keep(number, key, fds)
@@ -413,7 +419,7 @@ class WorkerLoop:
         if self._exited:
             self._events.call_later(0, self._detach_batch)
         for program in batch:
-            self._events.guard(self._detach, program)
+            self._events.guard(self._events.owned_by(program.number, self._detach), program)
 
     def _detach(self, program: TrappedProgram) -> None:
         self._monitor.detach(program)

@@ -16,7 +16,7 @@ from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.host import memory
 from appswitch.linux.host.memory import Headroom
 from appswitch.table.connections.ends import Ends
-from appswitch.trap.events import Events
+from appswitch.trap.events import NOBODY, Events
 from appswitch.trap.supervisor_link import SupervisorLink
 
 log = logging.getLogger("appswitch.worker")
@@ -93,7 +93,7 @@ class MemoryReclaimer:
         """Schedule a sweep if there are many connections. Call this after connections may have been made."""
         if not self._scheduled and len(self._ends) >= MANY_ENDS + self._ends.spare_slots:
             self._scheduled = True
-            self._events.call_later(self._delay, self._sweep)
+            self._events.call_later(self._delay, self._events.owned_by(NOBODY, self._sweep))
 
     def _sweep(self) -> None:
         self._scheduled = False

@@ -1,14 +1,16 @@
 """One user's hanging file system, or a descriptor that the user makes blocking, holds up no other user of a switch."""
 
 import os
+import shutil
 import signal
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
+from appswitch.linux.process import procfs
 from support.modes import MODES, MYSELF, ORDINARY, Person
 from support.program import wait_until
 from support.released import Versions, use
@@ -136,3 +138,19 @@ def test_a_notice_to_a_hanging_standard_error(shared: SharedSwitch) -> None:
     shared.assert_other_is_served()
     shared.files.recover()
     await_text(shared.files, "errors", "appswitch: db:5432 is not up after 0.2s")
+
+
+def test_a_stall_in_a_timer_has_a_culprit(shared: SharedSwitch, hostile: Callable[[str], Path]) -> None:
+    """A new worker scans each program from a timer, and reads the memory that this one's executable backs."""
+    files, switch = shared.files, shared.switch
+    shutil.copy(hostile("handlers"), files.folder / "handlers")
+    program = switch.run([files.path("handlers")], name="remote", pass_fds=[files.root])
+    program.wait_output("ready")
+    wait_until(lambda: procfs.blocked_syscall(program.pid), lambda: "its sleep")
+    Path(files.path("handlers")).open().close()  # this drops the file's pages
+    files.hang()
+    shared.kill("worker-0")
+    [fenced] = wait_until(lambda: shared.status()["fenced"], switch.describe)
+    assert (fenced["name"], fenced["reason"]) == ("remote", "held worker-0 up: reading its memory blocks")
+    assert f"worker-0 is stalled by program {fenced['program']} (remote, pid {program.pid}" in switch.cli("logs")
+    shared.assert_other_is_served(restarts=2)

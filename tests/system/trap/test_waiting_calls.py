@@ -6,9 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from appswitch.linux.libc import closing_fd
 from appswitch.table.telemetry.counters import Counters
-from appswitch.trap.answering.waiting_calls import PendingCalls, unanswered
-from appswitch.trap.events import Events
+from appswitch.trap.answering.waiting_calls import PendingCalls, current_program, unanswered
+from appswitch.trap.events import NOBODY, Events
 
 ENDS = {
     "answer": (lambda scene: scene.waiting.answer(), [0]),
@@ -54,3 +55,29 @@ def test_slots_are_added_as_calls_need_them(tmp_path):
     for tid in range(1, 66_000):
         pending.park(program, SimpleNamespace(id=tid, tid=tid))
     assert unanswered(file).keys() == set(range(1, 65_536))
+
+
+@pytest.mark.security
+def test_timers_watches_and_resumed_calls_have_an_owner(tmp_path):
+    file, owners = str(tmp_path / "pending"), {}
+    events = Events(Counters(str(tmp_path / "counters")))
+    pending = PendingCalls(file, events)
+    server = SimpleNamespace(number=2, generator=SimpleNamespace(valid=lambda _: True, mark_waiting=lambda _: None))
+    waiting = pending.park(server, SimpleNamespace(id=1, tid=8))
+
+    def note(work):
+        return lambda *_: owners.update({work: current_program(file)})
+
+    with closing_fd(os.eventfd(1)) as ready:
+        pending.begin(7, 1)
+        events.call_later(0, note("timer"))
+        events.call_later(0, lambda: events.call_later(0, note("timer of a timer")))
+        events.call_later(0, events.owned_by(NOBODY, note("shared timer")))
+        events.watch(ready, note("watch"))
+        waiting.resume(note("another program's call"))
+        assert pending.is_handling(7)
+        pending.end()
+        events.wait()
+        events.wait()
+    assert owners == {"timer": 1, "timer of a timer": 1, "shared timer": 0, "watch": 1, "another program's call": 2}
+    assert current_program(file) == 0

@@ -17,7 +17,7 @@ from appswitch.linux.events.timers import Timer
 from appswitch.model import domains
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_v4
 from appswitch.table.outside import hosts_file
-from appswitch.trap.events import Events
+from appswitch.trap.events import NOBODY, Events
 
 OnAddresses = Callable[[Sequence[bytes]], None]
 
@@ -46,8 +46,9 @@ class HostResolver:
         self._events = events
         #: The forwarder needs a loop of this kind. The worker's loop runs it whenever it has work.
         self._loop = EventLoop()
-        self._timer = Timer(events, self._run_loop)
-        events.on_readable(self._loop.fileno(), self._run_loop)
+        run_loop = events.owned_by(NOBODY, self._run_loop)
+        self._timer = Timer(events, run_loop)
+        events.on_readable(self._loop.fileno(), run_loop)
         self._conf = resolv_conf.ResolvConfWatcher()
         self._forwarder = Forwarder(self._loop, _Uncounted(), list(upstreams) or None, host=self._conf.current)
         self._known = BoundedDict[str, _Known](_MAX_NAMES)
@@ -55,6 +56,7 @@ class HostResolver:
 
     def resolve(self, name: str, deliver: OnAddresses) -> None:
         """Call `deliver` once, now or later, with the addresses of a normalized name. It may have none."""
+        deliver = self._events.inherit_owner(deliver)
         if (known := self._known.get(name)) is not None and self._events.now() < known.expires_at:
             deliver(tuple(known.addresses))
         elif name in self._waiting:

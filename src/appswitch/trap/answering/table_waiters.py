@@ -9,7 +9,7 @@ from typing import Final
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.table.store import Table
-from appswitch.trap.events import Events
+from appswitch.trap.events import NOBODY, Events
 
 log = logging.getLogger("appswitch.worker")
 
@@ -29,8 +29,8 @@ class TableWaiters:
     """The connects that wait for the table. `held` has their sockaddr by socket cookie, even after a signal."""
 
     def __init__(self, events: Events, table: Table) -> None:
-        self._table = table
-        self._timer = Timer(events, self._poll)
+        self._events, self._table = events, table
+        self._timer = Timer(events, events.owned_by(NOBODY, self._poll))
         self._interval = _POLL_INTERVAL
         self._checks: list[Recheck] = []
         self._seen_version = -1
@@ -55,7 +55,7 @@ class TableWaiters:
 
     def add(self, check: Recheck) -> None:
         """Call `check` after each change of the table, for as long as it returns True."""
-        self._checks.append(check)
+        self._checks.append(self._events.inherit_owner(check))
         self._seen_version = -1  # the table may have changed since the caller read it
         if not self._armed:
             self._arm()

@@ -99,7 +99,7 @@ class WaitingCall:
         """Run `handler` if the call is still pending. It must answer the call, or park it again."""
         if self.is_pending():
             with self:
-                handler()
+                self._pending.events.owned_by(self.program.number, handler)()
 
     def cancel(self) -> None:
         if not self.done:
@@ -128,6 +128,7 @@ class PendingCalls:
     """The unanswered calls of a worker, mirrored in a file that outlives it.
 
     Each 64-bit slot is `program number << 32 | thread id`. Slot 0 has the call being handled, from `begin` to `end`.
+    During other work, it has that work's owner (`trap.events`) and no thread.
     """
 
     def __init__(self, path: str, events: Events) -> None:
@@ -138,6 +139,7 @@ class PendingCalls:
         reserve(fd, RESERVED)
         self._reserved_slots = RESERVED // 8
         self._slots: Final = memoryview(mmap.mmap(fd, _SLOTS * 8)).cast("Q")
+        events.current = self._slots
         self._fd = fd
         self._free: Final = list(range(self._reserved_slots - 1, 0, -1))  # only slots that have disk space
         # Reading holes through the mapping would allocate disk space.
@@ -145,7 +147,7 @@ class PendingCalls:
         slots = [slot for slot, call in enumerate(stored) if call]
         for slot in slots:
             self._slots[slot] = 0
-        self._left_over = sorted({stored[slot] & _TID for slot in slots})
+        self._left_over = sorted({stored[slot] & _TID for slot in slots} - {0})
         #: The deadlines of the previous worker's parked calls, by thread and SO_COOKIE.
         self.inherited_deadlines: dict[tuple[int, int], float] = {}
         self._deadlines: dict[WaitingCall, tuple[int, float]] = {}
@@ -272,6 +274,6 @@ def unanswered(path: str) -> dict[int, int]:
 
 
 def current_program(path: str) -> int:
-    """Return the program whose call a worker is currently handling, or 0."""
+    """Return the program for which a worker is currently working, or 0."""
     with open(path, "rb") as file:
         return memoryview(file.read(8)).cast("Q")[0] >> 32

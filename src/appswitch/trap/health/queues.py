@@ -16,6 +16,7 @@ from appswitch.model.service import TCP, Service
 from appswitch.model.serving.accept_queue import REASONS, SAMPLE_INTERVAL, AcceptQueue
 from appswitch.model.states import STALLED, UP
 from appswitch.table import changes
+from appswitch.trap.events import NOBODY
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
@@ -91,7 +92,7 @@ class QueueSampler:
                 self._tracked[cookie] = row, queue
         if writes_left < 0 or not all(queue.settled for _, queue in self._tracked.values()):
             self._sampling = True
-            self._worker.events.call_at(now + SAMPLE_INTERVAL, self._sample)
+            self._worker.events.call_at(now + SAMPLE_INTERVAL, self._worker.events.owned_by(NOBODY, self._sample))
 
     def _mark(self, row: Service, state: str) -> bool:
         mark = None if state == UP else Mark(state, REASONS[state])

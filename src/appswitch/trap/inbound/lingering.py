@@ -14,7 +14,7 @@ from appswitch.linux.events.timers import Timer
 from appswitch.model.routing.successors import successors
 from appswitch.model.service import Service
 from appswitch.table.store import Table
-from appswitch.trap.events import Events
+from appswitch.trap.events import NOBODY, Events
 
 #: Seconds for which a port lingers. That covers the repair of several lost updates.
 LINGER = 10.0
@@ -44,7 +44,7 @@ class LingeringPorts:
     """One worker's lingering ports. The table is polled while there are any."""
 
     def __init__(self, table: Table, events: Events) -> None:
-        self._table, self._timer = table, Timer(events, self._poll)
+        self._table, self._timer = table, Timer(events, events.owned_by(NOBODY, self._poll))
         #: Oldest first.
         self._ports: list[_Port] = []
         self._seen_version = -1

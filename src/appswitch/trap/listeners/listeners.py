@@ -40,7 +40,7 @@ from appswitch.table.connections.ends import Options
 from appswitch.table.store import Table
 from appswitch.trap.addresses.reserved_ports import ReservedPorts, cookie_in, key_of
 from appswitch.trap.answering.waiting_calls import PendingCalls
-from appswitch.trap.events import Events
+from appswitch.trap.events import NOBODY, Events
 from appswitch.trap.inbound import real_port
 from appswitch.trap.inbound.real_port import RealPorts
 from appswitch.trap.inspection.close_watch import CloseWatch
@@ -438,7 +438,7 @@ class Listeners:
         batch = [self._closed.pop(cookie) for cookie in list(islice(self._closed, DROP_BATCH))]
         self._dropping = bool(self._closed)
         if self._dropping:
-            self._events.call_later(0, self._drop_batch)
+            self._events.call_later(0, self._events.owned_by(NOBODY, self._drop_batch))
         self.drop(*batch)
 
     def _withdraw(self, *listeners: Listener) -> None:
@@ -511,7 +511,7 @@ class Listeners:
     def sweep_soon(self) -> None:
         if not self._sweeping:
             self._sweeping = True
-            self._events.call_later(SWEEP_AFTER, self._sweep)
+            self._events.call_later(SWEEP_AFTER, self._events.owned_by(NOBODY, self._sweep))
 
     def _sweep(self) -> None:
         self._sweeping = False

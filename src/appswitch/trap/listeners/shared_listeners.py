@@ -135,8 +135,8 @@ class SharedListeners:
                 del self._unreserved[cookie]
 
     def check_all(self) -> None:
-        for cookie in [*self._by_cookie, *self._unreserved]:
-            self.check(cookie)
+        for cookie, shared in [*self._by_cookie.items(), *self._unreserved.items()]:
+            self._events.owned_by(shared.program.number, self.check)(cookie)
 
     def attach_original(self, listener: Listener) -> None:
         """Undo `detach_original`, so that the listener's TCP socket has the port."""

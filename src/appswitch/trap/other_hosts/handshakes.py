@@ -24,7 +24,7 @@ from appswitch.peer.dialer import CONNECT_TIMEOUT
 from appswitch.table.connections.ends import End
 from appswitch.trap.answering.waiting_calls import WaitingCall
 from appswitch.trap.decisions import EgressPlan
-from appswitch.trap.events import Events
+from appswitch.trap.events import NOBODY, Events
 from appswitch.trap.program import TrappedProgram
 
 #: Seconds after which a handshake is slow, and between checks for slow ones. Their sum is below CONNECT_TIMEOUT.
@@ -74,7 +74,7 @@ class Handshakes:
         events.add_listener(self.fd)
         self._has_events = select.poll()
         self._has_events.register(self.fd, select.POLLIN)
-        self._timer = Timer(events, self._check)
+        self._timer = Timer(events, events.owned_by(NOBODY, self._check))
         self.checking = False
 
     def escalate(self, cookie: int) -> None:
@@ -82,7 +82,7 @@ class Handshakes:
         if (handshake := self.by_cookie.pop(cookie, None)) is None:
             return
         try:
-            self._take_over(handshake)
+            self._events.owned_by(handshake.program.number, self._take_over)(handshake)
         finally:
             if handshake.fd >= 0:
                 os.close(handshake.fd)

@@ -101,7 +101,7 @@ class HandlerSearch:
             self._intervals[number] *= _INTERVAL_GROWTH
             started = time.thread_time()
             with suppress(OSError):  # the worker lacks descriptors
-                self._programs[number].scan()
+                self._worker.events.owned_by(number, self._programs[number].scan)()
             pause = (time.thread_time() - started) / _SHARE
             self._paused_until = max(self._paused_until, time.monotonic() - _SAVING_PERIOD) + pause
             if self._intervals[number] <= _MAX_INTERVAL:

@@ -4,7 +4,7 @@ A worker is a process that answers programs' trapped system calls. Normally many
 
 Workers serve their programs in turn, one call each, and the relay 64 packets each, so a flood needs no fence.
 
-Slow swap or a slow `--trace` file can get a harmless program fenced too.
+Slow swap or a slow file system can get a harmless program fenced too.
 """
 
 from __future__ import annotations

@@ -76,8 +76,11 @@ class Watchdog:
         """Return the program that blocks the worker (0 if unknown), and the cause."""
         path = self._roles.worker_settings(self._roles.workers.index(child)).pending  # lists its unanswered calls
         try:
+            owner = waiting_calls.current_program(path)
             if blocked_in.call in _MEMORY_CALLS:  # their first argument is the program's thread
-                return waiting_calls.unanswered(path).get(blocked_in.arguments[0], 0), "reading its memory blocks"
-            return waiting_calls.current_program(path), "its sockets or epolls block"
+                return waiting_calls.unanswered(path).get(blocked_in.arguments[0], owner), "reading its memory blocks"
+            if blocked_in.call == NUMBERS["close"]:
+                return owner, "closing its files or sockets blocks"
+            return owner, "its sockets or epolls block"
         except OSError as error:
             return 0, os.strerror(error.errno or 0)

@@ -1,0 +1,17 @@
+/* Handles the signals that make a worker read the first page of the executable, and sleeps. */
+
+#include <signal.h>
+#include <stdio.h>
+#include <unistd.h>
+
+static void ignore(int number) { (void)number; }
+
+int main(void)
+{
+	signal(SIGCHLD, ignore);
+	signal(SIGURG, ignore);
+	puts("ready");
+	fflush(stdout);
+	for (;;)
+		pause();
+}
