@@ -113,7 +113,7 @@
     CLASS(socket) X(fileno) \
     CLASS(frozenset) X(isdisjoint) \
     CLASS(core_support) X(ByEngine) X(Direct) X(DEVICE_OPTIONS) X(DOUBLED_OPTIONS) X(HOSTS_PATH) X(own_namespace) \
-        X(prepare_egress) X(record_egress) X(wait_for_egress) \
+        X(prepare_egress) X(record_egress) X(wait_for_egress) X(harmless_copy) \
         X(MAX_CACHED_PROCESSES) X(MAX_FDINFO_FILES) X(MAX_TRACKED_SOCKETS) X(MANY_DESCRIPTORS) X(is_hidden_socket) \
         X(COUNTERS) X(SPECIAL_OPTIONS) X(EPOLL_LARGE) X(MAX_EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
         X(SEND_BUFFER) X(MIN_TIMEOUT) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \

@@ -101,6 +101,7 @@ void packet_mac(uint8_t mac[MAC_SIZE], const struct mac_key *, struct span packe
 
 /* frames.c */
 struct device device_of(Object relay, Object program);
+ssize_t device_read(const struct device *, void *to, size_t size);
 bool frame_parse(struct frame *, const struct device *, struct span raw);
 void frame_deliver(Object relay, Object hop, const struct batch *, uint8_t traffic_class);
 

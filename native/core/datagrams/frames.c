@@ -1,6 +1,9 @@
 /* Parses and builds the frames of programs' devices (linux/network/device.py), for plain UDP only. */
 #include "datagrams.h"
 
+#include <sys/ioctl.h>
+#include <sys/uio.h>
+
 enum { IPV4_SIZE = 20, IPV6_SIZE = 40, UDP_SIZE = 8, PORTS_SIZE = 4, ETHERNET_ADDRESS_SIZE = 6 };
 enum { V4_LENGTH_AT = 2, V4_FRAGMENT_AT = 6, V4_TTL_AT = 8, V4_PROTOCOL_AT = 9, V4_SUM_AT = 10, V4_SOURCE_AT = 12 };
 enum { V6_LENGTH_AT = 4, V6_PROTOCOL_AT = 6, V6_HOP_LIMIT_AT = 7, V6_SOURCE_AT = 8 };
@@ -13,6 +16,33 @@ struct vnet_header {
     uint8_t flags, gso_type;
     uint16_t headers_size, segment, checksum_start, checksum_offset;
 };
+
+/* Read or write without waiting, even if the device's user has cleared O_NONBLOCK, as linux/events/nonblocking.py does.
+ */
+static ssize_t transfer(long call, int fd, void *data, size_t size)
+{
+    enum { NOWAIT = 8 }; /* RWF_NOWAIT */
+    static bool has_nowait = true;
+    struct iovec part = {data, size};
+    if (has_nowait) {
+        ssize_t result = syscall(call, fd, &part, 1, -1L, 0L, NOWAIT);
+        if (result >= 0 || errno != EOPNOTSUPP)
+            return result;
+        has_nowait = false;
+    }
+    ioctl(fd, FIONBIO, &(int){1});
+    return syscall(call, fd, &part, 1, -1L, 0L, 0);
+}
+
+ssize_t device_read(const struct device *device, void *to, size_t size)
+{
+    return transfer(SYS_preadv2, device->fd, to, size);
+}
+
+static ssize_t device_write(const struct device *device, void *from, size_t size)
+{
+    return transfer(SYS_pwritev2, device->fd, from, size);
+}
 
 struct device device_of(Object relay, Object program)
 {
@@ -134,7 +164,7 @@ static bool write_frame(Object relay, Object program, uint8_t *ip, size_t ip_siz
     if (!device.vnet_size)
         finish_checksum(ip + ip_size, size - ip_size, ip_size == IPV4_SIZE);
     /* Any other error means that the device is full or down, and drops the packet. */
-    return write(device.fd, start, device.vnet_size + device.link_size + size) >= 0 || errno != EINVAL || !segment;
+    return device_write(&device, start, device.vnet_size + device.link_size + size) >= 0 || errno != EINVAL || !segment;
 }
 
 /* Deliver a batch of payloads to the hop's program. MAX_FRAME_HEADERS bytes before the batch are overwritten. */

@@ -37,7 +37,7 @@ static void read_frame(struct turn *turn)
     }
     ssize_t size = length(turn->backlog)
                        ? (ssize_t)copy_bytes(frame_buffer, sizeof frame_buffer, METHOD(turn->queue, read))
-                       : read(turn->device.fd, frame_buffer, sizeof frame_buffer);
+                       : device_read(&turn->device, frame_buffer, sizeof frame_buffer);
     if (size < 0) {
         turn->state = errno == EAGAIN ? DRAINED : DEVICE_FAILED;
         return;

@@ -51,6 +51,8 @@ static int copy_descriptor(const struct call *call, int number, bool may_be_clos
     long copy = pidfd ? syscall(SYS_pidfd_getfd, as_int(pidfd), number, 0) : -1;
     if (pidfd && copy < 0 && errno == EBADF && may_be_closed)
         return -1;
+    if (copy >= 0 && getsockopt((int)copy, SOL_SOCKET, SO_TYPE, NULL, &(socklen_t){0}) && errno == ENOTSOCK)
+        return own(as_int(PYTHON(harmless_copy, integer(copy)))); /* closing a file may block */
     return own(copy >= 0 ? copy : as_int(METHOD(call->program, copy, call_object(call), integer(number))));
 }
 

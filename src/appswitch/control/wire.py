@@ -148,9 +148,13 @@ class MessageReader:
         self._data = bytearray()
         self._fds: list[int] = []
 
-    def receive(self, sock: socket.socket) -> None:
+    @property
+    def fds(self) -> Sequence[int]:
+        return self._fds
+
+    def receive(self, sock: socket.socket, max_fds: int = FDS_LIMIT) -> None:
         """Read once. Raises BlockingIOError without data, PeerClosed at EOF, MalformedMessage for too many fds."""
-        data, fds = receive_with_fds(sock, max_fds=FDS_LIMIT)
+        data, fds = receive_with_fds(sock, max_fds=max_fds)
         self._fds += fds
         if not data:
             raise PeerClosed("the connection was closed")
@@ -160,8 +164,10 @@ class MessageReader:
 
     def take(self) -> tuple[Message, list[int]] | None:
         """Remove and return the next message with its descriptors, or None if it is incomplete."""
-        complete = self.take_body()
-        return None if complete is None else (decode(complete[0]), complete[1])
+        if (complete := self.take_body()) is None:
+            return None
+        body, self._fds = complete  # they stay with the reader if the message is malformed
+        return decode(body), self.take_fds()
 
     def take_body(self) -> tuple[bytes, list[int]] | None:
         """Like `take`, but do not decode the message."""
@@ -179,11 +185,14 @@ class MessageReader:
         fds, self._fds = self._fds, []
         return body, fds
 
+    def take_fds(self) -> list[int]:
+        """Remove and return the descriptors of an incomplete or malformed message."""
+        fds, self._fds = self._fds, []
+        return fds
+
     def close(self) -> None:
-        """Close the descriptors of an incomplete message."""
-        for fd in self._fds:
+        for fd in self.take_fds():
             os.close(fd)
-        self._fds = []
 
 
 def send(sock: socket.socket, message: Message, fds: Sequence[int] = (), limit: int = REQUEST_LIMIT) -> None:

@@ -123,7 +123,7 @@ def command_sockets() -> Iterator[View]:
     for pid in _command_processes():
         with suppress(OSError):  # it has exited, or belongs to another user
             for number in procfs.sockets(pid):
-                if (fd := pidfd.copy_of(pid, number)) >= 0:
+                if (fd := pidfd.copy_of_any(pid, number)) >= 0:
                     with libc.closing_fd(fd):
                         yield view(fd)
 

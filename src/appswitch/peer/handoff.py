@@ -229,10 +229,8 @@ def _has_queued_descriptors(sock: _socket.socket) -> bool:
     waiting = int.from_bytes(_unread_count, "little")
     if not waiting:
         return False
-    _, ancillary, flags, _ = sock.recvmsg(waiting, _ANCILLARY, _NO_WAIT | _PEEK)
-    for _, _, data in ancillary:
-        os.close(int.from_bytes(data[:4], "little"))
-    return bool(ancillary) or bool(flags & _CONTROL_TRUNCATED)
+    _, _, flags, _ = sock.recvmsg(waiting, 0, _NO_WAIT | _PEEK)  # none is received, because closing it could block
+    return bool(flags & _CONTROL_TRUNCATED)
 
 
 def wait_readable(fd: int, timeout_ms: int) -> int:

@@ -6,13 +6,13 @@ for bursts of short ones. So when long packets pile up there, the relay moves th
 
 from __future__ import annotations
 
-import os
 import select
 from collections import deque
 from contextlib import suppress
 
 from appswitch.dns.forward import Stats
 from appswitch.launch.namespace_setup import DEVICE
+from appswitch.linux.events import nonblocking
 from appswitch.linux.events.timers import Callback, Timer, Timers
 from appswitch.linux.network import device, netlink
 from appswitch.linux.sockets import buffers
@@ -78,7 +78,8 @@ class DeviceQueue:
                     self.frames.append(device.read_frame(self._program.fd))
                     self._size += len(self.frames[-1])
                 else:
-                    os.read(self._program.fd, device.PREFIX_SIZE[self._program.kind] + 1)  # the rest is not copied
+                    start = memoryview(bytearray(device.PREFIX_SIZE[self._program.kind] + 1))
+                    nonblocking.read_into(self._program.fd, start)  # the rest is not copied
                     self._stats.add("udp_dropped")
         if self.frames:
             self._serve_timer.start(0)

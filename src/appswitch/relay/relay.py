@@ -25,6 +25,7 @@ from appswitch.dns.admission import QUERIES_PER_TURN
 from appswitch.dns.answers import NameDirectory, decide
 from appswitch.dns.forward import Forwarder, Stats
 from appswitch.limits.log_limiter import LogLimiter
+from appswitch.linux.events import nonblocking
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.network import device, vnet
 from appswitch.linux.network.vnet import FINISHED
@@ -239,7 +240,8 @@ class Relay:
             self._loop.call_later(_LINGER_INTERVAL, partial(self._retire, ended, deadline))
             return
         self._detach(ended)
-        self._udp.outcomes.reports.close(ended.id)
+        with nonblocking.interrupted():
+            self._udp.outcomes.reports.close(ended.id)
         self._queries.forget(ended, is_last=not self._programs.is_in_use(ended.namespace))
 
     def _attach(self, program: RelayProgram) -> None:

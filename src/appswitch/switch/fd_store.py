@@ -29,6 +29,8 @@ import socket
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from appswitch.linux.events import nonblocking
+
 EXITS_KEY = "exits"
 LAST_EXIT_KEY = "last-exit"
 #: Names for the keys above whose spelling does not say what they mean.
@@ -60,8 +62,10 @@ def with_prefix(store: FdStore, prefix: str) -> dict[str, StoredItem]:
 
 
 def drop(store: FdStore, key: str) -> None:
-    for fd in store.pop(key, StoredItem()).fds:
-        os.close(fd)
+    if fds := store.pop(key, StoredItem()).fds:
+        with nonblocking.interrupted():
+            for fd in fds:
+                os.close(fd)
 
 
 def descriptors(store: FdStore) -> list[int]:

@@ -28,6 +28,7 @@ from appswitch.control import last_failure
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.installation import contents, pinning
+from appswitch.linux.events import nonblocking
 from appswitch.linux.host import allocator
 from appswitch.linux.isolation import apparmor_label, control_groups
 from appswitch.linux.libc import closing_fd
@@ -156,10 +157,10 @@ class Keeper:
 
     def _on_signal(self, link: ProcessLink) -> None:
         """Stop the switch on SIGTERM or SIGINT, even if the supervisor has just died."""
-        self._store[STOPPING_KEY] = StoredItem()  # makes the next supervisor only finish the shutdown
         with suppress(BlockingIOError, ProcessLookupError):
-            self._wake_r.recv(64)
-            signal.pidfd_send_signal(link.pidfd, signal.SIGTERM)
+            if set(self._wake_r.recv(64)) != {nonblocking.SIGNAL}:
+                self._store[STOPPING_KEY] = StoredItem()  # makes the next supervisor only finish the shutdown
+                signal.pidfd_send_signal(link.pidfd, signal.SIGTERM)
 
     def _receive(self, link: ProcessLink) -> bool:
         """Handle the supervisor's pending messages. Returns False if it has closed its socket."""

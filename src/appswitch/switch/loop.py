@@ -6,6 +6,7 @@ import logging
 import os
 from collections.abc import Callable, Iterable
 
+from appswitch.linux.events import nonblocking
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import vitals
 
@@ -29,9 +30,11 @@ class SupervisorLoop(EventLoop):
 
     def turn(self, timeout: float | None = None) -> int:
         calls = super().turn(timeout)
-        for fd in self._closing:
-            os.close(fd)
-        self._closing.clear()
+        if self._closing:
+            with nonblocking.interrupted():
+                for fd in self._closing:
+                    os.close(fd)
+            self._closing.clear()
         return calls
 
     def call(self, function: Callable[..., object], *args: int) -> None:

@@ -28,6 +28,7 @@ from appswitch.header.keys import HeaderKey, KeyRing
 from appswitch.header.window import Windows
 from appswitch.linux import features
 from appswitch.linux.bpf.epoll_reader.reader import EpollReader, Registration
+from appswitch.linux.process import closing as closing_files
 from appswitch.linux.process import epoll, sleepers
 from appswitch.linux.record_log import RecordLog
 from appswitch.linux.sockets import sockaddr
@@ -154,6 +155,7 @@ avoid_crowding = acceptors.avoid_crowding
 blocked_readers = sleepers.readers
 wrap_socket = socket_of
 exchange_dups = dups.exchange
+harmless_copy = closing_files.harmless_copy
 host_family = remote_connect.host_family
 inherit = accept.inherit
 is_hidden_socket = lru_cache(maxsize=1024)(connect.is_hidden_socket)

@@ -22,7 +22,7 @@ from appswitch.linux import features
 from appswitch.linux.arch import NR
 from appswitch.linux.bpf.epoll_reader.reader import EpollReader
 from appswitch.linux.isolation import namespace, program_cgroup
-from appswitch.linux.process import namespace_processes, pidfd, procfs, procmem
+from appswitch.linux.process import closing, namespace_processes, pidfd, procfs, procmem
 from appswitch.linux.record_log import RecordLog
 from appswitch.linux.sockets.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.sockets.view import View, release, view
@@ -354,6 +354,8 @@ class TrappedProgram:
     def copy(self, call: Call, number: int) -> int:
         """Duplicate the caller's descriptor `number`. Raises Failure(EBADF) if it is not open.
 
+        A file whose file system may hang is represented by /dev/null, which is no socket either.
+
         Success also proves that memory read earlier was the caller's: the pidfd was opened for a thread that waits for
         us, and fails with ESRCH if that thread has exited and its id was reused.
         """
@@ -361,7 +363,7 @@ class TrappedProgram:
         handle = self._pidfds.get(tid)
         if handle is not None:
             try:
-                return pidfd.copy_descriptor(handle, number)
+                return closing.harmless_copy(pidfd.copy_descriptor(handle, number))
             except OSError as error:
                 if error.errno == errno.EBADF:
                     raise Failure(errno.EBADF) from None
@@ -379,7 +381,7 @@ class TrappedProgram:
             _, old = self._pidfds.popitem(last=False)
             os.close(old)
         try:
-            return pidfd.copy_descriptor(handle, number)
+            return closing.harmless_copy(pidfd.copy_descriptor(handle, number))
         except OSError as error:
             raise Failure(error.errno) if error.errno == errno.EBADF else error from None
 

@@ -1,9 +1,13 @@
-"""A user's FUSE file system that hangs on request, as sshfs does without its network."""
+"""A user's FUSE file system that hangs on request, like sshfs without its network, and a socket that lingers."""
 
 import os
 import signal
+import socket
+import struct
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from appswitch.linux import libc
@@ -55,3 +59,16 @@ class HangingFiles:
         self._server.kill()
         self._server.wait()
         os.close(self.root)
+
+
+@contextmanager
+def lingering_socket() -> Iterator[socket.socket]:
+    """Yield a TCP socket whose last close waits for as long as the block runs, because nobody reads its data."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        sock = socket.create_connection(listener.getsockname())
+        with sock, listener.accept()[0]:
+            with suppress(BlockingIOError):
+                while True:
+                    sock.send(bytes(1 << 20), socket.MSG_DONTWAIT)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 600))
+            yield sock

@@ -1,8 +1,10 @@
 """One user's hanging file system, or a descriptor that the user makes blocking, holds up no other user of a switch."""
 
+import errno
 import os
 import shutil
 import signal
+import socket
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
@@ -10,12 +12,16 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.control import paths, wire
 from appswitch.linux.process import procfs
+from appswitch.linux.process.closing import MAX_WAITING_FOR_COPIES
+from appswitch.switch.supervisor.control import MAX_CLOSERS_PER_USER
+from appswitch.switch.supervisor.programs.descriptors import _COUNTS
 from support.modes import MODES, MYSELF, ORDINARY, Person
 from support.program import wait_until
 from support.released import Versions, use
 from support.switch import Switch
-from system.hostile.hanging import HangingFiles
+from system.hostile.hanging import HangingFiles, lingering_socket
 from system.service.acting import Actor, start_actor
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(MYSELF.uid != 0, reason="it takes root and two other users")]
@@ -44,6 +50,17 @@ class SharedSwitch:
         assert actor("1") == 1
         return actor
 
+    def hand_over(self, handing: list[str], action: str, *words: str) -> list[str]:
+        """Run src/handing.py with a file that hangs as soon as it is open. Return the switch's answers."""
+        line = [*handing, action, self.files.path("file"), *words]
+        program = self.switch.start(line, action, ORDINARY, pass_fds=[self.files.root], stdin=subprocess.PIPE)
+        self._stack.callback(program.stop)
+        program.wait_output("open")
+        self.files.hang()
+        os.write(program.stdin.fileno(), b"\n")
+        program.wait_output("done")
+        return program.output().splitlines()[1:-1]
+
     def status(self) -> dict:
         return self.switch.ask("status")
 
@@ -69,7 +86,7 @@ def allow_other() -> bool:
 
 
 @pytest.fixture
-def release(request: pytest.FixtureRequest, appswitch_command, public: Path) -> Versions:
+def release(appswitch_command, public: Path) -> Versions:
     return Versions(appswitch_command, public, "0.7.0")
 
 
@@ -85,6 +102,12 @@ def shared(first_command, actor_file: Path, python: str, allow_other: bool) -> I
         switch.up("--workers", "1")
         with closing(HangingFiles(ORDINARY, switch.base / "files", allow_other=allow_other)) as files:  # closed first
             yield SharedSwitch(switch, files, actor_file, python, actors)
+
+
+@pytest.fixture
+def handing(public: Path, appswitch_command) -> list[str]:
+    script = shutil.copy(Path(__file__).with_name("src") / "handing.py", public)
+    return [str(appswitch_command(ORDINARY).with_name("python")), script]
 
 
 def await_text(files: HangingFiles, name: str, text: str) -> None:
@@ -154,3 +177,70 @@ def test_a_stall_in_a_timer_has_a_culprit(shared: SharedSwitch, hostile: Callabl
     assert (fenced["name"], fenced["reason"]) == ("remote", "held worker-0 up: reading its memory blocks")
     assert f"worker-0 is stalled by program {fenced['program']} (remote, pid {program.pid}" in switch.cli("logs")
     shared.assert_other_is_served(restarts=2)
+
+
+@pytest.mark.same_without_core
+def test_a_hanging_file_in_place_of_each_descriptor_of_a_program(shared: SharedSwitch, handing: list[str]) -> None:
+    kinds = [kind for kind in _COUNTS if kind != "trace"]
+    answers = shared.hand_over(handing, "kinds", *kinds)
+    assert [answer.split()[0] for answer in answers if "are malformed" in answer or "are not in" in answer] == kinds
+    shared.assert_other_is_served()
+
+
+@pytest.mark.same_without_core
+@pytest.mark.parametrize("allow_other", [False])
+def test_a_hanging_file_on_other_requests(shared: SharedSwitch, handing: list[str]) -> None:
+    answers = shared.hand_over(handing, "requests", str(MAX_CLOSERS_PER_USER - 2))
+    assert ["is malformed" in answer for answer in answers] == [True] * MAX_CLOSERS_PER_USER
+    shared.assert_other_is_served()
+    assert "unmount their file system" in shared.switch.check(["true"], status=125).stderr
+    shared.switch.restart()  # the processes that wait for the file keep neither the switch's lock nor its sockets
+    shared.assert_other_is_served()
+
+
+def test_socket_calls_on_a_hanging_file(shared: SharedSwitch) -> None:
+    """bash calls getpeername() on its standard input, for example."""
+    program = shared.actor()
+    program(f"fd = os.open({shared.files.path('file')!r}, os.O_RDWR); data = ctypes.create_string_buffer(16)")
+    program("libc = ctypes.CDLL(None, use_errno=True); size = ctypes.byref(ctypes.c_int(16))")
+    shared.files.hang()
+    calls = ["getpeername(fd, data, size)", "accept(fd, 0, 0)", "connect(fd, data, 16)", "bind(fd, data, 16)"]
+    for call in (*calls, "listen(fd, 1)", "setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, data, 4)"):
+        assert program(f"libc.{call}, ctypes.get_errno()") == [-1, errno.ENOTSOCK], call
+    shared.assert_other_is_served()
+    program.begin(f"for _ in range({MAX_WAITING_FOR_COPIES}): libc.getpeername(fd, data, size)")
+    [fenced] = wait_until(lambda: shared.status()["fenced"], shared.switch.describe)
+    assert (fenced["pid"], fenced["reason"]) == (program.pid, "held worker-0 up: closing its files or sockets blocks")
+    shared.assert_other_is_served(restarts=1)
+
+
+@pytest.mark.same_without_core
+def test_a_device_that_its_user_makes_blocking(shared: SharedSwitch, handing: list[str]) -> None:
+    program = shared.actor(before=[*handing, "device"])
+    program("os.set_blocking(100, True); udp = socket(AF_INET, SOCK_DGRAM); web = gethostbyname('web')")
+    os.kill(relay := shared.pid_of("relay"), signal.SIGSTOP)  # it then finds a burst, which it reads to the end
+    try:
+        program("for _ in range(5): udp.sendto(b'', (web, 9))")
+    finally:
+        os.kill(relay, signal.SIGCONT)
+    shared.assert_other_is_served()
+
+
+@pytest.mark.same_without_core
+def test_lingering_sockets_on_requests(shared: SharedSwitch) -> None:
+    """The supervisor gets the last reference to one that it takes, one that it has no room for, and an unread one."""
+    query = wire.encode({"op": "capabilities"})
+    supervisor = shared.pid_of("supervisor")
+    with ExitStack() as stack, open(os.devnull) as null:
+        os.kill(supervisor, signal.SIGSTOP)
+        try:
+            for earlier, others in ((b"", 0), (b"", wire.FDS_LIMIT), (query[:-1] + b"!", 0)):
+                client = stack.enter_context(socket.socket(socket.AF_UNIX))
+                client.connect(paths.RunDir(str(shared.switch.run_dir)).control)
+                if earlier:
+                    wire.send_all(client, earlier, [null.fileno()])  # a descriptor ends the supervisor's read
+                with stack.enter_context(lingering_socket()) as lingering:
+                    wire.send_all(client, query, [*[null.fileno()] * others, lingering.fileno()])
+        finally:
+            os.kill(supervisor, signal.SIGCONT)
+        shared.assert_other_is_served()

@@ -2,5 +2,5 @@
 
 Start with `event_loop`. It sleeps for as long as none of its `timers` is due, so an idle switch uses no processor time.
 `acceptor` accepts a listener's connections. `signalfd`, `timerfd`, `inotify` and `fanotify` wrap such descriptors.
-`file_watch` reports any change of what one path leads to.
+`file_watch` reports any change of what one path leads to. `nonblocking` is for descriptors that a user shares.
 """

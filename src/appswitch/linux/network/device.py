@@ -21,6 +21,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import features, libc
+from appswitch.linux.events import nonblocking
 from appswitch.linux.isolation.namespace import CLONE_NEWNET
 from appswitch.linux.network import netlink, vnet
 from appswitch.linux.network.ethernet import Interface
@@ -65,6 +66,7 @@ PREFIX_SIZE = {kind: size + (vnet.SIZE if kind in _VNET_KINDS else 0) for kind, 
 """The size of all headers before the IP packet in a frame, for each kind of device."""
 #: A GSO packet may exceed the MTU, up to an IPv6 header and the largest payload.
 _MAX_FRAME_SIZE = 40 + 65535 + max(PREFIX_SIZE.values())
+_frame = memoryview(bytearray(_MAX_FRAME_SIZE))
 
 
 class ProgramDevice(NamedTuple):
@@ -129,7 +131,7 @@ def has_vnet_header(kind: str) -> bool:
 
 def read_frame(fd: int) -> bytes:
     """Return the next packet that the program sent, with its prefix. Raises BlockingIOError if there is none."""
-    return os.read(fd, _MAX_FRAME_SIZE)
+    return bytes(_frame[: nonblocking.read_into(fd, _frame)])
 
 
 def sender_of(frame: bytes, kind: str) -> bytes:
@@ -148,7 +150,7 @@ def write_packet(fd: int, kind: str, packet: bytes, offload: vnet.Unfinished = v
         packet = mac + (V4_HEADER if packet[0] >> 4 == 4 else V6_HEADER)[len(mac) :] + packet
     if has_vnet_header(kind):
         packet = vnet.pack(offload, link_size) + packet
-    os.write(fd, packet)
+    nonblocking.write(fd, (packet,))
 
 
 def open_tun_control() -> int:

@@ -58,7 +58,7 @@ def cached_status(fd: int) -> tuple[int, int, int]:
 
 
 def may_block(fd: int) -> bool:
-    """Return whether a descriptor is a file or folder that is not known to be in memory or on a local disk."""
+    """Return whether a descriptor has a path, and is not known to be in memory or on a local disk."""
     if _getsockopt(fd, socket.SOL_SOCKET, socket.SO_TYPE, None, _no_size) == 0 or ctypes.get_errno() != errno.ENOTSOCK:
         return False
     try:
@@ -67,7 +67,7 @@ def may_block(fd: int) -> bool:
         mode, _, device = cached_status(fd)
     except OSError:  # FUSE refuses other users than its own, even root
         return True
-    if stat.S_ISCHR(mode) or stat.S_ISFIFO(mode) or os.major(device):
+    if stat.S_ISCHR(mode) or os.major(device):
         return False
     return libc.libc.fcntl(fd, _F_GET_SEALS) < 0  # only a file in memory has seals
 

@@ -10,6 +10,7 @@ import threading
 from appswitch.linux import features
 from appswitch.linux.arch import NR
 from appswitch.linux.libc import last_error, libc
+from appswitch.linux.process import closing
 
 _THREAD = os.O_EXCL  # PIDFD_THREAD, Linux 6.9
 _syscall = libc.syscall
@@ -56,7 +57,15 @@ def thread_group(tid: int) -> int:
 
 
 def copy_of(pid: int, number: int) -> int:
-    """Return a duplicate of another process's descriptor `number`, or -1 on failure."""
+    """Like `copy_of_any`, but return /dev/null in place of a file whose file system may hang (`closing`)."""
+    try:
+        return copy if (copy := copy_of_any(pid, number)) < 0 else closing.harmless_copy(copy)
+    except OSError:
+        return -1
+
+
+def copy_of_any(pid: int, number: int) -> int:
+    """Return a duplicate of another process's descriptor `number`, or -1 on failure. Closing it may block."""
     try:
         handle = open_thread(pid)
         try:

@@ -361,7 +361,7 @@ def _number(body: bytes, field: slice) -> int:
 
 def _lookup(netlink: socket.socket, request: bytes) -> bytes:
     """Request one socket, and return the body of its message, or b"" if it does not exist. No dump may be pending."""
-    netlink.send(frames.pack(_SOCK_DIAG_BY_FAMILY, frames.REQUEST, request, 1))
+    netlink.send(frames.pack(_SOCK_DIAG_BY_FAMILY, frames.REQUEST, request, 1), socket.MSG_DONTWAIT)
     kind, _, body = next(frames.messages(netlink.recv(1 << 12, socket.MSG_DONTWAIT)))
     return body if kind == _SOCK_DIAG_BY_FAMILY else b""
 
@@ -376,7 +376,7 @@ def _dump(netlink: socket.socket, request: bytes) -> list[bytes]:
         with suppress(OSError):  # discard leftovers, which also completes another process's dump
             while netlink.recv(1 << 16, socket.MSG_DONTWAIT):
                 pass
-        netlink.send(frames.pack(_SOCK_DIAG_BY_FAMILY, frames.DUMP, request, request_id))
+        netlink.send(frames.pack(_SOCK_DIAG_BY_FAMILY, frames.DUMP, request, request_id), socket.MSG_DONTWAIT)
         if (answer := _read_reply(netlink, request_id)) is not None:
             return answer
     raise OSError(errno.EBUSY, os.strerror(errno.EBUSY))

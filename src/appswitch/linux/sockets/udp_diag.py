@@ -72,7 +72,7 @@ class UdpDiag:
         request = _LOOKUP.pack(family, socket.IPPROTO_UDP, _ALL_STATES, *socket_id, _ANY_COOKIE)
         for _ in range(2):  # the first reply is lost if notifications have filled the buffer
             self._sequence = self._sequence % 0xFFFF + 1
-            self.socket.send(frames.pack(_BY_FAMILY, frames.REQUEST, request, self._sequence))
+            self.socket.send(frames.pack(_BY_FAMILY, frames.REQUEST, request, self._sequence), socket.MSG_DONTWAIT)
             while (data := self._receive(400)) is not None:
                 kind, sequence = _KIND_AND_SEQUENCE.unpack_from(data) if data else (0, 0)
                 if sequence == self._sequence:
@@ -136,7 +136,7 @@ class UdpDiag:
         """Send a request and yield its replies, which are available at once. Handle any notifications among them."""
         self.read_notifications()
         self._sequence = self._sequence % 0xFFFF + 1
-        self.socket.send(frames.pack(_BY_FAMILY, frames.DUMP, request, self._sequence))
+        self.socket.send(frames.pack(_BY_FAMILY, frames.DUMP, request, self._sequence), socket.MSG_DONTWAIT)
         while (data := self._receive(1 << 16)) is not None:
             if not data:
                 self.on_destroyed()

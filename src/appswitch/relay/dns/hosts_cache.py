@@ -22,6 +22,7 @@ from contextlib import suppress
 from appswitch.dns import addresses
 from appswitch.dns import message as dns
 from appswitch.dns.answers import Decision, Reply
+from appswitch.linux.events import nonblocking
 from appswitch.linux.events.timers import Timer, Timers
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import unpack
@@ -96,7 +97,8 @@ class HostsCache:
     def close(self) -> None:
         self._refresh_timer.cancel()
         self._period_timer.cancel()
-        os.close(self._writer)
+        with nonblocking.interrupted():
+            os.close(self._writer)
 
     def _line(self, name: str) -> str:
         return hosts_line(name, lambda query: self._views.decide(query, self._program, over_tcp=False))

@@ -9,11 +9,11 @@ IP packet after a prefix, which has a virtio-net header and an Ethernet header i
 from __future__ import annotations
 
 import errno
-import os
 from collections.abc import Callable
 from contextlib import suppress
 
 from appswitch.dns.forward import Stats
+from appswitch.linux.events import nonblocking
 from appswitch.linux.network import device, vnet
 from appswitch.linux.network.vnet import Unfinished
 from appswitch.model.service import UDP
@@ -175,7 +175,7 @@ class FastPath:
             return 1
         self._stats.add("datagrams")
         try:
-            os.write(to.fd, self._addressed(frame, to))
+            nonblocking.write(to.fd, (self._addressed(frame, to),))
         except OSError:
             pass  # the device's queue is full, so the datagram is dropped
         return 1
@@ -264,12 +264,12 @@ class FastPath:
         buffered[0] = self._addressed(buffered[0], hop.to)
         try:
             if len(buffered) == 1:
-                os.write(hop.to.fd, buffered[0])
+                nonblocking.write(hop.to.fd, buffered)
                 return
             offload = Unfinished(ip_size, len(buffered[0]) - udp_offset - _UDP_HEADER)
             headers, *payloads = batches.coalesce(buffered, self._ip_offset, udp_offset)
             prefix = vnet.pack(offload, self._link_size) + buffered[0][vnet.SIZE : self._ip_offset]
-            os.writev(hop.to.fd, [prefix + headers, *payloads])
+            nonblocking.write(hop.to.fd, [prefix + headers, *payloads])
         except OSError as error:  # a full queue drops the datagrams
             if error.errno == errno.EINVAL and len(buffered) > 1:  # `write` handles a device that refuses batches
                 hop.to.write(b"".join([headers, *payloads]), offload)
@@ -293,5 +293,5 @@ class FastPath:
         hop.flow.last_seen = now
         self._stats.add("datagrams", count)
         with suppress(OSError):  # a batch is long, so only its headers are copied
-            os.writev(to.fd, [self._addressed(frame[:udp_offset], to), memoryview(frame)[udp_offset:]])
+            nonblocking.write(to.fd, [self._addressed(frame[:udp_offset], to), memoryview(frame)[udp_offset:]])
         return batches.cost(count)

@@ -9,16 +9,17 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from typing import TypeVar
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.linux.events import nonblocking
 from appswitch.linux.events.acceptor import Acceptor
-from appswitch.linux.process import vitals
+from appswitch.linux.process import closing, vitals
 from appswitch.model.identity import Refusal
 from appswitch.router import other_hosts
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.registry import ProgramEntry
-from appswitch.switch.supervisor.programs import descriptors
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -30,6 +31,10 @@ MAX_CLIENTS, MAX_CLIENTS_PER_USER = 1024, 128
 MAX_RESTRICTED_CLIENTS, MAX_CLIENTS_PER_SANDBOX, _RESTRICTED_REQUEST_LIMIT = 256, 16, 64 << 10
 #: Seconds to stop accepting when no descriptor is left.
 _ACCEPT_RETRY_DELAY = 1.0
+#: How many processes may wait to close one user's files. The switch then takes no descriptors from that user.
+MAX_CLOSERS_PER_USER = 16
+
+_T = TypeVar("_T")
 
 
 class ControlClient:
@@ -86,6 +91,30 @@ def listen(path: str, mode: int, gid: int | None) -> socket.socket:
     return listener
 
 
+def _accept_without_waiting(listener: int, accept: Callable[[], _T]) -> _T:
+    with nonblocking.interrupted(listener):  # a sandbox's user may have a copy of its listener
+        return accept()
+
+
+def _read_request(client: ControlClient) -> tuple[wire.Message, list[int]] | None:
+    """Read once, and return the request if it is complete. Raises OSError, MalformedMessage or SwitchError.
+
+    A file whose file system may hang is never kept for a later turn, because each forked child would have to close it.
+    """
+    takes_fds = closing.waiting(client.account) < MAX_CLOSERS_PER_USER
+    with nonblocking.interrupted():  # the kernel discards the descriptors that are not taken
+        client.incoming.receive(client.sock, wire.FDS_LIMIT if takes_fds else 0)
+    has_file = any(map(closing.may_block, client.incoming.fds))
+    request = client.incoming.take()
+    if request is not None and request[0].get("op") == wire.AttachDescriptors.op:
+        if not takes_fds:
+            raise SwitchError("files that you gave to the switch earlier do not close: unmount their file system")
+    elif has_file:
+        closing.in_background(request[1] if request else (), client.account)
+        raise wire.MalformedMessage("a file is attached to it")
+    return request
+
+
 @dataclass(eq=False, repr=False)
 class ControlServer:
     """Calls `on_request` with each complete request, and sends any SwitchError or Refusal from it to the client."""
@@ -120,7 +149,10 @@ class ControlServer:
         on_accept = partial(self._on_accept, sandbox, on_request)
         warn = partial(log.warning, "no client can be accepted for a while: %s")
         # Accept one client per turn, so that a burst waits in the kernel's queue and does not count against the limits.
-        acceptor = Acceptor(self._loop, fd, on_accept, warn, batch=1, retry_delay=_ACCEPT_RETRY_DELAY)
+        accept = partial(_accept_without_waiting, fd)
+        acceptor = Acceptor(
+            self._loop, fd, on_accept, warn, run_accept=accept, batch=1, retry_delay=_ACCEPT_RETRY_DELAY
+        )
         acceptor.start()
         return acceptor
 
@@ -164,7 +196,7 @@ class ControlServer:
             return False
         self._loop.cancel(self._clients.pop(client))
         self._loop.forget(client.sock.fileno())
-        client.incoming.close()
+        closing.in_background(client.incoming.take_fds(), client.account)
         self._on_close(client)
         return True
 
@@ -193,7 +225,7 @@ class ControlServer:
         client = ControlClient(sock, sandbox)
         if self._is_over_limit(client):
             self.reply(client, {"ok": False, "error": "the switch has too many requests at once: try again"})
-            sock.close()
+            self._loop.close_later([sock.detach()])
             return
         self.reset_timeout(client)
         self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_client, client, on_request))
@@ -211,9 +243,11 @@ class ControlServer:
 
     def _on_client(self, client: ControlClient, on_request: OnRequest, events: int) -> None:
         try:
-            client.incoming.receive(client.sock)
-            request = client.incoming.take()
+            request = _read_request(client)
         except (BlockingIOError, InterruptedError):
+            return
+        except SwitchError as error:
+            self.refuse(client, str(error))
             return
         except wire.MalformedMessage as error:
             if client.sandbox is None:  # a sandbox must not fill the log
@@ -230,9 +264,10 @@ class ControlServer:
             return
         message, fds = request
         if client.busy:
-            descriptors.close_all(fds)
+            closing.in_background(fds, client.account)
             self.drop(client)
             return
+        account = client.account
         if client.sandbox is None:
             client.uid = other_hosts.acting_user(client.uid, message)
         client.fds = fds
@@ -248,5 +283,5 @@ class ControlServer:
             else:
                 self.refuse(client, "the switch failed on this request: see its log")
         finally:
-            while client.fds:
-                os.close(client.fds.pop())
+            fds, client.fds = client.fds, []
+            closing.in_background(fds, account)

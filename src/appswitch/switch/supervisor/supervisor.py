@@ -24,6 +24,7 @@ from appswitch.channel.shortage import ShortageRecovery
 from appswitch.control import validation, wire
 from appswitch.control.errors import SwitchError
 from appswitch.installation import pinning
+from appswitch.linux.events import nonblocking
 from appswitch.switch import port_advice
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import EXITS_KEY, LAST_EXIT_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem
@@ -314,10 +315,11 @@ class Supervisor:
 
     def _on_signal(self, _: int) -> None:
         try:
-            self._signal_pair[0].recv(64)
+            signals = set(self._signal_pair[0].recv(64))
         except BlockingIOError:
             return
-        self._shutdown.begin("a signal")
+        if signals != {nonblocking.SIGNAL}:
+            self._shutdown.begin("a signal")
 
     # Clients
 

@@ -270,7 +270,7 @@ def unanswered(path: str) -> dict[int, int]:
     """Return the threads whose calls a worker has not answered, each with its program."""
     with open(path, "rb") as file:
         used = file.read().rstrip(b"\0")
-    return {slot & _TID: slot >> 32 for slot in memoryview(used + bytes(-len(used) % 8)).cast("Q") if slot}
+    return {slot & _TID: slot >> 32 for slot in memoryview(used + bytes(-len(used) % 8)).cast("Q") if slot & _TID}
 
 
 def current_program(path: str) -> int:

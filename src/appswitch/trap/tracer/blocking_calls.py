@@ -181,6 +181,6 @@ def can_continue(tid: int, part: Transfer) -> bool:
 
 def _copy(tid: int, argument: int) -> AbstractContextManager[int]:
     """Borrow a duplicate of the thread's descriptor. Raises OSError."""
-    if (fd := pidfd.copy_of(tid, as_int(argument))) < 0:
+    if (fd := pidfd.copy_of_any(tid, as_int(argument))) < 0:
         raise OSError(errno.EBADF, os.strerror(errno.EBADF))
     return libc.closing_fd(fd)

@@ -66,7 +66,7 @@ def _install(call: HeldCall, ours: int, target: int | None, cloexec: bool, limit
 
 def _send(tid: int, number: int, ours: int) -> None:
     """Send `ours` through the thread's socket. Another thread may have swapped that, so no data is written."""
-    if (copy := pidfd.copy_of(tid, number)) < 0:
+    if (copy := pidfd.copy_of_any(tid, number)) < 0:
         raise OSError(errno.EBADF, os.strerror(errno.EBADF))
     try:
         sock = view(copy)

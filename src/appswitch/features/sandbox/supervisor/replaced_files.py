@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 
-from appswitch.linux.events import inotify
+from appswitch.linux.events import inotify, nonblocking
 from appswitch.model.sandbox import layout
 from appswitch.switch.processes import Exit
 from appswitch.switch.registry import ProgramEntry
@@ -44,7 +44,6 @@ class ReplacedFiles:
         if entry.number in self._watched or not entry.fds.get("sandbox"):
             return
         self._watched.add(entry.number)
-        os.set_blocking(_inotify_of(entry), False)
         if may_have_missed_events:  # the previous supervisor may have read them
             self._restore(entry)
         else:
@@ -62,11 +61,13 @@ class ReplacedFiles:
     def _on_events(self, entry: ProgramEntry, _: int) -> None:
         self._loop.forget(_inotify_of(entry))
         names = {os.fsencode(os.path.basename(path)) for path in layout.covers(entry.sandbox_layout())}
-        with suppress(BlockingIOError):
-            if inotify.concerns(_inotify_of(entry), names):
-                self._restore(entry)
-                return
-        self._loop.call_later(_READ_INTERVAL, partial(self._watch, entry))
+        is_concerned = False
+        with suppress(BlockingIOError), nonblocking.interrupted(_inotify_of(entry)):
+            is_concerned = inotify.concerns(_inotify_of(entry), names)
+        if is_concerned:
+            self._restore(entry)
+        else:
+            self._loop.call_later(_READ_INTERVAL, partial(self._watch, entry))
 
     def _restore(self, entry: ProgramEntry) -> None:
         if entry.number not in self._watched:

@@ -11,6 +11,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AttachDescriptors
 from appswitch.linux.isolation import namespace, untrusted
 from appswitch.linux.network import device
+from appswitch.linux.process import closing
 
 _LISTENER_LINK = "anon_inode:seccomp notify"
 _INOTIFY_LINK = "anon_inode:inotify"
@@ -58,6 +59,8 @@ _SOCKETS = {
 #: The kinds that are in the program's network namespace, and those that are one end of a socket pair.
 _IN_NAMESPACE = ("acceptors", "diags", "dns", "route", "restricted")
 _PAIRS = ("report", "hosts", "runner")
+#: The kinds that only containers and the kernel generator have.
+_ROOT_ONLY = ("engine", "cgroup", "fallback")
 
 
 def group_by_kind(request: AttachDescriptors, fds: list[int], *, has_listener: bool = True) -> dict[str, list[int]]:
@@ -100,7 +103,7 @@ def check_owner(groups: dict[str, list[int]], uid: int) -> None:
         is_own = (
             untrusted.controls_network(uid, groups["diags"][0])
             and len({namespace.cookie(fd) for kind in _IN_NAMESPACE for fd in groups[kind]}) == 1
-            and not groups["engine"]
+            and not any(groups[kind] for kind in _ROOT_ONLY)
             and all(_is_pair(fd) for kind in _PAIRS for fd in groups[kind])
         )
     except OSError:  # the namespace is above the switch's, or a socket is not connected
@@ -126,8 +129,8 @@ def _is_device(fd: int, kind: str) -> bool:
     """Check the device's type, because the relay reads and writes it with the switch's privileges."""
     if kind in (device.PACKET, device.PACKET_VNET):
         return _is_socket(fd, (socket.AF_PACKET,), socket.SOCK_RAW, None)
-    status = os.fstat(fd)
-    return stat.S_ISCHR(status.st_mode) and status.st_rdev == _TUN
+    mode, number, _ = closing.cached_status(fd)
+    return stat.S_ISCHR(mode) and number == _TUN
 
 
 def _are_sandbox_files(layout: int, inotify: int) -> bool:

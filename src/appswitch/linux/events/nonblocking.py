@@ -1,0 +1,75 @@
+"""Never waits for a descriptor that a user has supplied, whatever that user does with a copy of it.
+
+Copies share O_NONBLOCK, so the user can clear it at any time. Calls on sockets therefore pass MSG_DONTWAIT. This
+module is for the calls that have no such flag.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+#: The signal that `interrupted` uses. A process that reads its signals with `signal.set_wakeup_fd` must ignore it.
+SIGNAL = signal.SIGALRM
+#: Seconds for which a call within `interrupted` may wait.
+_INTERVAL = 0.01
+_RWF_NOWAIT = 8  # linux/fs.h; for sockets and TUN devices since Linux 6.4
+#: Whether the kernel and the C library have that flag. Without it, the user can still win a race against our call.
+_has_nowait = True
+
+
+def read_into(fd: int, buffer: memoryview) -> int:
+    """Read from a socket or a TUN device. Raises BlockingIOError if it has nothing."""
+    if _has_nowait:
+        try:
+            return os.preadv(fd, (buffer,), -1, _RWF_NOWAIT)
+        except (OSError, NotImplementedError) as error:
+            if not _lacks_nowait(error):
+                raise
+    os.set_blocking(fd, False)
+    return os.readv(fd, (buffer,))
+
+
+def write(fd: int, parts: Sequence[bytes | bytearray | memoryview]) -> int:
+    """Write one packet to a socket or a TUN device. Raises BlockingIOError if it is full."""
+    if _has_nowait:
+        try:
+            return os.pwritev(fd, parts, -1, _RWF_NOWAIT)
+        except (OSError, NotImplementedError) as error:
+            if not _lacks_nowait(error):
+                raise
+    os.set_blocking(fd, False)
+    return os.writev(fd, parts)
+
+
+def _lacks_nowait(error: Exception) -> bool:
+    """Return and remember whether an error means that RWF_NOWAIT is not supported."""
+    global _has_nowait
+    _has_nowait = isinstance(error, OSError) and error.errno != errno.EOPNOTSUPP
+    return not _has_nowait
+
+
+@contextmanager
+def interrupted(*fds: int) -> Iterator[None]:
+    """Interrupt each call of the block that waits, and make `fds` non-blocking before Python repeats it.
+
+    This also ends the wait of a TCP socket with SO_LINGER. Any call that drops the last reference to one has that wait,
+    even close(2) or recv(2) on a Unix socket with such a socket in its queue. Use this only in the main thread.
+    """
+
+    def make_nonblocking(*_: object) -> None:
+        for fd in fds:
+            os.set_blocking(fd, False)
+
+    make_nonblocking()
+    previous_handler = signal.signal(SIGNAL, make_nonblocking)
+    previous_timer = signal.setitimer(signal.ITIMER_REAL, _INTERVAL, _INTERVAL)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, *previous_timer)
+        # Another thread may not have taken the signal yet, so the default action, which kills, is not restored.
+        signal.signal(SIGNAL, previous_handler if callable(previous_handler) else lambda *_: None)

@@ -1,0 +1,79 @@
+"""The calls that wait if a user clears O_NONBLOCK on a copy of a descriptor, and then takes its event first.
+
+That is a race in a running switch, so these tests call the handlers without an event.
+"""
+
+import os
+import socket
+from contextlib import suppress
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from appswitch.features.sandbox.supervisor.replaced_files import ReplacedFiles
+from appswitch.linux.events import inotify, nonblocking
+from appswitch.linux.libc import closing_fd
+from appswitch.linux.sockets import sock_diag
+from appswitch.switch import fd_store
+from appswitch.switch.supervisor.control import ControlServer
+from appswitch.trap.loop import WorkerLoop
+from system.hostile.hanging import lingering_socket
+
+pytestmark = pytest.mark.same_without_core
+
+
+def test_a_read_ends_although_the_flag_is_cleared_at_the_last_moment() -> None:
+    with closing_fd(inotify.create()) as instance, nonblocking.interrupted(instance):
+        os.set_blocking(instance, True)
+        with pytest.raises(BlockingIOError):
+            os.read(instance, 4096)
+
+
+def test_a_sandboxs_inotify_instance() -> None:
+    context = Mock()
+    with closing_fd(inotify.create()) as instance:
+        entry = SimpleNamespace(number=1, fds={"sandbox": [-1, instance]}, sandbox_layout=dict)
+        ReplacedFiles(context).add(entry, may_have_missed_events=False)
+        os.set_blocking(instance, True)
+        _, _, on_events = context.loop.watch.call_args.args
+        on_events(0)
+    context.loop.call_later.assert_called_once()
+
+
+def test_a_sandboxs_listener() -> None:
+    loop = Mock()
+    server = ControlServer(loop, Mock(), Mock(), Mock(), Mock())
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind("")
+        listener.listen()
+        server.open_restricted(listener.fileno(), Mock(), Mock())
+        _, accept_pending = loop.on_readable.call_args.args
+        assert accept_pending() is False
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only the owner of a namespace can connect netlink sockets")
+def test_a_diag_socket_that_leads_to_a_full_queue() -> None:
+    with sock_diag.open_socket() as full, sock_diag.open_socket() as diag:
+        full.bind((0, 0))
+        diag.connect(full.getsockname())
+        with suppress(BlockingIOError):
+            while True:
+                diag.send(bytes(4096), socket.MSG_DONTWAIT)
+        diag.setblocking(True)
+        with pytest.raises(BlockingIOError):
+            sock_diag.tcp_cookies(diag)
+
+
+def test_the_keeper_drops_a_lingering_socket() -> None:
+    with lingering_socket() as sock:
+        store = {"program/1": fd_store.StoredItem({}, [sock.detach()])}
+        fd_store.drop(store, "program/1")
+    assert store == {}
+
+
+def test_receiving_a_call_is_its_programs_work() -> None:
+    loop, program = Mock(), Mock(number=5)
+    program.generator.receive = lambda: loop._worker.pending.begin.assert_called_once_with(0, 5)
+    WorkerLoop._trap(loop, program)
+    loop._worker.pending.end.assert_called_once()
