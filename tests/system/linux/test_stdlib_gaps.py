@@ -37,7 +37,7 @@ ALWAYS_PRESENT = {
         readlink rename replace rmdir scandir sched_getaffinity sched_getscheduler sched_yield set_blocking
         set_inheritable seteuid setgroups setpriority setresgid setresuid setsid splice stat stat_result statvfs
         strerror symlink sync sysconf tcgetpgrp truncate ttyname umask uname unlink urandom waitid waitpid
-        waitstatus_to_exitcode write writev readv
+        waitstatus_to_exitcode write writev readv preadv major
     """,
     "resource": "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit",
     "select": """
@@ -48,7 +48,7 @@ ALWAYS_PRESENT = {
         ITIMER_REAL NSIG SIGABRT SIGALRM SIGBUS SIGCHLD SIGCONT SIGFPE SIGHUP SIGILL SIGINT SIGKILL SIGPIPE SIGPROF
         SIGQUIT SIGSEGV SIGSYS SIGTERM SIGTRAP SIGTSTP SIGTTIN SIGURG SIGUSR1 SIGUSR2 SIGVTALRM SIGWINCH SIGXFSZ
         SIG_BLOCK SIG_DFL SIG_IGN SIG_SETMASK SIG_UNBLOCK Signals alarm default_int_handler getsignal
-        pthread_sigmask raise_signal set_wakeup_fd setitimer siginterrupt signal strsignal valid_signals
+        pthread_sigmask raise_signal set_wakeup_fd setitimer siginterrupt signal sigwait strsignal valid_signals
     """,
     "socket": """
         AF_INET AF_INET6 AF_NETLINK AF_PACKET AF_UNIX AF_UNSPEC AI_NUMERICHOST AddressFamily CMSG_SPACE

@@ -114,7 +114,8 @@ def test_records_keep_their_descriptions_when_positions_wrap_around(tmp_path):
 
 def test_all_waiting_connects_are_resumed(monkeypatch):
     monkeypatch.setattr(table_waiters, "_MAX_ENTRIES", 2)
-    waiters, checks = table_waiters.TableWaiters(MagicMock(), Mock()), [Mock(return_value=False) for _ in range(5)]
+    waiters = table_waiters.TableWaiters(MagicMock(inherit_owner=lambda check: check), Mock())
+    checks = [Mock(return_value=False) for _ in range(5)]
     for number, check in enumerate(checks):
         assert waiters.deadline_for_thread((number, ANY, 80), 0, 10) == 10
         waiters.hold(number, b"")
