@@ -3,8 +3,10 @@
 That is a race in a running switch, so these tests call the handlers without an event.
 """
 
+import fcntl
 import os
 import socket
+import struct
 from contextlib import suppress
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -14,6 +16,7 @@ import pytest
 from appswitch.features.sandbox.supervisor.replaced_files import ReplacedFiles
 from appswitch.linux.events import inotify, nonblocking
 from appswitch.linux.libc import closing_fd
+from appswitch.linux.network import device
 from appswitch.linux.sockets import sock_diag
 from appswitch.switch import fd_store
 from appswitch.switch.supervisor.control import ControlServer
@@ -21,6 +24,7 @@ from appswitch.trap.loop import WorkerLoop
 from system.hostile.hanging import lingering_socket
 
 pytestmark = pytest.mark.same_without_core
+TUNSETIFF, IFF_TUN = 0x400454CA, 1
 
 
 def test_a_read_ends_although_the_flag_is_cleared_at_the_last_moment() -> None:
@@ -28,6 +32,15 @@ def test_a_read_ends_although_the_flag_is_cleared_at_the_last_moment() -> None:
         os.set_blocking(instance, True)
         with pytest.raises(BlockingIOError):
             os.read(instance, 4096)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root may create a device here")
+def test_a_tun_device(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "set_blocking", lambda *_: None)  # the user wins every race
+    with closing_fd(os.open("/dev/net/tun", os.O_RDWR)) as tun:
+        fcntl.ioctl(tun, TUNSETIFF, struct.pack("16sH22x", b"blocking%d", IFF_TUN))
+        with pytest.raises(BlockingIOError):
+            device.read_frame(tun)
 
 
 def test_a_sandboxs_inotify_instance() -> None:

@@ -27,6 +27,8 @@ def run_with(kind: str, file: int, done: int) -> None:
         groups = {each: [next(rest) for _ in range(message.fds.get(each, 0))] for each in _COUNTS}
         groups[kind] = [file] * (len(groups[kind]) or _COUNTS[kind][1])
         message.fds = {each: len(group) for each, group in groups.items()}
+        if kind == "device":
+            message.device = {"kind": "tun"}  # the other kinds are sockets
         try:
             print(kind, send(connection, message, [fd for group in groups.values() for fd in group]), flush=True)
         except SwitchError as error:

@@ -59,8 +59,6 @@ _SOCKETS = {
 #: The kinds that are in the program's network namespace, and those that are one end of a socket pair.
 _IN_NAMESPACE = ("acceptors", "diags", "dns", "route", "restricted")
 _PAIRS = ("report", "hosts", "runner")
-#: The kinds that only containers and the kernel generator have.
-_ROOT_ONLY = ("engine", "cgroup", "fallback")
 
 
 def group_by_kind(request: AttachDescriptors, fds: list[int], *, has_listener: bool = True) -> dict[str, list[int]]:
@@ -103,7 +101,7 @@ def check_owner(groups: dict[str, list[int]], uid: int) -> None:
         is_own = (
             untrusted.controls_network(uid, groups["diags"][0])
             and len({namespace.cookie(fd) for kind in _IN_NAMESPACE for fd in groups[kind]}) == 1
-            and not any(groups[kind] for kind in _ROOT_ONLY)
+            and not groups["engine"]
             and all(_is_pair(fd) for kind in _PAIRS for fd in groups[kind])
         )
     except OSError:  # the namespace is above the switch's, or a socket is not connected
