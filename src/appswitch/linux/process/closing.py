@@ -69,7 +69,7 @@ def may_block(fd: int) -> bool:
         return True
     if stat.S_ISCHR(mode) or os.major(device):
         return False
-    return libc.libc.fcntl(fd, _F_GET_SEALS) < 0  # only a file in memory has seals
+    return bool(libc.libc.fcntl(fd, _F_GET_SEALS) < 0)  # only a file in memory has seals
 
 
 def harmless_copy(copy: int) -> int:
