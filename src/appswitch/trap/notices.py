@@ -31,6 +31,9 @@ log = logging.getLogger("appswitch.worker")
 MAX_WRITERS = 8
 #: Seconds after which a writer gives up, as on a full pipe or a stopped terminal.
 _WRITE_TIMEOUT = 10
+#: Seconds for which the worker waits for a writer that is not blocked, as on a busy machine.
+_MAX_BUSY_WAIT = 1.0
+_POLL_INTERVAL_MS = 5
 _NAME = "appswitch-note"
 _PR_SET_NAME = 15
 _STDERR = 2
@@ -79,9 +82,9 @@ class Notices:
                 os.waitpid(child, 0)
 
         stop_watching = self._events.on_readable(writer, reap)
-        self._wait_briefly(writer, uid)
+        self._wait_briefly(child, writer, uid)
 
-    def _wait_briefly(self, writer: int, uid: int) -> None:
+    def _wait_briefly(self, pid: int, writer: int, uid: int) -> None:
         """Give the writer time to finish, because the program may exit as soon as its call is answered."""
         budget = self._budgets.setdefault(uid, WaitBudget(is_owner=uid == os.geteuid()))
         started_at = time.monotonic()
@@ -89,6 +92,8 @@ class Notices:
         has_exited.register(writer, select.POLLIN)
         has_exited.poll(1000 * budget.timeout(started_at))
         budget.charge(time.monotonic() - started_at)
+        while procfs.status(pid).get("State", "").startswith("R") and time.monotonic() < started_at + _MAX_BUSY_WAIT:
+            has_exited.poll(_POLL_INTERVAL_MS)  # it waits for a processor, not for its file
 
 
 def _write(process: int, user: credentials.Credentials, line: str) -> None:
