@@ -2,11 +2,13 @@
 
 import errno
 import os
+import signal
 import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -66,3 +68,9 @@ def test_a_tracer_that_would_keep_roots_capabilities_traces_no_other_user():
         tracer.submit(libc.call, "prctl", PR_SET_SECUREBITS, SECBIT_NO_SETUID_FIXUP, 0, 0, 0).result()
         with pytest.raises(PermissionError, match="SECBIT_NO_SETUID_FIXUP"):
             tracer.submit(process.seize, os.getpid(), 65534).result()
+
+
+def test_a_signal_of_one_thread_does_not_hide_the_stop_of_another() -> None:
+    script = Path(__file__).with_name("src") / "two_stops.py"
+    result = subprocess.run([sys.executable, script], capture_output=True, text=True, check=False)
+    assert result.stdout.split() == [str(int(signal.SIGUSR1)), "True"], result

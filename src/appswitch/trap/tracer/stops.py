@@ -18,7 +18,7 @@ class Stops:
 
     `on_gone` is called for a thread that has exited or called exec, before it is reaped and its id can be reused.
     With `keep_signals`, the stop for a signal is not consumed, so the thread gets its signal even if this process dies.
-    The caller must then resume that thread before it asks for the next stop.
+    The caller must then resume that thread before it asks for the next stop. `next_of` consumes those of other threads.
     """
 
     def __init__(self, on_gone: Callable[[int], None], *, keep_signals: bool = False) -> None:
@@ -47,7 +47,7 @@ class Stops:
                 self._deferred.remove(deferred)
                 return deferred[1]
         # Wait for any thread, because the exit of a process's main thread is reported only after the others'.
-        while (event := self._take(0, tid if will_resume else 0)) is not None:
+        while (event := self._take(0, tid, will_resume=will_resume)) is not None:
             other, code = event
             replaced = code >> 8 == ptrace.EVENT_EXEC
             if code and (other != tid or replaced):
@@ -58,17 +58,20 @@ class Stops:
                 return code
         raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
 
-    def _take(self, flags: int, resuming_tid: int = 0) -> tuple[int, int] | None:
-        """Return the next stop or exit. A system call stop of `resuming_tid` is left unconsumed (see `next_of`)."""
+    def _take(self, flags: int, awaited: int = 0, *, will_resume: bool = False) -> tuple[int, int] | None:
+        """Return the next stop or exit. If a thread is `awaited`, only its own stop may be left unconsumed.
+
+        Another thread's would be reported again and again, and hide all later ones.
+        """
         while (info := os.waitid(os.P_ALL, 0, _PEEK | flags)) is not None:
             tid = info.si_pid
             if info.si_code != os.CLD_TRAPPED:
                 self._forget(tid)
                 os.waitid(os.P_PID, tid, os.WEXITED | ptrace.WALL)
                 return tid, 0
-            if tid == resuming_tid and info.si_status == ptrace.SYSCALL_STOP:
+            if tid == awaited and will_resume and info.si_status == ptrace.SYSCALL_STOP:
                 return tid, info.si_status
-            if self._keep_signals and info.si_status < signal.NSIG:
+            if self._keep_signals and awaited in (0, tid) and info.si_status < signal.NSIG:
                 return tid, info.si_status
             try:
                 stop = os.waitid(os.P_PID, tid, os.WSTOPPED | os.WNOHANG | ptrace.WALL)
