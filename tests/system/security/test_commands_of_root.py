@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.cli import key_replacement
-from appswitch.cli.commands import trust
+from appswitch.cli.commands import run, trust
 from appswitch.cli.commands.policy import command as policy_command
 from appswitch.cli.parsing.options import Values
 from appswitch.cli.profiles import files as profiles
@@ -65,6 +65,17 @@ def test_a_link_of_a_user_leads_to_no_private_file(read: Callable[[str], object]
     link_to_private_file(tmp_path / "link", "")
     with pytest.raises(SwitchError, match=f"has a link of user {ORDINARY.uid}"):
         read(str(tmp_path / "link"))
+
+
+def test_a_trace_follows_no_link_of_a_user(tmp_path: Path) -> None:
+    private = link_to_private_file(tmp_path / "link", "kept")
+    with pytest.raises(SwitchError, match=f"has a link of user {ORDINARY.uid}"):
+        run._start_trace_writer(str(tmp_path / "link"))
+    assert private.read_text() == "kept"
+    private.unlink()
+    with pytest.raises(SwitchError, match=f"has a link of user {ORDINARY.uid}"):
+        run._start_trace_writer(str(tmp_path / "link"))
+    assert not private.exists()
 
 
 def test_the_lock_for_keys_overwrites_no_file(tmp_path: Path) -> None:

@@ -325,12 +325,13 @@ def _confine_for_kernel(
 def _start_trace_writer(path: str) -> int:
     """Start the writer of --trace, and return the socket for the switch. The path "" is standard error."""
     from appswitch.launch import trace_writer
+    from appswitch.linux.isolation import untrusted
 
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
     try:
         if not path and sys.stderr is None:  # it was closed at startup, so descriptor 2 is another file
             raise OSError(errno.EBADF, os.strerror(errno.EBADF))
-        file = os.open(path, flags, 0o666) if path else os.dup(2)
+        file = untrusted.open_file(path, flags) if path else os.dup(2)
     except OSError as error:
         target = path or "standard error"
         raise SwitchError(

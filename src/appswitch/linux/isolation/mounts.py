@@ -55,7 +55,7 @@ def open_without_magic_links(directory: int, path: str, flags: int) -> int:
 
 
 def _openat2(directory: int, path: str, flags: int, resolve: int) -> int:
-    how = struct.pack("=QQQ", flags | os.O_CLOEXEC, 0, resolve)  # struct open_how
+    how = struct.pack("=QQQ", flags | os.O_CLOEXEC, 0o666 if flags & os.O_CREAT else 0, resolve)  # struct open_how
     return libc.syscall(NR.openat2, directory, os.fsencode(path), how, len(how))
 
 

@@ -93,9 +93,9 @@ def open_root_process(pid: int | None) -> int:
 
 
 def open_file(path: str | os.PathLike[str], flags: int) -> int:
-    """Open an existing file, as `os.open` does. Root follows an ordinary user's link only with that user's rights."""
+    """Open a file, as `os.open` does. Root follows an ordinary user's link only with that user's rights."""
     if os.geteuid() != 0:
-        return os.open(path, flags)
+        return os.open(path, flags, 0o666)
     remaining = _components(os.fspath(path))
     with ExitStack() as stack:
 
@@ -107,7 +107,12 @@ def open_file(path: str | os.PathLike[str], flags: int) -> int:
         links = 0
         while remaining:
             name = remaining.pop(0)
-            child = step(name, current)
+            try:
+                child = step(name, current)
+            except FileNotFoundError:
+                if remaining or not flags & os.O_CREAT:
+                    raise
+                return os.open(name, flags | os.O_NOFOLLOW, 0o666, dir_fd=current)
             status = os.fstat(child)
             if not stat.S_ISLNK(status.st_mode):
                 current = child
