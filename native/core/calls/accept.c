@@ -58,8 +58,9 @@ bool wake_waiter(Object listener)
 
 bool handle_accept(struct call *call)
 {
-    int flags = accept_flags(call), sock = caller_copy(call, INT_ARGUMENT(call, 0));
-    Object listener = lookup(core.listeners_by_cookie, cookie_of(sock));
+    Object cookie;
+    int flags = accept_flags(call), sock = caller_copy_socket(call, &cookie);
+    Object listener = lookup(core.listeners_by_cookie, cookie);
     if (!listener || flags & ~(SOCK_NONBLOCK | SOCK_CLOEXEC) || IS(call->program, strays) ||
         GET_INT(listener, program) != GET_INT(call->program, number))
         return false;

@@ -120,8 +120,7 @@ bool handle_connect(struct call *call)
     if (is_link_local(attempt.note.server) ||
         contains(GET(GET(call->program, interruptions), connects), caller_thread(call)))
         return false;
-    attempt.sock = caller_copy(call, attempt.number);
-    attempt.cookie = cookie_of(attempt.sock);
+    attempt.sock = caller_copy_socket(call, &attempt.cookie);
     Object end = lookup(core.ends_by_cookie, attempt.cookie);
     if (end) {
         long kind = GET_INT(end, kind);

@@ -27,7 +27,9 @@ static Object value_after(const struct call *call, Object end)
 /* Return whether the call's socket is a real TCP connection that will not be replaced. */
 static bool is_final_tcp(const struct call *call)
 {
-    Object cookie = cookie_of(caller_copy(call, INT_ARGUMENT(call, 0))), end = lookup(core.ends_by_cookie, cookie);
+    Object cookie;
+    caller_copy_socket(call, &cookie);
+    Object end = lookup(core.ends_by_cookie, cookie);
     return end && GET_INT(end, kind) != UNIX && !contains(FINAL(GET(core.worker, background)), cookie);
 }
 
@@ -38,8 +40,9 @@ bool handle_setsockopt(struct call *call)
         return is_final_tcp(call) && leave_to_kernel(call);
     if (INT_ARGUMENT(call, 1) != IPPROTO_TCP || name == TCP_INFO || name == TCP_FASTOPEN_CONNECT)
         return false;
-    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
-    Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
+    Object cookie;
+    int sock = caller_copy_socket(call, &cookie);
+    Object end = lookup(core.ends_by_cookie, cookie);
     if (end && contains(FINAL(GET(core.worker, background)), cookie))
         return false;
     if (!end) {
@@ -70,8 +73,8 @@ static bool handle_error(const struct call *call)
            background = FINAL(GET(core.worker, background));
     if (!length(held) && !length(remote) && !length(background) && !length(FINAL(GET(core.handshakes, by_cookie))))
         return leave_to_kernel(call);
-    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
-    Object cookie = cookie_of(sock);
+    Object cookie;
+    int sock = caller_copy_socket(call, &cookie);
     if (contains(held, cookie))
         return false;
     if (contains(background, cookie))
@@ -85,8 +88,9 @@ bool handle_getsockopt(struct call *call)
         return handle_error(call);
     if (INT_ARGUMENT(call, 1) != IPPROTO_TCP)
         return false;
-    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
-    Object end = lookup(core.ends_by_cookie, cookie_of(sock));
+    Object cookie;
+    caller_copy_socket(call, &cookie);
+    Object end = lookup(core.ends_by_cookie, cookie);
     if (!end)
         return false;
     if (GET_INT(end, kind) != UNIX)

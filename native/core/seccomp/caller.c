@@ -44,23 +44,36 @@ Object caller_process(const struct call *call)
     return known ? known : METHOD(call->program, group, thread);
 }
 
-/* Python opens the pidfd at a thread's first call, and raises any error. */
-static int copy_descriptor(const struct call *call, int number, bool may_be_closed)
+/* Python opens the pidfd at a thread's first call, and raises any error. `cookie` is set only for some sockets. */
+static int copy_descriptor(const struct call *call, int number, bool may_be_closed, uint64_t *cookie)
 {
     Object pidfd = lookup(GET(call->program, _pidfds), caller_thread(call));
     long copy = pidfd ? syscall(SYS_pidfd_getfd, as_int(pidfd), number, 0) : -1;
     if (pidfd && copy < 0 && errno == EBADF && may_be_closed)
         return -1;
-    if (copy >= 0 && getsockopt((int)copy, SOL_SOCKET, SO_TYPE, NULL, &(socklen_t){0}) && errno == ENOTSOCK)
+    if (copy >= 0 && getsockopt((int)copy, SOL_SOCKET, SO_COOKIE, cookie, &(socklen_t){sizeof *cookie}) &&
+        errno == ENOTSOCK)
         return own(as_int(PYTHON(harmless_copy, integer(copy)))); /* closing a file may block */
     return own(copy >= 0 ? copy : as_int(METHOD(call->program, copy, call_object(call), integer(number))));
 }
 
 /* Duplicate one of the caller's descriptors. Raises if it is not open. */
-int caller_copy(const struct call *call, int number) { return copy_descriptor(call, number, false); }
+int caller_copy(const struct call *call, int number) { return copy_descriptor(call, number, false, &(uint64_t){0}); }
+
+/* Duplicate the socket in the call's first argument, and set its cookie. Raises if that is no open socket. */
+int caller_copy_socket(const struct call *call, Object *cookie)
+{
+    uint64_t known = 0;
+    int copy = copy_descriptor(call, INT_ARGUMENT(call, 0), false, &known);
+    *cookie = known ? unsigned_integer(known) : cookie_of(copy);
+    return copy;
+}
 
 /* Duplicate one of the caller's descriptors. Return -1 if it is not open. */
-int caller_copy_if_open(const struct call *call, int number) { return copy_descriptor(call, number, true); }
+int caller_copy_if_open(const struct call *call, int number)
+{
+    return copy_descriptor(call, number, true, &(uint64_t){0});
+}
 
 /* Return the caller's process if that is known and has the same descriptors, or else the thread. Threads thus share the
  * cached files, which a program such as Go's would otherwise need for each pair of a thread and a number.

@@ -272,8 +272,13 @@ static int copy_placeholder(Object record, Object cookie)
         return -1;
     long copy = syscall(SYS_pidfd_getfd, as_int(pidfd), number, 0);
     uint64_t found;
-    if (copy < 0 || getsockopt(own(copy), SOL_SOCKET, SO_COOKIE, &found, &(socklen_t){sizeof found}))
+    if (copy < 0)
         return -1;
+    if (getsockopt((int)copy, SOL_SOCKET, SO_COOKIE, &found, &(socklen_t){sizeof found})) {
+        own(as_int(PYTHON(harmless_copy, integer(copy))));
+        return -1;
+    }
+    own(copy);
     return found == as_unsigned(cookie) ? (int)copy : -1;
 }
 
@@ -318,7 +323,10 @@ static bool make_ready(Object record, Object cookie)
 static void on_event(void *argument)
 {
     Object cookie = unsigned_integer(*(uint64_t *)argument), record = record_of(cookie);
-    if (record && (GET(record, ready_since) != Py_None || !make_ready(record, cookie)))
+    if (!record)
+        return;
+    core.pending_slots[0] = (uint64_t)GET_INT(GET(record, program), number) << 32; /* the owner of this work */
+    if (GET(record, ready_since) != Py_None || !make_ready(record, cookie))
         METHOD(record, escalate);
 }
 
@@ -329,4 +337,5 @@ void placeholders_serve(void)
     int count = epoll_wait(core.placeholders_epoll, ready, MAX_EVENTS, 0);
     for (int at = 0; at < count; at++)
         guarded(on_event, &(uint64_t){ready[at].data.u64});
+    core.pending_slots[0] = 0;
 }

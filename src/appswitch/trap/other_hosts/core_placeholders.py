@@ -20,7 +20,7 @@ from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.table.connections.ends import End
 from appswitch.trap.answering.waiting_calls import WaitingCall
-from appswitch.trap.events import Events
+from appswitch.trap.events import NOBODY, Events
 from appswitch.trap.other_hosts.background import Background
 from appswitch.trap.other_hosts.handshakes import SLOW_AFTER
 from appswitch.trap.program import TrappedProgram
@@ -89,17 +89,20 @@ class CorePlaceholders:
     def __init__(
         self, events: Events, background: Mapping[int, Background], take_over: Callable[[CorePlaceholder], Background]
     ) -> None:
-        self._events, self._background, self.take_over = events, background, take_over
+        self._events, self._background, self._take_over = events, background, take_over
         self.is_enabled: Final = not features.left_out(features.CORE_PLACEHOLDER)
         #: Reports the cookie of a placeholder whose handshake has ended, or which the program has used.
         self._epoll = select.epoll()
         self.fd: Final = self._epoll.fileno()
         events.add_listener(self.fd)
-        self._timer = Timer(events, self._escalate_slow)
+        self._timer = Timer(events, events.owned_by(NOBODY, self._escalate_slow))
         self.checking = False
-        self._hold_timer = Timer(events, self._end_holds)
+        self._hold_timer = Timer(events, events.owned_by(NOBODY, self._end_holds))
         self._max_hold = 0.0
         self.holding = False
+
+    def take_over(self, connect: CorePlaceholder) -> Background:
+        return self._events.owned_by(connect.program.number, self._take_over)(connect)
 
     def check_soon(self) -> None:
         self.checking = True
