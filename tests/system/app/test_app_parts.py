@@ -82,7 +82,8 @@ def test_the_servers_host_checks_needs_too(pair, parts):
     parts["pay.shop/api"]("v = udp(); v.sendto(b'', ('127.0.0.1', 85)); echo(v)")
     port = parts["pay.shop/api"]("v.getsockname()[1]")
     assert [parts[label](f"ask('pay.shop', {port})") for label in ("shop/api", "shop/db")] == [ALLOWED[1], DENIED[1]]
-    assert "shop/db is strict, and pay.shop/api is not in its needs" in [row["rule"] for row in pair[1].ask("denials")]
+    rules = [row["rule"] for row in pair[1].ask("denials")]
+    assert "shop/db is strict, and pay.shop/api is not in its needs or calls" in rules
 
 
 @pytest.mark.slow

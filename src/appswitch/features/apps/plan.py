@@ -8,11 +8,13 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from appswitch.control.errors import SwitchError
+from appswitch.features.apps import hostnames
 from appswitch.features.apps.file.document import EXTERNAL, LISTEN, ONCE
+from appswitch.features.apps.hostnames import HOST_VARIABLE, INSTANCE_VARIABLE
 from appswitch.features.apps.sandbox.settings import SandboxSettings, prefixed
 from appswitch.model.apps import app_tags
 from appswitch.model.serving import placement
@@ -23,7 +25,7 @@ from appswitch.text.similar import similar_names
 TRANSPORT_OPTION = "--transport=tcp"
 MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
 #: The environment variables that every part gets.
-APP_VARIABLE, PART_VARIABLE, INSTANCE_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PART", "APPSWITCH_INSTANCE"
+APP_VARIABLE, PART_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PART"
 URL_VARIABLE = "APPSWITCH_URL"
 #: Names the parts that a part needs, so that it gets another worker than theirs (`launch.peer_names`).
 NEEDS_VARIABLE = "APPSWITCH_NEEDS"
@@ -31,6 +33,7 @@ NEEDS_VARIABLE = "APPSWITCH_NEEDS"
 OPTIONAL_PORTS_VARIABLE = "PYTEST_APPSWITCH_OPTIONAL_PORTS"
 #: foreman's variable for a process's name and number, such as `web.1`.
 PROCESS_VARIABLE = "PS"
+_HOSTNAME_OPTION = "--hostname="
 
 
 class Part(NamedTuple):
@@ -57,6 +60,13 @@ class Part(NamedTuple):
     # A runner up to 0.5.0 takes none of the following fields, so they have defaults and are sent by name.
     stop_timeout: float | None = None  # seconds from its stop signal to SIGKILL, if the file sets them
     is_scalable: bool = False  # its file has `instances`, so it may run on several hosts
+    is_per_host: bool = False  # it is a step that counts as finished only on the host where it has run
+
+    @property
+    def hostname(self) -> str:
+        """Its own hostname before the variables are expanded, or ""."""
+        given = (option for option in self.options if option.startswith(_HOSTNAME_OPTION))
+        return next(given, "").removeprefix(_HOSTNAME_OPTION)
 
     @property
     def has_exclusive_ports(self) -> bool:
@@ -106,6 +116,11 @@ class Part(NamedTuple):
         """Return the options of `appswitch run`. The default transport is not in `options`, so it restarts no part."""
         has_transport = any(option.startswith("--transport=") for option in self.options)
         return [*self.options, *link_options(self.links), *([] if has_transport else [TRANSPORT_OPTION])]
+
+    def instance_arguments(self, instance: int, host: str) -> list[str]:
+        """Return `arguments` with the hostname of one instance on the host of that name."""
+        own = _HOSTNAME_OPTION + hostnames.expand(self.hostname, instance, host)
+        return [own if argument.startswith(_HOSTNAME_OPTION) else argument for argument in self.arguments()]
 
     def variables(self, instance: int) -> dict[str, str]:
         """Return the variables that an instance gets in addition to the shell's."""
@@ -189,16 +204,30 @@ class Plan(NamedTuple):
         """The keys that each part depends on, by key."""
         return {key: part.needs for key, part in self.parts.items()}
 
-    def variables(self, part: Part, instance: int) -> dict[str, str]:
-        """Return `Part.variables`, and the names of the parts that it needs, if any."""
+    def variables(self, part: Part, instance: int, host: str) -> dict[str, str]:
+        """Return `Part.variables`, the name of its host, and the names of the parts that it needs, if any."""
         needs = [placement.part_name(self.parts[key].label) for key in part.needs if key in self.parts]
-        return part.variables(instance) | ({NEEDS_VARIABLE: " ".join(needs)} if needs else {})
+        variables = part.variables(instance) | {HOST_VARIABLE: hostnames.host_label(host)}
+        return variables | ({NEEDS_VARIABLE: " ".join(needs)} if needs else {})
 
     def select(self, selectors: Sequence[str], *, with_needs: bool = False) -> list[str]:
         """Return the keys of the parts to start, or all without `selectors`. Raises SwitchError for an unknown one."""
         keys = select({key: part.label for key, part in self.parts.items()}, selectors)
         chosen = {*keys, *(needed(self.graph, keys) if with_needs else ())}
         return [key for key, part in self.parts.items() if key in chosen and part.kind != EXTERNAL]
+
+    def host_steps(self, keys: Iterable[str]) -> set[str]:
+        """Return the `per-host` steps that a host must run with these parts: those they need, and those none needs."""
+        steps = {key for key, part in self.parts.items() if part.is_per_host}
+        own = self.parts.keys() & keys
+        unneeded = {key for key in steps if not self.parts[key].is_needed} if own - steps else set()
+        graph = {key: [need for need in needs if need in steps] for key, needs in self.graph.items()}
+        return unneeded | needed(graph, own | unneeded)
+
+    def with_host_steps(self, keys: Collection[str]) -> list[str]:
+        """Return these keys and their `host_steps`, in dependency order."""
+        chosen = {*keys, *self.host_steps(keys)}
+        return [key for key in self.parts if key in chosen]
 
 
 def digest(file: str, name: str) -> str:

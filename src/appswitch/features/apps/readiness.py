@@ -7,6 +7,7 @@ process that starts the parts. A *marker* is a name that is registered only to a
 from __future__ import annotations
 
 import os
+import socket
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
@@ -80,6 +81,11 @@ class Observation(NamedTuple):
     taken: tuple[tuple[int, str], ...] = ()  # the ports of the host that the focus could not give it, and why
     host: str | None = None  # this host's name in its cluster
     parts: tuple[tuple[str, str], ...] = ()  # the labels and hosts of the parts that run in the cluster
+
+    @property
+    def host_name(self) -> str:
+        """This host's name in its cluster, or else the machine's hostname."""
+        return self.host or socket.gethostname()
 
     def listeners_of(self, program: ObservedProgram) -> list[ObservedListener]:
         return [listener for listener in self.listeners if not listener.host and listener.program == program.number]
@@ -175,8 +181,15 @@ def is_ready_here(part: Part, observation: Observation) -> bool:
     return part.kind == RUN and any(unmet_condition(part, program, observation) is None for program in programs)
 
 
+def is_announced_here(part: Part, observation: Observation) -> bool:
+    """Return whether this host holds a part's marker."""
+    return "" in observation.hosts.get(part.marker or "", ())
+
+
 def is_ready_anywhere(part: Part, observation: Observation) -> bool:
     """Return whether a part that this runner does not run is ready: on another host, under systemd, or external."""
+    if part.is_per_host:
+        return is_announced_here(part, observation)
     if part.marker in observation.hosts or is_ready_here(part, observation):
         return True
     healthy = [listener for listener in observation.listeners if listener.state in HEALTHY and serves(part, listener)]

@@ -46,6 +46,7 @@ class Session:
         self.takes_input = False  # released runners do not
         self.is_removing = False  # a part that was removed from the file is still stopping
         self.can_reconnect = False  # released runners cannot
+        self.expands_hostnames = False  # runners up to 0.7.0 do not
         self.can_roll = False  # runners up to 0.5.0 replace all instances at once
         self.deploy = DeployStatus()
         self.sandbox_digest = ""
@@ -129,6 +130,7 @@ class Session:
             self.takes_input = event.get("input", False)
             self.is_removing = event.get("removing", False)
             self.can_reconnect = event.get("reconnect", False)
+            self.expands_hostnames = event.get("hostnames", False)
             self.can_roll = "deploy" in event
             self.deploy = DeployStatus.from_json(event.get("deploy", {}))
             self.sandbox_digest = event.get("sandbox", "")

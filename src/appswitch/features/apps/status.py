@@ -37,7 +37,7 @@ class InstanceStatus(NamedTuple):
     failures: int = 0  # consecutive ones
     last_lines: Sequence[str] = ()  # the end of the output before the last failure
     stop_signal: int = signal.SIGTERM
-    hints: Sequence[str] = ()  # the switch's notices about the process that failed last
+    hints: Sequence[str] = ()  # possible causes of a failure, such as the switch's notices about the last one
     stop_timeout: float | None = None
     is_outdated: bool = False  # a deploy has yet to replace or remove it
 

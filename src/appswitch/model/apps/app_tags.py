@@ -103,4 +103,4 @@ def strict_denial(client_name: str | None, client_tags: Tags, server_name: str |
     client, server = label(client_name, client_tags), label(server_name, server_tags)
     if server == client or (server_name and needs & {server, f"{server_name}/*"}):
         return None
-    return f"{client} is strict, and {server or 'that program'} is not in its needs"
+    return f"{client} is strict, and {server or 'that program'} is not in its needs or calls"

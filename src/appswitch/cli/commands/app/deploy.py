@@ -13,7 +13,7 @@ from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.parsing.options import Values
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import status
+from appswitch.features.apps import hostnames, status
 from appswitch.features.apps.file.document import ONCE, format_names
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.session import Session
@@ -84,6 +84,16 @@ def check_old_runner(session: Session, options: DeployOptions, replaced: Collect
         warn(f"{cause}, so it replaces all instances at once, without a drain: to change that, {_NEW_RUNNER_ADVICE}")
 
 
+def check_no_hostname_variables(plan: Plan) -> None:
+    """Raise SwitchError if a `hostname` has a variable, which a runner up to 0.7.0 would not expand."""
+    for part in plan.parts.values():
+        if hostnames.has_variables(part.hostname):
+            raise SwitchError(
+                f"nothing was changed, because an older version of AppSwitch started {plan.name}, and cannot expand "
+                f"the hostname of {part.key}: {_NEW_RUNNER_ADVICE}"
+            )
+
+
 def warn_of_ignored_stop_timeouts(plan: Plan, keys: Collection[str]) -> None:
     """Warn if one of these parts, which a runner up to 0.5.0 supervises, has the key `stop-timeout`."""
     if any(plan.parts[key].stop_timeout is not None for key in keys):
@@ -149,6 +159,7 @@ def print_problems(errors: Printer, rows: Sequence[InstanceStatus], deploy: Depl
                 errors.print_last_lines(row, message)
             else:
                 print_stderr(message)
+                errors.print_hints(row)
         elif not row.is_ok:
             print_stderr(f"{row.name} is {row.state}" + (f": {row.detail}" if row.detail else ""))
     has_outdated = print_outdated(rows, deploy)

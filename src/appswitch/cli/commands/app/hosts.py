@@ -23,6 +23,7 @@ from appswitch.features.apps.file.document import RUN
 from appswitch.features.apps.part_set import PartSet
 from appswitch.features.apps.plan import Part, Plan
 from appswitch.features.apps.remote_parts import ClusterParts
+from appswitch.features.apps.runner import warnings
 from appswitch.features.apps.state import CopyRecord, StateDir
 
 FORCE = Option("--force", "", "move a singleton to this host, although another host has it")
@@ -52,7 +53,8 @@ class HostParts:
     def select(self, named: Sequence[str]) -> list[str]:
         """Return the keys for a command that has no --only and `is_limited`."""
         plan = self._plan
-        keys = [key for key in plan.select(named, with_needs=True) if key in self._keys]
+        own = plan.with_host_steps(self._keys)
+        keys = [key for key in plan.select(named, with_needs=True) if key in own]
         if named and (others := [key for key in plan.select(named) if key not in keys]):
             hosts = self._cluster.hosts_of(plan.parts[others[0]].label)
             where = f", but on {', '.join(hosts)}" if hosts else ""
@@ -85,7 +87,8 @@ class HostParts:
             self._file.write(None)
             remote_parts.remembered(self._run_dir, self._plan, forget=True)
         is_remembered = self._values.flag("--only") or self.is_limited or self._stored is not None
-        if is_remembered and (wanted := self._keys | set(keys)) != self._stored:
+        wanted = self._keys | (set(keys) - self._plan.host_steps(keys))  # such a step comes and goes with its parts
+        if is_remembered and wanted != self._stored:
             self._file.write(wanted)
 
 
@@ -107,6 +110,8 @@ def check_parts(values: Values, run_dir: RunDir, plan: Plan, keys: Collection[st
                 f"{part.key} already runs on {hosts}, so its clients and their writes will be divided between the "
                 f"hosts: {advice}"
             )
+    for warning in warnings.shared_hostnames(parts, {part.key: cluster.hosts_of(part.label) for part in parts}):
+        warn(warning)
     assigned = [part.label for part in parts if part.label in cluster.remembered.singletons]
     return assigned if values.flag(FORCE.name) else []
 

@@ -73,6 +73,9 @@ class Printer:
         heading = "Its last lines:" if row.last_lines else "It wrote nothing."
         self.write(f"appswitch: {logs.clean(problem)}. {heading}\n")
         self.lines(LogLine(0, row.name, text) for text in row.last_lines)
+        self.print_hints(row)
+
+    def print_hints(self, row: InstanceStatus) -> None:
         self.write("".join(f"appswitch: {row.name}: {logs.clean(hint)}\n" for hint in row.hints))
 
     def print_urls(self, heading: str, urls: Mapping[str, str]) -> None:

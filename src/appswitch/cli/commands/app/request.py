@@ -76,7 +76,7 @@ class StartRequest:
         env_files: Sequence[Path] | None = None,
     ) -> None:
         self.plan = plan
-        self.keys = keys
+        self.keys = plan.with_host_steps(keys)
         self._options = options
         self._distributed = distributed
         self._restart = list(restart)
@@ -85,7 +85,7 @@ class StartRequest:
         self._env_files = env_files
         self._placement = placement
         self.state = placement.state
-        self.names = [name for key in keys for name in plan.parts[key].instance_names]
+        self.names = [name for key in self.keys for name in plan.parts[key].instance_names]
         self.errors = Printer(self.names, 2)
         self.has_joined = False  # whether a runner was already up
         self.is_quiet = False  # whether its log lines are currently suppressed
@@ -216,6 +216,8 @@ class StartRequest:
         if not self._for_command and self.needs_new_runner():
             self.stop_old_runner()
             return Phase.CONNECTING
+        if not self._for_command and not session.expands_hostnames:
+            deploy.check_no_hostname_variables(self.plan)
         if not self._for_command and not session.can_roll:
             deploy.check_no_step_runs(self.plan, session.rows)
             deploy.check_old_runner(session, self._options, self._restart or self.keys)

@@ -54,7 +54,7 @@ def export(values: Values, args: list[str]) -> int:
         )
     if settings.user is not None and (ports := host_ports.chosen(values, plan)):  # that user cannot read our file
         settings = settings._replace(host_ports=show_ports(ports))
-    keys = plan.select(args[1:], with_needs=not values.flag("--only"))
+    keys = plan.with_host_steps(plan.select(args[1:], with_needs=not values.flag("--only")))
     units = systemd.units(plan, keys, settings)
     run_dir = switches.run_dirs(values)[0]
     taken = _check_other_hosts(values, run_dir, plan, keys)
@@ -153,6 +153,7 @@ def exec_part(values: Values, args: list[str]) -> int:
     _wait_for_system_switch(values)
     own = [(copy, record) for copy, record in app_copy.live_copies(values) if record.digest == plan.digest]
     run_dir = switches.ensure(values, plan, own)
+    host = readiness.observe(run_dir, plan.digest).host_name
     if values.flag("--marker"):
         if part.marker is None:
             raise SwitchError(f"{part.key} no longer needs a marker: export the units again")
@@ -164,9 +165,9 @@ def exec_part(values: Values, args: list[str]) -> int:
         _wait_for_parts(run_dir, plan, lambda observed: _unmet_needs(run_dir, plan, part, observed))
         hosts.check_parts(values, run_dir, plan, keys, remote_parts.find(run_dir, plan, ask_hosts=part.is_singleton))
         open_options = [f"--open={procfile.expected_port(part.command, part.env['PORT'])}"] if part.opens_any else []
-        options = [*part.arguments(), *open_options]
+        options = [*part.instance_arguments(number, host), *open_options]
         command = args[1:] or part.command
-    launch = plan.launch(options, part.folder, app_copy.environment(), plan.variables(part, number))
+    launch = plan.launch(options, part.folder, app_copy.environment(), plan.variables(part, number, host))
     app_copy.create_folders(plan, keys)
     os.chdir(launch.folder)
     become(run_command(run_dir, launch.options, command), launch.env)

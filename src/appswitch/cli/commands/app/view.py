@@ -23,6 +23,7 @@ from appswitch.cli.output.formatting import Row, report, terminal_width
 from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.features.apps import discovery, listing, logs
 from appswitch.features.apps.file.document import EXTERNAL
+from appswitch.features.apps.runner import warnings
 from appswitch.features.apps.session import Session
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.features.forward.job import shown_command
@@ -190,6 +191,8 @@ def print_stored(printer: Printer, lines: Iterator[logs.LogLine]) -> None:
 
 def check(values: Values, _: list[str]) -> int:
     plan = app_copy.load(values)
+    for warning in warnings.shared_hostnames(plan.parts.values(), {}):
+        warn(warning)
     rows = [
         {
             "app": plan.name,

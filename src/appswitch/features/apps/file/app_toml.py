@@ -6,6 +6,7 @@ import tomllib
 from collections.abc import Callable, Collection
 from typing import Any
 
+from appswitch.features.apps import hostnames
 from appswitch.features.apps.file import allow_lists, document
 from appswitch.features.apps.file.document import (
     EXTERNAL,
@@ -33,11 +34,13 @@ _OPTIONS = {field.option: field for field in FIELDS if field not in _WITHOUT_KEY
 _PART_KEYS = (
     *_KINDS,
     "needs",
+    "calls",
     "dir",
     "env",
     "env-file",
     "instances",
     "singleton",
+    "per-host",
     "restart",
     "ready",
     "stop-signal",
@@ -46,13 +49,15 @@ _PART_KEYS = (
 )
 _SHARED_OPTIONS = (allow_lists.ALLOW, allow_lists.AUDIT, ProgramSpec.exclusive_ports.option)
 _TOP_KEYS = ("name", "ip", "strict", "env", "env-file", "host-ports", *_SHARED_OPTIONS)
-_INCLUDE_KEYS = (INCLUDE, "needs", "env")
+_INCLUDE_KEYS = (INCLUDE, "needs", "calls", "env")
 #: Maps the keys of Compose and other tools to ours, for suggestions in error messages.
 _SYNONYMS = {
     "command": RUN,
     "cmd": RUN,
     "depends-on": "needs",
     "after": "needs",
+    "each-host": "per-host",
+    "every-host": "per-host",
     "environment": "env",
     "dotenv": "env-file",
     "working-dir": "dir",
@@ -183,6 +188,8 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
         key in ("instances", "singleton", "ready", "health") or (key, value) == ("restart", "always")
     ):
         raise ValueError("does not apply to a step that runs once: remove it, or use run")
+    if entry.kind != ONCE and key == "per-host":
+        raise ValueError("applies only to a step, which has once: to run this part on a host, name it in --only there")
     match key, value:
         case "run" | "once", str(text) if text.strip():
             entry.command = document.shell_command(document.check_value(text))
@@ -201,7 +208,11 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
         case "outside", _:
             raise ValueError(f'takes "HOST:PORT", or a list of those, not {format_value(value)}')
         case "needs", _:
-            entry.needs = list(dict.fromkeys(name.strip().lower() for name in _to_strings(value)))
+            entry.needs = _to_part_names(value)
+        case "calls", _:
+            entry.calls = _to_part_names(value)
+        case "hostname", _:
+            entry.options[key] = [hostnames.check(_to_string(value))]
         case "dir", _:
             entry.dir = _to_string(value)
         case "env", _:
@@ -214,7 +225,9 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
             raise ValueError(f"takes a whole number from 1 to {document.MAX_INSTANCES}, not {format_value(value)}")
         case "singleton", bool(singleton):
             entry.singleton = singleton
-        case "singleton", _:
+        case "per-host", bool(per_host):
+            entry.per_host = per_host
+        case "singleton" | "per-host", _:
             raise ValueError(f"takes true or false, not {format_value(value)}")
         case "restart", str(word) if word.lower() in document.RESTARTS:
             entry.restart = word.lower()
@@ -261,6 +274,10 @@ def _to_string(value: object) -> str:
 
 def _to_strings(value: object) -> list[str]:
     return [_to_string(item) for item in (value if isinstance(value, list) else [value])]
+
+
+def _to_part_names(value: object) -> list[str]:
+    return list(dict.fromkeys(name.strip().lower() for name in _to_strings(value)))
 
 
 def _to_env_files(value: object) -> list[str]:

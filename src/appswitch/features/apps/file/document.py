@@ -50,11 +50,13 @@ class AppEntry:
     target: str = ""  # an include's path, or an external application's name
     outside: list[str] = field(default_factory=list)  # each [LOCAL:]HOST:PORT, before variables are expanded
     needs: list[str] = field(default_factory=list)
+    calls: list[str] = field(default_factory=list)  # the entries that it may reach without waiting for them
     dir: str = "."
     env: dict[str, str] = field(default_factory=dict)
     env_files: list[str] | None = None  # None stands for those of its file
     instances: int = 1
     singleton: bool = False
+    per_host: bool = False
     restart: str = NEVER
     stop_signal: int = signal.SIGTERM
     stop_timeout: float | None = None
@@ -64,6 +66,11 @@ class AppEntry:
     opens_privately: bool = False  # likewise, but only for its own user
     options: dict[str, list[str]] = field(default_factory=dict)  # those of `appswitch run`, without `--`
     lines: dict[str, int] = field(default_factory=dict)  # the line number of each key
+
+    @property
+    def reaches(self) -> list[str]:
+        """The names of the entries to which `strict` lets it connect, unless they are steps."""
+        return list(dict.fromkeys([*self.needs, *self.calls]))
 
     def line_of(self, key: str) -> int:
         return self.lines.get(key, self.line)

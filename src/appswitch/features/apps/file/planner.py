@@ -4,8 +4,8 @@ It gives each part (an entry of a file) a virtual host (a name with its own IP),
 hosts), a position in the start order and, under `strict`, the tags that limit what it may connect to. It checks each
 part's options as the switch will, so that a mistake is reported with its line before anything starts.
 
-A name can have 128 characters. A part can have 256 host ports and 64 tags. With `strict`, each of its `needs` counts as
-a tag.
+A name can have 128 characters. A part can have 256 host ports and 64 tags. With `strict`, each of its `needs` and
+`calls` counts as a tag.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
 
+from appswitch.features.apps import hostnames
 from appswitch.features.apps.file import outside_parts
 from appswitch.features.apps.file.allow_lists import AUDIT, Outbound
 from appswitch.features.apps.file.document import (
@@ -172,7 +173,9 @@ class Planner:
         links |= {host.removesuffix(f".{scope.host}"): host for host in _hosts(scope)}
         for entry in scope.entries.values():
             if entry.kind != ONCE:
-                links |= dict.fromkeys([entry.name, *entry.options.get("hostname", ())], scope.host_of(entry))
+                links[entry.name] = scope.host_of(entry)
+                for hostname in entry.options.get("hostname", ()):
+                    links |= dict.fromkeys(hostnames.known_everywhere(hostname, entry.instances), scope.host_of(entry))
         return _valid_links(links)
 
     def _build_part(self, scope: _Scope, entry: AppEntry, needs: list[str], links: dict[str, str]) -> Part:
@@ -238,11 +241,12 @@ class Planner:
             opens_any=entry.opens_any,
             is_needed=False,
             stop_timeout=entry.stop_timeout,
+            is_per_host=entry.per_host,
         )
 
 
 def _included_scope(scope: _Scope, entry: AppEntry, needs: list[str]) -> _Scope:
-    dependencies = [scope.entries[name] for name in entry.needs if name in scope.entries]
+    dependencies = [scope.entries[name] for name in entry.reaches if name in scope.entries]
     targets = None
     if scope.source.document.strict or scope.outside_targets is not None:
         targets = [scope.target(other) for other in dependencies if other.kind != ONCE]
@@ -275,7 +279,7 @@ def _hosts(scope: _Scope) -> Iterator[str]:
 def _reachable_targets(scope: _Scope, entry: AppEntry) -> list[str]:
     """Return the targets that a part may reach, or an empty list if it is not restricted."""
     if scope.source.document.strict:
-        dependencies = [scope.entries[name] for name in entry.needs]
+        dependencies = [scope.entries[name] for name in entry.reaches]
         return [scope.target(other) for other in (entry, *dependencies) if other is entry or other.kind != ONCE]
     if scope.outside_targets is None:
         return []
@@ -300,22 +304,34 @@ def _shared_groups(document: AppFile) -> list[str]:
     return sorted(set().union(*groups)) if all(groups) else []
 
 
+def _check_references(document: AppFile, entry: AppEntry) -> None:
+    """Raise FileError if an entry needs or calls an unknown part, or calls a step."""
+    entries = document.entries
+    for key, names in (("needs", entry.needs), ("calls", entry.calls)):
+        for name in names:
+            if name not in entries:
+                similar = similar_names(name[:80], entries)
+                hint = f"did you mean {similar[0]}?" if similar else f"it has {', '.join(list(entries)[:30])}"
+                reason = f"{key}: this file has no part {format_value(name)}: {hint}"
+                raise FileError(document.path, entry.line_of(key), reason)
+    for name in entry.calls:
+        if entries[name].kind == ONCE:
+            reason = f"calls: {name} is a step, which serves no other part: to wait for it, move it to needs"
+            raise FileError(document.path, entry.line_of("calls"), reason)
+
+
 def _dependency_order(document: AppFile) -> list[AppEntry]:
     """Return the entries in dependency order, otherwise in file order. Raises FileError for unknown needs or cycles."""
     entries = document.entries
     for entry in entries.values():
-        for name in entry.needs:
-            if name not in entries:
-                similar = similar_names(name[:80], entries)
-                hint = f"did you mean {similar[0]}?" if similar else f"it has {', '.join(list(entries)[:30])}"
-                reason = f"needs: this file has no part {format_value(name)}: {hint}"
-                raise FileError(document.path, entry.line_of("needs"), reason)
+        _check_references(document, entry)
     sorter = TopologicalSorter({name: entry.needs for name, entry in entries.items()})
     try:
         sorter.prepare()
     except CycleError as error:
         cycle = error.args[1][::-1]
-        reason = f"the needs form a cycle ({' → '.join(cycle)}): remove one"
+        advice = "remove one, or move it to calls, which lets a part connect to another without waiting for it"
+        reason = f"the needs form a cycle ({' → '.join(cycle)}): {advice}"
         raise FileError(document.path, entries[cycle[0]].line_of("needs"), reason) from None
     order: list[AppEntry] = []
     while ready := sorter.get_ready():
@@ -332,6 +348,9 @@ def _run_arguments(path: str, entry: AppEntry, options: Options, tags: list[str]
     for tag in options.get("tag", ()):
         if (key := tag.partition("=")[0]) in app_tags.KEYS:
             raise FileError(path, entry.line_of("tag"), f"the tag {key} is set by AppSwitch: choose another key")
+    arguments = _as_arguments(options | {"tag": [*options.get("tag", ()), *tags]})
+    if "hostname" in options:
+        options = options | {"hostname": [hostnames.example(options["hostname"][0], entry.instances)]}
     if problem := _refusal_message(options):
         # Not every message names its option, so find the key whose removal changes the message.
         keys = [*(key for key in entry.options if problem.startswith(f"--{key} ")), *entry.options]
@@ -341,11 +360,11 @@ def _run_arguments(path: str, entry: AppEntry, options: Options, tags: list[str]
         raise FileError(path, entry.line_of(next(causes, "")), without_dashes)
     options = options | {"tag": [*options.get("tag", ()), *tags]}
     if problem := _refusal_message(options | {"tag": [*options["tag"], f"{app_tags.MANAGED}=true"]}):
-        reason = f"[{entry.name}] has too many tags, and with strict each of its needs is one ({problem})"
-        raise FileError(path, entry.line_of("needs"), reason)
+        reason = f"[{entry.name}] has too many tags, and with strict each of its needs and calls is one ({problem})"
+        raise FileError(path, entry.line_of("needs" if entry.needs else "calls"), reason)
     if problem := _refusal_message(options | {"link": [*options.get("link", ()), *map("=".join, links.items())]}):
         raise FileError(path, entry.line, f"the application has too many parts with long names ({problem})")
-    return _as_arguments(options)
+    return arguments
 
 
 def _as_arguments(options: Options) -> list[str]:

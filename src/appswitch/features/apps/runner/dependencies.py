@@ -62,14 +62,31 @@ def serving_rows(local: Mapping[str, Sequence[InstanceStatus]]) -> dict[str, Seq
 
 def steps_finished_elsewhere(part: Part, parts: Mapping[str, Part], observation: Observation) -> set[str]:
     """Return the keys of the steps that a part needs, and that another host announces as finished."""
-    needs = (parts[key] for key in part.needs)
+    needs = (parts[key] for key in part.needs if not parts[key].is_per_host)
     return {need.key for need in needs if need.kind == ONCE and readiness.other_hosts(need, observation)}
+
+
+def remote_step_hints(
+    part: Part, parts: Mapping[str, Part], local_keys: Collection[str], observation: Observation
+) -> list[str]:
+    """Name each step of a started part that has run only on other hosts, because the part may lack its files."""
+    hints = []
+    for step in (parts[key] for key in part.needs if key in parts and key not in local_keys):
+        if step.kind == ONCE and not readiness.is_announced_here(step, observation):
+            hosts = format_names(readiness.other_hosts(step, observation)) or "another host"
+            hints.append(
+                f"its step {step.key} ran only on {hosts}: if that makes files which {part.key} needs, add "
+                f"`per-host = true` to [{step.key.rpartition('/')[2]}]"
+            )
+    return hints
 
 
 def advice(absent: Sequence[Part], *, distributed: bool) -> str:
     """Say how to end a wait for parts that do not run here. Return "" if there are none."""
     actions = [f"start the application {need.host}" for need in absent if need.kind == EXTERNAL]
-    keys = [need.key for need in absent if need.kind != EXTERNAL]
+    keys = [need.key for need in absent if need.kind != EXTERNAL and not need.is_per_host]
+    if steps := [need.key for need in absent if need.is_per_host]:
+        actions.append(f"run `appswitch app up -d {' '.join(steps)}` on this host")
     if keys and distributed:
         command = f"appswitch app up -d --only {' '.join(keys)}"
         actions.append(f"run `{command}` on one host, unless a host is already starting {format_names(keys)}")

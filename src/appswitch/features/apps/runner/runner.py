@@ -231,7 +231,7 @@ class Runner:
         try:
             self._observation = readiness.observe(self._run_dir, self.plan.digest, readiness.names_of(self.plan))
         except SwitchError as error:  # the switch may be restarting
-            self._observation = Observation(self._observation.cluster)
+            self._observation = Observation(self._observation.cluster, host=self._observation.host)
             self._is_switch_down = True
             self._observe_at = time.monotonic() + polling.poll_interval(polling.PORT_WATCH_TIME)
             for instance in self.all_instances():
@@ -441,6 +441,7 @@ class Runner:
         instance.slow_start_reported = False
         instance.opened = {}
         instance.notices.clear()
+        instance.hints = instance.hints or self._step_hints(part)
         launch = self._launch_of(instance, instance.shell)
         try:
             instance.child = PartProcess(
@@ -460,9 +461,15 @@ class Runner:
 
     def _launch_of(self, instance: PartInstance, shell: Mapping[str, str]) -> Invocation:
         part = instance.part
-        variables = {"PAGER": "cat", "GIT_PAGER": "cat", **self.plan.variables(part, instance.number)}
+        host = self._observation.host_name
+        variables = {"PAGER": "cat", "GIT_PAGER": "cat", **self.plan.variables(part, instance.number, host)}
         plan = self.plan._replace(sandbox=instance.sandbox)
-        return plan.launch([*part.arguments(), MANAGED_OPTION], part.folder, shell, variables)
+        return plan.launch(
+            [*part.instance_arguments(instance.number, host), MANAGED_OPTION], part.folder, shell, variables
+        )
+
+    def _step_hints(self, part: Part) -> tuple[str, ...]:
+        return tuple(dependencies.remote_step_hints(part, self.plan.parts, self._instances, self._observation))
 
     def _changed_variables(self, old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
         if sandbox := self.plan.sandbox:
@@ -498,7 +505,8 @@ class Runner:
         if state in (status.FAILED, status.RESTARTING, status.EXITED):
             instance.last_lines = child.screen.last_lines()
         if state in (status.FAILED, status.RESTARTING):
-            instance.hints = (*instance.notices, *exits.privilege_hints(instance.last_lines, os.geteuid()))
+            privilege_hints = exits.privilege_hints(instance.last_lines, os.geteuid())
+            instance.hints = (*instance.notices, *privilege_hints, *self._step_hints(part))
             instance.failures += 1
         if state == status.RESTARTING:
             delay = exits.restart_delay(instance.failures)

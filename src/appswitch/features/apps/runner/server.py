@@ -285,6 +285,7 @@ class _Server:
             "input": True,
             "prompts": runner.prompts(),
             "reconnect": True,
+            "hostnames": True,
             "deploy": runner.deploy.status()._asdict(),
             "removing": runner.is_removing,
             "sandbox": runner.plan.sandbox_digest,

@@ -1,11 +1,12 @@
-"""Finds what the runner warns of: changed variables, doubtful readiness, shared ports, and URLs that cannot work."""
+"""Finds what to warn of: changed variables, doubtful readiness, shared ports and hostnames, and unusable URLs."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from appswitch.features.apps.file.document import START
+from appswitch.features.apps import hostnames
+from appswitch.features.apps.file.document import RUN, START, format_names
 from appswitch.features.apps.plan import Part
 from appswitch.features.apps.readiness import Observation, ObservedListener
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
@@ -53,6 +54,21 @@ def early_readiness(part: Part, listeners: Iterable[ObservedListener]) -> str | 
         f"parts that need it may start too early: add `ready = PORT` to [{part.key.rpartition('/')[2]}], with its "
         "server's port"
     )
+
+
+def shared_hostnames(parts: Iterable[Part], other_hosts: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    """Yield a warning for each way in which instances share a hostname. `other_hosts` also run the parts, by key."""
+    effect = "so a connection to it may reach any of them"
+    first_keys: dict[str, str] = {}
+    for part in (each for each in parts if each.kind == RUN and each.hostname):
+        name = part.hostname
+        if part.instances > 1 and hostnames.INSTANCE not in name:
+            yield f"the instances of {part.key} share the hostname {name}, {effect}: add {hostnames.INSTANCE} to it"
+        if (hosts := other_hosts.get(part.key)) and hostnames.HOST not in name:
+            sharing = f"the instances of {part.key} here and on {format_names(hosts)}"
+            yield f"{sharing} share the hostname {name}, {effect}: add {hostnames.HOST} to it"
+        if (first := first_keys.setdefault(name.lower(), part.key)) != part.key:
+            yield f"{first} and {part.key} share the hostname {name}, {effect}: change one"
 
 
 def shared_ports(observation: Observation) -> set[tuple[int, tuple[str, ...]]]:

@@ -1,0 +1,81 @@
+"""An application behaves on several hosts as on one: its hostnames, its calls back, its steps, and its reports."""
+
+import pytest
+
+from support import released
+from support.program import wait_until
+from system.app.fixtures import folder_on
+from system.hosts.conftest import hosts
+
+__all__ = ["folder_on", "hosts"]
+
+WORKERS = """
+    strict = true
+    [files]
+    once = "mkdir -p made"
+    per-host = true
+    [api]
+    run = "cd made && exec SERVE 8080"
+    needs = ["files"]
+    calls = ["worker"]
+    [worker]
+    run = "cd made && APPSWITCH_PART=$APPSWITCH_HOST exec SERVE 0.0.0.0:8793"
+    instances = 2
+    hostname = "w-${APPSWITCH_HOST}-${APPSWITCH_INSTANCE}"
+    needs = ["files", "api"]
+    ready = 8793
+"""
+
+
+def pair(hosts, folder_on, text, command_of_b=None):
+    lab = hosts(2)
+    if command_of_b:
+        released.use(lab[1], command_of_b)
+    lab[0].up("--node-interface", "eth0", "--node-name", "a")
+    lab[1].up("--join", lab[0].token(), "--node-name", "b")
+    return lab, *(folder_on(host, "shop", text) for host in lab)
+
+
+def assert_each_worker_is_reached(lab, a, b):
+    assert "warning" not in a.app("up", "-d", "--only", "api", "worker").stderr
+    assert "warning" not in b.app("up", "-d", "--only", "worker").stderr
+    lab.await_same_tables(lambda rows: len(rows) == 5)
+    workers = [(host, number) for host in "ab" for number in (1, 2)]
+    for host, number in workers:
+        name = f"w-{host}-{number}"
+        wait_until(lambda name=name: lab[0].control("resolve", name).returncode == 0, lambda name=name: name)
+    answers = a.ask(*(f"8080>w-{host}-{number}:8793" for host, number in workers * 2))
+    assert answers == [f"shop/{host}#{number}" for host, number in workers * 2]
+
+
+@pytest.mark.slow
+def test_a_server_calls_back_each_worker_and_each_host_runs_its_step(hosts, folder_on):
+    lab, a, b = pair(hosts, folder_on, WORKERS)
+    assert_each_worker_is_reached(lab, a, b)
+    b.app("down", "worker")
+    assert "has none of its parts" in b.app("up", "-d", status=1).stderr
+
+
+@pytest.mark.extended
+def test_the_keys_work_under_a_released_switch(hosts, folder_on, appswitch_command, public):
+    lab, a, b = pair(hosts, folder_on, WORKERS, released.Versions(appswitch_command, public, "0.7.0").released)
+    b.write("app.toml", '[old]\nrun = "SERVE 1234"')
+    b.app("up", "-d", "--only", "old")
+    released.use(lab[1], appswitch_command)
+    b.write("app.toml", WORKERS)
+    assert "cannot expand the hostname of worker" in b.app("up", "-d", "--only", "worker", status=1).stderr
+    b.app("down")
+    assert_each_worker_is_reached(lab, a, b)
+
+
+@pytest.mark.extended
+def test_without_the_keys_the_messages_name_them(hosts, folder_on):
+    text = WORKERS.replace("per-host = true", "").replace('calls = ["worker"]', "").replace("${APPSWITCH_HOST}-", "")
+    lab, a, b = pair(hosts, folder_on, text)
+    a.app("up", "-d", "--only", "files", "api", "worker")
+    assert a.ask("8080>w-1:8793") == ["PermissionError"]
+    assert "shop/worker is not in its needs or calls" in str(lab[0].cli("denials"))
+    lab.await_same_tables(lambda rows: len(rows) == 3)
+    messages = b.app("up", "-d", "--only", "worker", status=1).stderr
+    assert "here and on a share the hostname" in messages
+    assert "its step files ran only on a: if that makes files which worker needs, add `per-host = true`" in messages
