@@ -10,7 +10,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 
 #: These commands print a notice if both switches are up, because the user may miss a service of the other one.
-_COMMANDS_WITH_NOTICE = ("run", "resolve", "status", "services")
+_COMMANDS_WITH_NOTICE = ("run", "resolve", "status", "services", "members")
 
 #: What `up` says of a switch that it has not started itself.
 ALREADY_UP = "is already up."
@@ -53,23 +53,47 @@ def shadowing_notice(uid: int) -> str:
     return detail and f"this is your own switch in {own_dir} (--switch own hides this line); {detail}"
 
 
+def is_unchosen_own(values: Values, run_dir: RunDir, uid: int) -> bool:
+    """Return whether `run_dir` has an ordinary user's own switch, which nobody has named, while root's is up."""
+    system_dir = RunDir(paths.SYSTEM_RUN_DIR)
+    if uid == 0 or run_dir == system_dir or paths.explicit_run_dir(values.one(RUN_DIR.name), os.environ) is not None:
+        return False
+    return bool(access_denial(uid)) or _is_up(system_dir, uid)
+
+
+def steps_to_system(uid: int) -> str:
+    """Return the commands after which a user's commands go to root's switch."""
+    steps = "stop your own switch with `appswitch down`"
+    if not access_denial(uid):
+        return steps
+    if (group := _socket_group()) is None:
+        return f"{steps}, have root give your group access with `appswitch up --socket-group GROUP`"
+    return f'{steps}, run `sudo usermod -aG {group} "$USER"`, log in again'
+
+
 def access_denial(uid: int) -> str:
     """Return an explanation if root has a switch that this user may not connect to, or else ""."""
     control = RunDir(paths.SYSTEM_RUN_DIR).control
     if uid == 0 or not os.path.exists(control) or os.access(control, os.W_OK):
         return ""
-    import grp  # imported late, because most runs return earlier
-
     fix = (
         "root can restart it with `appswitch down` and `appswitch up --socket-group GROUP`, and add you to that "
         "group; then log in again"
     )
-    try:
-        if gid := os.stat(control).st_gid:
-            fix = f"ask root to add you to the group {grp.getgrgid(gid).gr_name}, then log in again"
-    except (OSError, KeyError):
-        pass
+    if group := _socket_group():
+        fix = f"ask root to add you to the group {group}, then log in again"
     return f"you have no access to root's switch in {paths.SYSTEM_RUN_DIR}, so you do not see its services: {fix}"
+
+
+def _socket_group() -> str | None:
+    """Return the name of the group whose members may use root's switch, if there is one."""
+    import grp  # imported late, because most runs do not need it
+
+    try:
+        gid = os.stat(RunDir(paths.SYSTEM_RUN_DIR).control).st_gid
+        return grp.getgrgid(gid).gr_name if gid else None
+    except (OSError, KeyError):
+        return None
 
 
 def _is_up(run_dir: RunDir, uid: int) -> bool:

@@ -1,8 +1,12 @@
 """An application behaves on several hosts as on one: its hostnames, its calls back, its steps, and its reports."""
 
+import re
+
 import pytest
 
+from appswitch.control.requests import GetPartHosts
 from support import released
+from support.hosts import PATIENCE
 from support.program import wait_until
 from system.app.fixtures import folder_on
 from system.hosts.conftest import hosts
@@ -79,3 +83,22 @@ def test_without_the_keys_the_messages_name_them(hosts, folder_on):
     messages = b.app("up", "-d", "--only", "worker", status=1).stderr
     assert "here and on a share the hostname" in messages
     assert "its step files ran only on a: if that makes files which worker needs, add `per-host = true`" in messages
+
+
+@pytest.mark.slow
+def test_a_spare_host_runs_commands_and_names_an_unreachable_host(hosts, folder_on):
+    lab, a, b = pair(hosts, folder_on, 'db = { run = "SERVE 0.0.0.0:5432", singleton = true }\napi = { run = "SERVE 80" }')
+    a.app("up", "-d", "--only", "db", "api")
+    lab.await_same_tables(lambda rows: len(rows) == 2)
+    assert b.ask("5432") == ["shop/db#1"]
+    assert b.events() == []
+    assert lab[1].cli("resolve", "shop:5432", "-o", "json")["unreachable_hosts"] == []
+
+    wait_until(lambda: lab[1].request(GetPartHosts(names=["shop"]))["singletons"], lambda: "the assignment")
+    lab[0].cut()
+    wait_until(lambda: not lab[1].table(), lambda: "the failure of a", PATIENCE)
+    details = [row["detail"] for row in b.ps("--all-hosts").values()]
+    assert details == [f"a is unreachable, and may still run it{more}" for more in ("; a had it last", "")]
+    resolved = lab[1].control("resolve", "shop:5432", status=1)
+    assert re.search(r"unreachable( +a, | hosts may still have it: a$)", resolved.stdout + resolved.stderr)
+    assert "unreachable hosts may still have it: a" in lab[1].control("resolve", "other", status=1).stderr

@@ -100,6 +100,9 @@ def permissions(facts: HostFacts) -> Iterator[Finding]:
         yield Finding(NOTE, f"applications cannot keep their logs in {state}", "set XDG_STATE_HOME to another folder")
     if denial := which_switch.access_denial(facts.uid):
         yield from_message(NOTE, denial)
+    elif facts.run_dir == paths.user_run_dir(os.environ, facts.uid) and which_switch.shadowing_notice(facts.uid):
+        text = "root's switch is up too, but commands use your own, which has neither its services nor its cluster"
+        yield Finding(NOTE, text, "to use root's, stop yours with `appswitch down`, or give --switch system")
     if warning := logout_warning(facts.run_dir.path):
         yield from_message(NOTE, warning)
 

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 
 from appswitch.cli.ask import ask
 from appswitch.cli.output.formatting import ReportTable, report_all
 from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
-from appswitch.control.requests import ResolveTarget
+from appswitch.control import client as control
+from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ListMembers, ResolveTarget
 from appswitch.model.apps import app_tags
+from appswitch.model.unreachable_hosts import unreachable_hosts
+
+_MAX_NAMED_HOSTS = 10
 
 
 def main(values: Values) -> int:
@@ -17,7 +23,14 @@ def main(values: Values) -> int:
     tags = values.all("--tag")
     if values.flag("--as") and tags:
         raise UsageError("--as and --tag are mutually exclusive: a program has its own tags")
-    result = ask(values, ResolveTarget(target=values.args[0], as_=values.one("--as"), tags=tags, uid=os.geteuid()))
+    request = ResolveTarget(target=values.args[0], as_=values.one("--as"), tags=tags, uid=os.geteuid())
+    try:
+        result = ask(values, request)
+    except control.Refused as refusal:
+        if str(refusal).startswith("unknown name") and (hosts := _unreachable(values)):
+            raise SwitchError(f"{refusal}; unreachable hosts may still have it: {_format_hosts(hosts)}") from None
+        raise
+    result["unreachable_hosts"] = _unreachable(values)
     ports = result["ports"]
     client = result["client"]
     unnamed = f"program {client['program']}" if client["program"] else "a program without a name"
@@ -34,6 +47,8 @@ def main(values: Values) -> int:
         summary.append(("reserved", f"for {seconds} s more, as its program has ended: see `appswitch reservations`"))
     elif not ports:
         summary.append(("ports", "none: it has no listener"))
+    if hosts := result["unreachable_hosts"]:
+        summary.append(("unreachable", f"{_format_hosts(hosts)}, where instances may still run"))
     instances = []
     for port in ports:
         for position, row in enumerate(port["instances"], 1):
@@ -43,6 +58,18 @@ def main(values: Values) -> int:
     header = ("PORT", "ORDER", "PROGRAM", "HOST", "TRANSPORT", "ADDRESS", "WEIGHT")
     report_all(values, result, [ReportTable(("WHAT", "VALUE"), summary), ReportTable(header, instances)])
     return 0 if any(port["error"] is None for port in ports) else 1
+
+
+def _unreachable(values: Values) -> list[str]:
+    """Return the hosts that do not answer, or none if this command may not list the members."""
+    with suppress(SwitchError):
+        return unreachable_hosts(ask(values, ListMembers()))
+    return []
+
+
+def _format_hosts(hosts: list[str]) -> str:
+    more = len(hosts) - _MAX_NAMED_HOSTS
+    return ", ".join(hosts[:_MAX_NAMED_HOSTS]) + (f" and {more} more" if more > 0 else "")
 
 
 def _format_verdict(port: dict[str, str]) -> str:
@@ -72,7 +99,7 @@ public address. Without a port it shows those that are listed for the name, or e
 
 Exit code: 0 if it would connect on at least one port; 1 if not, or if the name is unknown.
 
-JSON: {name, vip (null for an outside name),
+JSON: {name, vip (null for an outside name), unreachable_hosts: [name] (members that do not answer),
 reserved_for (an absent host of a secure cluster, or null), expires_in (the seconds for which the name of a program
 that has ended stays reserved, or null), client: {program, name, part, vip, tags: [text]},
 ports: [{port, decision: allowed | denied | refused | outside | switch, rule, line (of the policy, or null), audit,

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.features.apps import diagnosis, readiness, status
-from appswitch.features.apps.file.document import EXTERNAL, ONCE
+from appswitch.features.apps.file.document import EXTERNAL, ONCE, format_names
 from appswitch.features.apps.plan import Part, Plan
 from appswitch.features.apps.readiness import Observation
 from appswitch.features.apps.remote_parts import ClusterParts, RemoteInstance
@@ -117,8 +117,13 @@ def contested_ports(plan: Plan, observed: Observation) -> list[ContestedPort]:
 def _absent_instance(part: Part, cluster: ClusterParts) -> RemoteInstance:
     if part.kind == ONCE and part.marker is None:
         return RemoteInstance(part.label, "", state=status.UNKNOWN, detail="only its host knows whether it has run")
-    detail = "no host has finished it" if part.kind == ONCE else "it runs on no host"
-    if holder := cluster.remembered.singletons.get(part.label):
+    holder = cluster.remembered.singletons.get(part.label)
+    if hosts := [host for host in cluster.unreachable if holder in (None, host)]:
+        activity = "have finished" if part.kind == ONCE else "still run"
+        detail = f"{format_names(hosts)} {'are' if hosts[1:] else 'is'} unreachable, and may {activity} it"
+    else:
+        detail = "no host has finished it" if part.kind == ONCE else "it runs on no host"
+    if holder:
         detail += f"; {holder} had it last"
     return RemoteInstance(part.label, "", state=status.MISSING, detail=detail)
 

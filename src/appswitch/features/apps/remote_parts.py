@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.control.requests import AskHosts, ControlRequest, GetApp, GetPartHosts, ListPrograms
+from appswitch.control.requests import AskHosts, ControlRequest, GetApp, GetPartHosts, ListMembers, ListPrograms
 from appswitch.features.apps import readiness, status
 from appswitch.features.apps.file.document import ONCE
 from appswitch.features.apps.plan import Plan
@@ -23,6 +23,7 @@ from appswitch.features.apps.readiness import Observation
 from appswitch.model import states
 from appswitch.model.apps import app_tags
 from appswitch.model.apps.app_tags import COMMAND_PART
+from appswitch.model.unreachable_hosts import unreachable_hosts
 
 
 class RemoteInstance(NamedTuple):
@@ -50,6 +51,7 @@ class ClusterParts(NamedTuple):
     observed: Observation = Observation()
     remembered: Remembered = Remembered()
     instances: tuple[RemoteInstance, ...] = ()
+    unreachable: tuple[str, ...] = ()  # the members that do not answer, whose parts are therefore unknown
 
     def hosts_of(self, label: str) -> list[str]:
         """Return the other hosts that run a part, or have finished it if it is a step."""
@@ -71,7 +73,8 @@ def find(run_dir: RunDir, plan: Plan, *, ask_hosts: bool = True) -> ClusterParts
         return ClusterParts(observed)
     hosts = {host for hosts in readiness.names_on_other_hosts(plan, observed).values() for host in hosts}
     answers = _ask_hosts(run_dir, plan, hosts if ask_hosts else ())
-    return ClusterParts(observed, remembered(run_dir, plan), combine(plan, observed, answers))
+    unreachable = unreachable_hosts(client.request(run_dir, ListMembers())["result"])
+    return ClusterParts(observed, remembered(run_dir, plan), combine(plan, observed, answers), tuple(unreachable))
 
 
 def remembered(run_dir: RunDir, plan: Plan, *, forget: bool = False) -> Remembered:

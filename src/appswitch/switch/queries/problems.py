@@ -16,6 +16,7 @@ from appswitch.model.marks import DRAIN, HOST
 from appswitch.model.secure import tunnel_health
 from appswitch.model.service import Service
 from appswitch.model.switch_health import HealthProblem
+from appswitch.model.unreachable_hosts import unreachable_hosts
 from appswitch.router.membership import NO_ADDRESS_PROBLEM
 from appswitch.switch import published_ports
 from appswitch.switch.policy import health, owners
@@ -60,7 +61,7 @@ def _host_problems(view: View, table: Table, status: StatusRow) -> Iterator[str]
 
 def _cluster_problems(table: Table, others: dict[str, Row]) -> Iterator[str]:
     alive = [name for name, member in others.items() if member["state"] == "alive"]
-    silent = [name for name, member in others.items() if member["state"] in ("suspect", "failed")]
+    silent = unreachable_hosts(others.values())
     policy = policy_heads.head_of(table).current
     other_policy = [name for name in alive if policy_heads.head_of(table, name).current != policy]
     yield from _summarize("hosts that do not answer", silent, "members")

@@ -50,6 +50,12 @@ class HostParts:
         self._taken: list[str] = []
         self.is_limited = self._cluster.was_seen and (self._stored is not None or bool(self._keys))
 
+    @property
+    def are_all_remote(self) -> bool:
+        """Whether this host has none of the parts, and other hosts run some, or may do so while they are cut off."""
+        cluster = self._cluster
+        return not self._keys and bool(cluster.instances or (cluster.was_seen and cluster.unreachable))
+
     def select(self, named: Sequence[str]) -> list[str]:
         """Return the keys for a command that has no --only and `is_limited`."""
         plan = self._plan

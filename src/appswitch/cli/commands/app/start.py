@@ -15,7 +15,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app import host_ports, hosts, plain_urls, stop
+from appswitch.cli.commands.app import host_ports, hosts, plain_urls, stop, switches
 from appswitch.cli.commands.app.deploy import DeployOptions
 from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.commands.app.placement import CopyPlacement
@@ -51,6 +51,7 @@ def up(values: Values, args: list[str]) -> int:
     plan, confiner = app_copy.load_with_confiner(values, is_up=True)
     keys = plan.select(args, with_needs=not distributed)
     placement = CopyPlacement(values, plan, "up")
+    switches.warn_if_unchosen(values, plan, placement.state.run_dir)
     plan = host_ports.follow_move(values, plan, placement.former_repository())
     if placement.host_parts.is_limited and not distributed:
         keys, distributed = placement.host_parts.select(args), True
@@ -136,15 +137,18 @@ def restart(values: Values, args: list[str]) -> int:
 
 
 def run(values: Values, command: list[str]) -> int:
-    """Run a command inside the application. If the application is down, start it for the command's duration."""
+    """Run a command inside the application. If that is down on all hosts, start it for the command's duration."""
     options, plan = DeployOptions.parse(values), app_copy.load_running(values)
     placement = CopyPlacement(values, plan, "run")
     plan = host_ports.follow_move(values, plan, placement.former_repository())
     run_dir, keys, distributed = placement.state.run_dir, plan.select([]), False
+    runs_elsewhere = (
+        not placement.replaced_keys and not placement.state.has_runner() and placement.host_parts.are_all_remote
+    )
     if placement.replaced_keys:
         distributed = placement.previous_record().distributed
         keys = _with_replaced_parts(plan, [], placement, distributed=distributed) or keys
-    elif placement.host_parts.is_limited and not placement.state.has_runner():
+    elif placement.host_parts.is_limited and not placement.state.has_runner() and not runs_elsewhere:
         keys, distributed = placement.host_parts.select([]), True
     env_files = _env_files(values, plan, placement)
     request = StartRequest(
@@ -157,6 +161,10 @@ def run(values: Values, command: list[str]) -> int:
     env = launch.env
     if plan.sandbox or releases.link_in(Path(plan.file).parent):  # the shell may be in an earlier release
         os.chdir(launch.folder)
+    if runs_elsewhere:
+        if problem := readiness.name_conflict(plan, readiness.observe(run_dir, plan.digest, plan.hosts)):
+            raise SwitchError(problem)
+        become(argv, env)
     if not request.state.has_runner() and any(
         diagnosis.is_part(program) and not program.managed
         for program in readiness.observe(run_dir, plan.digest).own_programs(plan.digest)

@@ -6,6 +6,7 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 
+from appswitch.cli import which_switch
 from appswitch.cli.commands.run import find_or_start_switch
 from appswitch.cli.main import warn
 from appswitch.cli.parsing.options import Values
@@ -13,7 +14,7 @@ from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ReserveNames
-from appswitch.features.apps import discovery
+from appswitch.features.apps import discovery, readiness
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.host_ports import in_use
 from appswitch.features.apps.plan import Plan
@@ -81,6 +82,20 @@ def ensure(values: Values, plan: Plan, own: Sequence[Copy], others: Sequence[Cop
                 )
         _reserve_names(switch.run_dir)
         return switch.run_dir
+
+
+def warn_if_unchosen(values: Values, plan: Plan, run_dir: RunDir) -> None:
+    """Warn if a copy starts under the user's own switch, although root's is up and the user has chosen neither."""
+    uid = os.geteuid()
+    if not which_switch.is_unchosen_own(values, run_dir, uid):
+        return
+    problem = f"{plan.name} runs under your own switch in {run_dir}, and not under root's"
+    if values.flag("--only") and not readiness.observe(run_dir, plan.digest).cluster:
+        problem += ", so its parts stay outside the cluster, and other hosts cannot reach them"
+    warn(
+        f"{problem}. To use root's, run `appswitch app down`, {which_switch.steps_to_system(uid)}, and repeat this "
+        "command. To keep your own without this warning, give --switch own"
+    )
 
 
 def _reserve_names(run_dir: RunDir) -> None:

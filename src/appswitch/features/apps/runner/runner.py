@@ -513,6 +513,9 @@ class Runner:
             instance.restart_at = time.monotonic() + delay
             text = f"{detail}; restarting in {delay:g}s"
         self._set_state(instance, state, detail, text)
+        if state in (status.FAILED, status.RESTARTING) and instance.failures == 1:
+            for hint in self._step_hints(part):
+                self._report(part.key, instance.name, hint)
         if state == status.DONE:
             self._finished_steps.add(part.key)
             for need in (inst for key in part.needs for inst in self._instances.get(key, ())):
