@@ -87,7 +87,9 @@ def test_without_the_keys_the_messages_name_them(hosts, folder_on):
 
 @pytest.mark.slow
 def test_a_spare_host_runs_commands_and_names_an_unreachable_host(hosts, folder_on):
-    lab, a, b = pair(hosts, folder_on, 'db = { run = "SERVE 0.0.0.0:5432", singleton = true }\napi = { run = "SERVE 80" }')
+    lab, a, b = pair(
+        hosts, folder_on, 'db = { run = "SERVE 0.0.0.0:5432", singleton = true }\napi = { run = "SERVE 80" }'
+    )
     a.app("up", "-d", "--only", "db", "api")
     lab.await_same_tables(lambda rows: len(rows) == 2)
     assert b.ask("5432") == ["shop/db#1"]
