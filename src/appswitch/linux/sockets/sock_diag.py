@@ -138,6 +138,13 @@ def tcp_connecting_to(netlink: socket.socket, address: bytes) -> dict[int, int]:
     return {_number(body, _COOKIE): _number(body, _INODE) for body in bodies if _peer(body)[0] == address}
 
 
+def tcp_connecting_to_listener(netlink: socket.socket, inode: int) -> dict[int, bytes]:
+    """Return the peer's address (as IPv6) of each socket in SYN_SENT to the port of this listener, by inode."""
+    ports = {body[_PORT] for body in _open_tcp_sockets(netlink, LISTEN) if _number(body, _INODE) == inode}
+    bodies = _open_tcp_sockets(netlink, _SYN_SENT)
+    return {_number(body, _INODE): _peer(body)[0] for body in bodies if body[_PEER_PORT] in ports}
+
+
 def tcp_open_to(netlink: socket.socket) -> dict[int, tuple[int, tuple[bytes, int]]]:
     """Map the inode of each open TCP connection to its cookie and its peer's address (as IPv6) and port."""
     bodies = _open_tcp_sockets(netlink, _ALL_STATES & ~LISTEN)

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from appswitch.model.service import Service
 from appswitch.model.states import SLOW, UP
 
-#: The least and the most seconds between two cuts. A program that has hung accepts its queue after the first one.
+#: The least and the most seconds between two cuts. Clients that repeat a handshake may arrive after the first.
 _FIRST_DELAY, _MAX_DELAY = 1.0, 60.0
 
 

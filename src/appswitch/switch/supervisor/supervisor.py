@@ -147,7 +147,7 @@ class Supervisor:
         self._roles.of_extensions += self._child_owners
         self._watchdog = Watchdog(context, self._programs.on_stall)
         self._draining = Draining(context, self._view, self._cluster.save_host_state, self._programs.takeovers.on_drain)
-        self._health_cuts = HealthCuts(context, self._view)
+        self._health_cuts = HealthCuts(context, self._view, self._programs.worker_fds, features.kernel_listeners)
         self._dispatcher = Dispatcher(context, self._view, self._health.measure)
         add_core_handlers(
             self._dispatcher,

@@ -154,6 +154,8 @@ class ConnectionProbe:
         self._head = b""
         self._uses_fallback = self._name_has_passed = False
         self._last_failure, self._client_errors = "", 0
+        #: The addresses of the latest connection.
+        self.note: handoff.Note | None = None
 
     def start(self) -> None:
         failure, self._last_failure = self._last_failure, ""
@@ -185,6 +187,7 @@ class ConnectionProbe:
         self._sockets.enter_context(ours)
         address = loopback_like(row.bound) if is_any(row.bound) else row.bound
         note = handoff.Note(kind, address, self._worker.source_ports.next(address), address, row.port)
+        self.note = note
         with theirs:
             if self._check.kind == HTTP:
                 host = ACCEPTED_HOST if self._uses_fallback else self._program.identity.name_or_address

@@ -1,4 +1,4 @@
-"""Lets `policy apply --cut`, which ends newly denied connections, inspect those that no program has accepted yet.
+"""Lets `policy apply --cut` and `--health-cut` inspect the connections that no program has accepted yet.
 
 Only a worker can see into an accept queue: it takes each connection out and puts it back at the end, which preserves
 the order. The requesting process (`fetch`) gets copies from the worker (`QueueExport`), so nothing is lost if it dies.
@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import errno
 import os
+import select
 import socket
 import struct
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing, suppress
 from itertools import islice
 
 from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import view
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
@@ -26,6 +28,8 @@ TIMEOUT = 10.0
 _BATCH = 64
 #: One queued connection on the wire: the server's program, and the Note with its addresses.
 _ITEM = struct.Struct("=IB16sH16sHQ")
+#: A request: the most connections to take from a listener's queue, and whether to remove the closed ones.
+_REQUEST = struct.Struct("!I?")
 _DONE = b"."
 
 #: A descriptor of the server's socket, valid until the next item is read; the server's program; the virtual addresses.
@@ -37,9 +41,12 @@ def socket_name(worker: int) -> str:
     return f"queues-{worker}"
 
 
-def fetch(state_dir: str, worker: int, listener: int | None = None, length: int = 0) -> Iterator[Queued]:
+def fetch(
+    state_dir: str, worker: int, listener: int | None = None, length: int = 0, *, prune: bool = False
+) -> Iterator[Queued]:
     """Yield the `length` connections in the accept queue of `listener`; without one, those that wait for space.
 
+    With `prune`, closed connections are not put back, which makes space for those that wait.
     Raises OSError if the worker does not send all of them.
     """
     with ExitStack() as stack:
@@ -48,7 +55,7 @@ def fetch(state_dir: str, worker: int, listener: int | None = None, length: int 
         sock = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
         sock.settimeout(TIMEOUT)
         sock.connect(f"/proc/self/fd/{directory}/{socket_name(worker)}")
-        socket.send_fds(sock, [length.to_bytes(4)], [] if listener is None else [listener])
+        socket.send_fds(sock, [_REQUEST.pack(length, prune)], [] if listener is None else [listener])
         while True:
             data, fds, _, _ = socket.recv_fds(sock, _BATCH * _ITEM.size, _BATCH)
             try:
@@ -64,10 +71,15 @@ def fetch(state_dir: str, worker: int, listener: int | None = None, length: int 
 
 
 class QueueExport:
-    """The worker's side. It never blocks. On any failure it closes the connection, which the other side reports."""
+    """The worker's side. It never blocks. On any failure it closes the connection, which the other side reports.
 
-    def __init__(self, worker: Worker) -> None:
+    `cancel_check` gets the program and the addresses of each dequeued connection. It returns whether that was a health
+    check's, which must not mistake this for the program's accept().
+    """
+
+    def __init__(self, worker: Worker, cancel_check: Callable[[int, Note], bool]) -> None:
         self._worker = worker
+        self._cancel_check = cancel_check
         self._sock = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         path = f"state/{socket_name(worker.settings.index)}"
         with suppress(FileNotFoundError):
@@ -94,12 +106,12 @@ class QueueExport:
     def _answer(self, client: socket.socket) -> None:
         client.setblocking(False)
         client.setsockopt(socket.SOL_SOCKET, self._worker.buffers.option, handoff.SEND_BUFFER)
-        data, fds, flags, _ = socket.recv_fds(client, 4, 1)
+        data, fds, flags, _ = socket.recv_fds(client, _REQUEST.size, 1)
         try:
-            if flags & socket.MSG_CTRUNC:
+            if flags & socket.MSG_CTRUNC or len(data) != _REQUEST.size:
                 return
             held = ((fd, row.program, note) for fd, (row, note) in self._worker.backlog_waiters.held.items())
-            with closing(self._rotate(fds[0], int.from_bytes(data)) if fds else held) as items:
+            with closing(self._rotate(fds[0], *_REQUEST.unpack(data)) if fds else held) as items:
                 while _send_batch(client, items):
                     pass
             client.send(_DONE, socket.MSG_NOSIGNAL)
@@ -107,21 +119,28 @@ class QueueExport:
             for fd in fds:
                 os.close(fd)
 
-    def _rotate(self, fd: int, length: int) -> Generator[Queued, None, None]:
-        """Yield each connection in a listener's queue, and put it back afterwards."""
+    def _rotate(self, fd: int, length: int, prune: bool) -> Generator[Queued, None, None]:
+        """Yield each of at most `length` connections in a listener's queue, and put it back afterwards."""
         worker, sock = self._worker, view(fd)
         if (listener := worker.listeners.of(cookie_of(sock), sock)) is None:
             raise OSError(errno.EINVAL, "not a listener")
         with suppress(accept.ShutDown):
-            for _ in range(length):
+            for _ in range(min(length, sock_diag.unix_queues(worker.diag).get(listener.cookie, 0))):
                 _require_spare_descriptors()
                 if (taken := accept.dequeue(worker, sock)) is None:
                     return
                 server_fd, note = taken
+                is_check = self._cancel_check(listener.program, note)
+                is_removed = is_check or (prune and handoff.poll_now(server_fd) & select.POLLHUP)
                 try:
-                    yield server_fd, listener.program, note
+                    if not is_check:
+                        yield server_fd, listener.program, note
                 finally:
-                    accept.put_back(worker, listener, server_fd, note)
+                    if is_removed:
+                        os.close(server_fd)
+                        worker.backlog_waiters.wake_one(listener.cookie)
+                    else:
+                        accept.put_back(worker, listener, server_fd, note)
 
 
 def _require_spare_descriptors() -> None:

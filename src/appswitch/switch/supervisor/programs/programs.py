@@ -137,8 +137,8 @@ class Programs:
         #: Exited programs whose rows are still in the table.
         self._undeleted: list[ProgramEntry] = []
         self._deletion_retry = Timer(self._loop, self._retry_deletion)
-        self._worker_fds = WorkerFds(context)
-        self.takeovers = Takeovers(context, self._worker_fds, orphanage, features.kernel_listeners, shutdown)
+        self.worker_fds = WorkerFds(context)
+        self.takeovers = Takeovers(context, self.worker_fds, orphanage, features.kernel_listeners, shutdown)
 
     def resume(self) -> None:
         self._registry.resume(self._keeper.stored)
@@ -147,7 +147,7 @@ class Programs:
                 self._save(entry)
         for extension in self.extensions:
             extension.resume_programs()
-        self._worker_fds.resume()
+        self.worker_fds.resume()
         self.takeovers.resume()
         for entry in self._registry.entries.values():
             self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))
@@ -483,7 +483,7 @@ class Programs:
             child.forget_program(entry.number)
         self._children.send(self._relay, messages.DetachDevice(entry.number), entry.number)
         self._children.send(self._workers[entry.worker], messages.DetachProgram(entry.number))
-        self._worker_fds.forget_program(entry.worker, entry.number)
+        self.worker_fds.forget_program(entry.worker, entry.number)
         self._isolation.on_program_exit(entry)
         self.pool.on_program_exit(entry)
         self._signal_tracers.on_program_exit(entry)
@@ -544,7 +544,7 @@ class Programs:
     def on_worker_start(self, child: Child) -> None:
         """Give a new worker its predecessor's stored descriptors, and attach its programs."""
         index = self._workers.index(child)
-        self._worker_fds.send_to(index, child)
+        self.worker_fds.send_to(index, child)
         for entry in self._registry.programs_of(index):
             self._attach_to_worker(entry, again=True)
 
@@ -555,12 +555,12 @@ class Programs:
         stalling = self._registry.entries[number]
         successor = self._workers[worker]
         for entry in (stalling, *self._registry.siblings(stalling)):
-            self._worker_fds.move(entry.number, entry.worker, worker)
+            self.worker_fds.move(entry.number, entry.worker, worker)
             entry.worker = worker
             entry.fenced = stalling.fenced
             self._save(entry)
             if successor.alive:
-                self._worker_fds.send_to(worker, successor, entry.number)
+                self.worker_fds.send_to(worker, successor, entry.number)
                 self._attach_to_worker(entry, again=True)
         if not successor.alive:
             self._children.start(successor)
@@ -585,10 +585,10 @@ class Programs:
             case messages.Keep(_, [], number) if entry := self._registry.entries.get(number):
                 entry.lacks_copies = True
             case messages.Keep(key, fds, number) if entry := self._registry.entries.get(number):
-                self._worker_fds.store(entry.worker, key, number, fds)
+                self.worker_fds.store(entry.worker, key, number, fds)
             case messages.Forget(key) if child.channel is not None:
                 # If the worker has died, its replacement finds the item, and waits for it to be closed.
-                self._worker_fds.forget(self._workers.index(child), key, child)
+                self.worker_fds.forget(self._workers.index(child), key, child)
             case messages.Keep(fds=fds) | messages.Alarm(fds):
                 self._loop.close_later(fds)
             case _:

@@ -1,0 +1,63 @@
+"""`--health-cut` also closes the connections that a hung server has not accepted, wherever they wait."""
+
+from pathlib import Path
+
+import pytest
+
+from support.program import wait_until
+from system.health.pools import await_states, site, taught
+from system.kernel.using import need_hooks
+
+WAITING = (Path(__file__).parent / "src/waiting.py").read_text()
+CHECK = ["--health-interval=0.5", "--health-failures=1", "--health-successes=1"]
+KERNEL = ["--generator=kernel"]
+SLOW, EXTENDED = pytest.mark.slow, pytest.mark.extended
+
+
+def count_recoveries(host):
+    return (host.run_dir / "switch.log").read_text().count("is healthy again")
+
+
+@pytest.mark.parametrize(
+    ("check", "server_options", "client_options", "backlog", "count"),
+    [
+        pytest.param("tcp", [], [], 4, 40, marks=SLOW, id="trapped"),
+        pytest.param("http:80:/", [], [], 600, 450, marks=EXTENDED, id="long"),
+        pytest.param("http:80:/", ["--transport=unix"], ["--transport=unix"], 4, 40, marks=EXTENDED, id="unix"),
+        pytest.param("http:80:/", KERNEL, [], 4, 40, marks=EXTENDED, id="kernel-server"),
+        pytest.param("http:80:/", KERNEL, KERNEL, 64, 20, marks=EXTENDED, id="kernel"),
+    ],
+)
+def test_no_client_keeps_waiting(pair, actor_on, request, check, server_options, client_options, backlog, count):
+    if server_options == KERNEL:
+        need_hooks()
+    name = request.node.callspec.id + "-hung"
+    sick = taught(actor_on(pair[0], name, options=[f"--health={check}", *CHECK, "--health-cut=0", *server_options]))
+    sick(WAITING)
+    sick(f"server = HangingServer(listen(80, backlog={backlog})); admin = listen(81)")
+    clients = [taught(actor_on(host, options=client_options)) for host in pair]
+    for host in pair:
+        await_states(host, name, "up")
+        await_states(host, name, "up", port=81)
+    for client in clients:
+        client(WAITING)
+        client(f"admin = call({name!r}, 81)")
+    sick("server.hang()")
+    if server_options != KERNEL:
+        sick("own = begin_call('127.0.0.1', 80)[0]; own.settimeout(TIMEOUT)")
+    for client in clients:
+        client(f"waiting = [begin_call({name!r}, 80)[0] for _ in range({count})]")
+    await_states(pair[0], name, "unhealthy")
+    assert [client("count_open(waiting, 0)") for client in clients] == [count, count]
+    recoveries = count_recoveries(pair[0])
+
+    site(actor_on(pair[1], name), "b")
+    assert [client("count_open(waiting, TIMEOUT)") for client in clients] == [0, 0]
+    assert not any(client("events(admin, select.POLLIN, 0)") for client in clients)
+    assert pair[0].services(name, 80)[0]["state"] == "unhealthy"
+    assert count_recoveries(pair[0]) == recoveries
+
+    sick("server.resume()")
+    wait_until(lambda: count_recoveries(pair[0]) > recoveries, pair[0].describe)
+    if server_options != KERNEL:
+        assert sick("get(own)") == "a"
