@@ -48,6 +48,7 @@ from appswitch.router.own_address import OwnAddress
 from appswitch.router.policy_gate import PolicyGate
 from appswitch.router.replication import Replication
 from appswitch.router.retries import Retries
+from appswitch.router.return_probes import ReturnProbes
 from appswitch.router.serf import PORT_TAG, SerfMember
 from appswitch.router.supervisor_channel import SupervisorChannel
 from appswitch.table import changes
@@ -126,6 +127,7 @@ class Router:
         self._own_address = OwnAddress(settings)
         self._reachability = reachability.Reachability(self._members, self._own_address, self._supervisor.send)
         self._earlier_holds = earlier_holds.EarlierHolds(self._table, self._members)
+        self._return_probes = ReturnProbes(RunDir(run_dir), self._members, self._mirror.replica, sockets)
         self._serf = self._create_serf_member()
         #: Whether gossip has started.
         self._is_gossiping = False
@@ -154,9 +156,7 @@ class Router:
         if not self._stopping.is_set():
             self._report_address()
             self._start_tasks(f"{run_dir}/{poke.SOCKET_NAME}")
-            if grace := self._options.failover_grace:
-                failover = Failover(run_dir, self._table, self._members, self._mirror.replica, self._sockets, grace)
-                self.spawn(failover.run())
+            self._watch_connections(run_dir)
             self.on_trust_changed(removed_names=[])
             await self._gate.wait()
             self._write_members()
@@ -324,6 +324,13 @@ class Router:
         loop.call_later(_STALE_ROW_TIMEOUT, self._members.listing.drop_inherited)
         loop.call_later(_TIMINGS[self._settings.timings].forget_dead, members.expire_absent)
 
+    def _watch_connections(self, run_dir: RunDir) -> None:
+        """Start the tasks that end the connections with programs that are gone."""
+        members, replica, sockets = self._members, self._mirror.replica, self._sockets
+        self.spawn(self._return_probes.run())
+        if grace := self._options.failover_grace:
+            self.spawn(Failover(run_dir, self._table, members, replica, sockets, grace, self._settings.label).run())
+
     def _on_poke(self, pokes: socket.socket) -> None:
         self._replication.on_poke(pokes)
         self._security.on_table_change()
@@ -477,6 +484,7 @@ class Router:
     def _on_member_change(self, member: Member, event: MemberEvent) -> None:
         if event is not MemberEvent.UPDATED:
             self._members.listing.changed(member.name)
+            self._return_probes.on_member_change(member.name)
         self._keys.changes.recheck()
         self._earlier_holds.on_member_change()
         if not self._is_write_scheduled:

@@ -36,7 +36,7 @@ ALWAYS_PRESENT = {
         mkfifo mknod open openpty path pathsep pipe pipe2 posix_fallocate posix_spawn pread pwrite pwritev read
         readlink rename replace rmdir scandir sched_getaffinity sched_getscheduler sched_yield set_blocking
         set_inheritable seteuid setgroups setpriority setresgid setresuid setsid splice stat stat_result statvfs
-        strerror symlink sync sysconf tcgetpgrp truncate ttyname umask uname unlink urandom waitid waitpid
+        strerror symlink sync sysconf tcgetpgrp truncate ttyname umask uname unlink urandom utime waitid waitpid
         waitstatus_to_exitcode write writev readv preadv major
     """,
     "resource": "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit",

@@ -26,7 +26,7 @@ _ALL_STATES = 0xFFFFFFFF
 LISTEN = 1 << 10
 _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT = 1 << 2, 1 << 6, 1 << 8
 _CLOSE = 1 << 7
-_FIN_WAIT1 = 1 << 4
+_ESTABLISHED, _FIN_WAIT1, _FIN_WAIT2 = 1 << 1, 1 << 4, 1 << 5
 _UNFINISHED = 1 << 1 | 1 << 3 | 1 << 8  # ESTABLISHED, SYN_RECV, CLOSE_WAIT
 _RECEIVE_SHUT = 1
 _DIAG_SHUTDOWN = 6  # UNIX_DIAG_SHUTDOWN
@@ -157,8 +157,8 @@ def servers(netlink: socket.socket, protocol: int) -> set[tuple[bytes, int]]:
     return {(_address(body, _ADDRESS), int.from_bytes(body[_PORT])) for body in bodies}
 
 
-class StalledSocket(NamedTuple):
-    """A TCP socket with unacknowledged data. `silence` has the seconds since it last got an acknowledgement."""
+class ConnectedSocket(NamedTuple):
+    """An open TCP socket with a peer. `silence` has the seconds since it last got an acknowledgement."""
 
     cookie: int
     inode: int
@@ -166,18 +166,29 @@ class StalledSocket(NamedTuple):
     silence: float
 
 
-def tcp_stalled(peers: Container[bytes]) -> list[StalledSocket]:
+def tcp_stalled(peers: Container[bytes]) -> list[ConnectedSocket]:
     """Return this namespace's open sockets to these addresses (as IPv6) whose retransmission or probe is unanswered."""
+    bodies = _with_tcp_info(_ALL_STATES & ~(LISTEN | _TIME_WAIT))
+    return [
+        _connected(body) for body in bodies if body[_RETRANSMITS] and any(body[_UNSENT]) and _peer(body)[0] in peers
+    ]
+
+
+def tcp_connected() -> list[ConnectedSocket]:
+    """Return this namespace's open sockets whose peer has not finished sending."""
+    return [_connected(body) for body in _with_tcp_info(_ESTABLISHED | _FIN_WAIT1 | _FIN_WAIT2)]
+
+
+def _with_tcp_info(states: int) -> list[bytes]:
     with open_socket() as netlink:
-        states = _ALL_STATES & ~(LISTEN | _TIME_WAIT)
         bodies = _inet_sockets(netlink, socket.IPPROTO_TCP, states, extensions=1 << _DIAG_INFO - 1)
-    stalled = []
-    for body in bodies:
-        if body[_RETRANSMITS] and any(body[_UNSENT]) and any(body[_INODE]) and _peer(body)[0] in peers:
-            info = frames.attributes(body, _INET_ANSWER_SIZE).get(_DIAG_INFO, b"")
-            silence = _number(info, _LAST_ACK_MS) / 1000
-            stalled.append(StalledSocket(_number(body, _COOKIE), _number(body, _INODE), _peer(body), silence))
-    return stalled
+    return [body for body in bodies if any(body[_INODE])]
+
+
+def _connected(body: bytes) -> ConnectedSocket:
+    info = frames.attributes(body, _INET_ANSWER_SIZE).get(_DIAG_INFO, b"")
+    silence = _number(info, _LAST_ACK_MS) / 1000
+    return ConnectedSocket(_number(body, _COOKIE), _number(body, _INODE), _peer(body), silence)
 
 
 def _peer(body: bytes) -> tuple[bytes, int]:

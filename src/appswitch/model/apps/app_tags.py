@@ -54,6 +54,12 @@ def label(name: str | None, tags: Tags) -> str | None:
     return name if part is None else f"{name}/{part}"
 
 
+def singleton_label(tags: Tags) -> str | None:
+    """Return the label of a part that is a singleton, or None for any other program."""
+    values = dict(tags)
+    return values.get(PART) if SINGLETON in values else None
+
+
 def split(text: str) -> tuple[str, str | None]:
     """Split `shop/api` into `shop` and `api`. Return the text and None if it is not a part's label."""
     name, _, part = text.partition("/")

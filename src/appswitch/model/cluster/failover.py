@@ -1,11 +1,18 @@
-"""Decides when a connection to a failed host is reset, so that its client reconnects to a live instance."""
+"""Decides when a connection with another host is reset or probed, so that no program waits for one that is gone."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+
+from appswitch.model.apps import app_tags
+from appswitch.model.apps.singletons import Assignment
+from appswitch.model.instance_address import InstanceAddresses
 
 #: The default of `up --failover-grace`.
 DEFAULT_GRACE = "5s"
+#: The seconds after a host's return at which its silent connections are probed. A probe or its answer may be lost.
+PROBE_DELAYS = (0.0, 3.0, 10.0, 30.0)
 
 
 def grace_seconds(setting: str) -> float:
@@ -28,3 +35,43 @@ class StalledConnections:
         """
         self._since = {cookie: self._since.get(cookie, now) for cookie in silences}
         return {cookie for cookie, since in self._since.items() if min(now - since, silences[cookie]) >= self._grace}
+
+
+class ReturnedHosts:
+    """Schedules the probes of the hosts that have returned. The caller passes the time."""
+
+    def __init__(self) -> None:
+        self._epochs: dict[str, int] = {}
+        #: When each host has returned, and the delays of its remaining probes.
+        self._pending: dict[str, tuple[float, list[float]]] = {}
+
+    def forget(self, host: str) -> None:
+        """Count a host as returned when it is next seen alive."""
+        self._epochs.pop(host, None)
+
+    def take_due(self, epochs: Mapping[str, int], now: float) -> dict[str, float]:
+        """Return the hosts to probe now, each with the time of its return. `epochs` has those of the live hosts.
+
+        A new epoch counts as a return, because a host can reboot before its failure is detected.
+        """
+        self._pending = {host: probes for host, probes in self._pending.items() if host in epochs and probes[1]}
+        for host, epoch in epochs.items():
+            if self._epochs.get(host) != epoch:
+                self._pending[host] = now, list(PROBE_DELAYS)
+        self._epochs = dict(epochs)
+        due = {host: at for host, (at, delays) in self._pending.items() if now >= at + delays[0]}
+        for host in due:
+            del self._pending[host][1][0]
+        return due
+
+
+def moved_from(host: str, assignments: Mapping[str, Assignment]) -> set[str]:
+    """Return the singletons that have moved, and now belong to another host than `host`."""
+    return {label for label, each in assignments.items() if each.generation > 1 and each.host not in ("", host)}
+
+
+def vacated_addresses(instances: Collection[InstanceAddresses], moved: Iterable[str]) -> set[bytes]:
+    """Return the virtual IPs at which a host had no programs but singletons that have `moved` from it."""
+    programs = Counter(instance.name for instance in instances)
+    singletons = Counter(app_tags.split(label)[0] for label in moved)
+    return {each.vip for each in instances if each.name and programs[each.name] <= singletons[each.name]}

@@ -33,11 +33,13 @@ from appswitch.header.refused import HeaderRefused, Truncated
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.model.address import pack, show
+from appswitch.model.apps import app_tags
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import remote_client
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN
 from appswitch.model.telemetry.flow import to_instance
+from appswitch.peer import singleton_mark
 from appswitch.peer.handoff import Note
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
 from appswitch.peer.source_check import check_source
@@ -134,7 +136,9 @@ class Arrivals:
             reset(sock)
             return
         worker.flows.audit(verdict, client, 0, listener.row.label, (header.server, header.server_port))
-        if core.unavailable_reason() is None and not verdict.audit:
+        if singleton := app_tags.singleton_label(header.tags):
+            singleton_mark.put(sock.fileno(), singleton)  # the C extension does not, so it must not admit this client
+        elif core.unavailable_reason() is None and not verdict.audit:
             _cache_admission(listener, header, ring, version, address[0] if worker.table.trust.authority() else None)
         if listener.row.uid != os.geteuid():
             os.fchown(sock.fileno(), listener.row.uid, -1)  # for `ss`, and for routing rules by user
