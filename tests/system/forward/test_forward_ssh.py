@@ -12,6 +12,7 @@ from contextlib import suppress
 import pytest
 
 from appswitch.features.forward.tunnel import PING_INTERVAL
+from appswitch.linux.process import procfs
 from support.modes import MYSELF, ORDINARY
 from support.needs import need
 from support.program import wait_until
@@ -71,6 +72,18 @@ class Account:
 
     def expire(self):
         self.certify("-2h:-1h")
+
+    def start(self, *argv):
+        """Start a program of the user that has no terminal, and ends with the test."""
+        command = self.server.with_account(list(map(str, argv)), ORDINARY)
+        program = self.laptop.start(command, "program", MYSELF, process_group=None, start_new_session=True)
+        self.sessions.append(program)
+        return program
+
+    def askpass(self, line):
+        """Return the words that make a command use this line of shell as its askpass program."""
+        write_script(self.folder / "askpass", line)
+        return "env", f"SSH_ASKPASS={self.folder}/askpass", "SSH_ASKPASS_REQUIRE=force"
 
     def open_session(self, host="staging"):
         argv = self.server.with_account(["ssh", host, "echo pid=$$; exec /bin/cat"], ORDINARY)
@@ -194,6 +207,40 @@ def test_a_refused_login_is_repeated_only_after_a_renewal(account, server, start
         server.accept()[0].close()
     assert "Failed password" not in account.server.process.errors()
     assert account.refusals == before + 1
+
+
+@pytest.mark.parametrize("cause", ["unconfirmed", extended("removed")])
+def test_it_resumes_when_the_agent_signs_again(account, server, start, cause):
+    path, away = account.folder / f"agent-{cause}", account.folder / f"away-{cause}"
+    account.start(*account.askpass(f"test ! -e {away}"), "ssh-agent", "-D", "-a", path).wait_output("Agent pid")
+    wait_until(path.exists, lambda: "the agent's socket")
+
+    def ssh_add(*words):
+        assert account.start("env", f"SSH_AUTH_SOCK={path}", "ssh-add", *words).wait() == 0
+
+    ssh_add("-c", account.folder / "key")
+    account.configure(f"IdentityAgent {path}")
+    account.expire()  # only the agent's key is left
+    program = start()
+    away.touch()
+    if cause == "removed":
+        ssh_add("-D")
+    account.end_far_ends()
+    program.wait_output("the login to staging")
+    away.unlink()
+    if cause == "removed":
+        ssh_add(account.folder / "key")
+    check_forwarding(account.laptop, server)
+
+
+@pytest.mark.parametrize("route", ["jump", *map(extended, ["direct", "two-jumps", "command"])])
+def test_an_unanswered_prompt_ends_with_its_login(account, appswitch_command, route):
+    account.configure(f"PubkeyAuthentication no\n{_ROUTES[route]}")
+    askpass = account.askpass('echo "asking $$ $PPID." >&2; exec sleep 600')
+    program = account.start(*askpass, appswitch_command(ORDINARY), "forward", "localhost:7000", "--via=staging")
+    pids = list(map(int, program.wait_output(r"asking (\d+) (\d+)\.").groups()))
+    os.kill(program.pid, signal.SIGTERM)
+    wait_until(lambda: all(map(procfs.is_zombie_or_gone, pids)), lambda: "the askpass program and its ssh to exit")
 
 
 @pytest.mark.parametrize("size", [extended(10), 1 << 20])

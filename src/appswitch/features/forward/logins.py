@@ -15,12 +15,18 @@ _REFUSAL = re.compile(
     rb"Permission denied \(|Too many authentication failures|Authentication failed|Host key verification failed"
     rb"|Unable to negotiate|account has expired"
 )
+_AGENT_REFUSAL = re.compile(rb"signing failed.*: (agent refused operation|communication with agent failed)")
 _SILENCE = re.compile(rb"Timeout, server .* not responding|(client_loop|Read from remote host .*): .*(pipe|timed out)")
 
 
 def is_refused(exit_code: int, errors: bytes) -> bool:
     """Return whether ssh has reached a server, and one of them has rejected the other. `errors` is ssh's output."""
     return exit_code == EXIT_SSH_FAILED and _REFUSAL.search(errors) is not None
+
+
+def has_agent_refused(errors: bytes) -> bool:
+    """Return whether the agent has not signed with a key that the server accepts, as when nobody confirms its use."""
+    return _AGENT_REFUSAL.search(errors) is not None
 
 
 def is_silent_loss(exit_code: int, errors: bytes) -> bool:

@@ -12,6 +12,7 @@ import os
 import re
 import select
 import shutil
+import signal
 import socket
 import subprocess
 import time
@@ -23,7 +24,7 @@ from typing import NamedTuple
 from appswitch.features.forward import logins
 from appswitch.features.forward.job import ForwardError
 from appswitch.features.forward.ssh_config import FileVersion, SshRoute, find_route
-from appswitch.linux.process import forked
+from appswitch.linux.process import forked, procfs
 from appswitch.model.identity import quoted
 
 #: A constant, so that no name reaches the remote shell. pipx and uv install into a folder that PATH may lack there.
@@ -58,6 +59,7 @@ class SshExit(NamedTuple):
 
     code: int
     is_refused: bool
+    has_agent_refused: bool
     had_master: bool
 
 
@@ -118,7 +120,7 @@ class _SshRunner:
         code, errors = _run(self._forwarder, command, stdin, stdout)
         if logins.is_silent_loss(code, errors):
             self._avoid_masters()
-        return SshExit(code, logins.is_refused(code, errors), had_master)
+        return SshExit(code, logins.is_refused(code, errors), logins.has_agent_refused(errors), had_master)
 
     def _avoid_masters(self) -> None:
         self._dead_masters = self._route.masters().union(self._dead_masters or ())
@@ -139,12 +141,28 @@ def _run(forwarder: socket.socket, command: list[str], stdin: int, stdout: int) 
     os.close(stdout)
     pidfd = os.pidfd_open(process.pid)
     errors.copy_until([forwarder.fileno(), pidfd], None)
-    for stop in (process.terminate, process.kill):
+    for number in (signal.SIGTERM, signal.SIGKILL):
         if not errors.copy_until([pidfd], time.monotonic() + _EXIT_TIMEOUT):
-            stop()
+            for pid in (process.pid, *_helpers(process.pid)):
+                with suppress(ProcessLookupError, PermissionError):
+                    os.kill(pid, number)
     os.close(pidfd)
     errors.close()
     return process.wait(), errors.last
+
+
+def _helpers(ssh: int) -> list[int]:
+    """Return the proxies and askpass programs of an ssh and of its jump hosts' ssh.
+
+    One that outlives ssh at a prompt takes the answer to the next prompt. What other programs have started, such as a
+    browser for a single sign-on, is left out.
+    """
+    found = []
+    for child in procfs.children(ssh):
+        found.append(child)
+        if procfs.process_name(child) == "ssh":
+            found += _helpers(child)
+    return found
 
 
 class _SshErrors:

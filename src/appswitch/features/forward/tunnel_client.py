@@ -75,6 +75,7 @@ class TunnelClient:
         self._is_ready = False
         self._has_timed_out = False
         self._is_paused = False  # it counts as a refusal
+        self._needs_user = False  # it has failed at a prompt of ssh or of the agent
         loop.on_readable(job.ssh, self._on_message)
         self._log_in()
 
@@ -92,7 +93,7 @@ class TunnelClient:
             if not self._stall_check.pending:
                 self._stall_check.start(_STALL_INTERVAL)
         elif self._is_paused:
-            if self._has_timed_out:  # the user may be back to answer the prompt
+            if self._needs_user:  # the user may be back to answer the prompt
                 self._resume_logins()
         elif not self._waiting and self._next_login.pending:
             self._next_login.start(_FIRST_DELAY)
@@ -220,6 +221,7 @@ class TunnelClient:
             raise ForwardError(ssh.failure(self._job.via, result.code, has_greeted=has_greeted))
         self._end_login("")
         if not has_greeted and (result.is_refused or (self._has_timed_out and not result.had_master)):
+            self._needs_user = self._has_timed_out or result.has_agent_refused
             self._pause_logins()
             return
         self._next_login.start(min(self._delay, _MAX_DELAY_WITH_CLIENTS) if self._waiting else self._delay)
@@ -234,6 +236,11 @@ class TunnelClient:
         via = self._job.via
         if self._has_timed_out:
             self._report(f"the login to {via} has timed out, perhaps at a prompt: the next client starts another")
+        elif self._needs_user:
+            self._report(
+                f"the login to {via} has failed, because your ssh agent did not sign: unlock it, or confirm the use of "
+                "the key. The next client starts another login"
+            )
         else:
             self._report(
                 f"the login to {via} was refused, so it is paused before the server blocks this address: make "
