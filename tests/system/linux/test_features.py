@@ -24,7 +24,7 @@ def test_unknown_feature_names_are_refused() -> None:
     features.leave_out(" tun,, landlock ")
     assert features.left_out(features.TUN)
     assert features.left_out(features.LANDLOCK)
-    with pytest.raises(ValueError, match="APPSWITCH_WITHOUT names 'tunn', which is none of addfd-send, core, "):
+    with pytest.raises(ValueError, match="APPSWITCH_WITHOUT names 'tunn', which is none of addfd-send, cached-"):
         features.leave_out("tun,tunn")
     assert features.left_out(features.LANDLOCK), "nothing has changed"
 

@@ -1,7 +1,6 @@
 """Batches to and from the outside: a relay in this process, and a real socket at the machine's own address."""
 
 import errno
-import os
 import select
 import socket
 from collections.abc import Iterator
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.channel import codec, messages
+from appswitch.linux.events import nonblocking
 from appswitch.linux.network import device, vnet
 from appswitch.linux.sockets import udp_offload
 from appswitch.model.address import pack
@@ -180,15 +180,16 @@ def test_a_device_without_offloads_gets_single_datagrams(bench: Bench, server: s
 def test_a_kernel_that_refuses_batches_at_a_device_loses_none(
     talk: Conversation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    refused, write = [], os.write
+    refused, write = [], nonblocking.write
 
-    def old_write(fd: int, frame: bytes) -> int:
+    def old_write(fd: int, parts: list[bytes]) -> int:
+        frame = b"".join(parts)
         if fd == talk.program.fd and vnet.unpack(frame, 0).segment:
             refused.append(frame)
             raise OSError(errno.EINVAL, "no UDP segmentation")
-        return write(fd, frame)
+        return write(fd, parts)
 
-    monkeypatch.setattr(os, "write", old_write)
+    monkeypatch.setattr(nonblocking, "write", old_write)
     for _ in range(2):
         assert talk.download(b"AA", b"BB", b"CC") == [[b"AA"], [b"BB"], [b"CC"]]
     assert len(refused) == 1

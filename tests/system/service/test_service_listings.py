@@ -67,6 +67,7 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "peer": str,
         "side": str,
         "transport": str,
+        "peer_host": type(None),
         "peer_part": type(None),
     },
     ("denials",): {

@@ -120,6 +120,9 @@ class Elsewhere:
     def vip_of(self, name: str) -> bytes | None:
         return next((claim.vip for claim in self._claims if claim.name == name), None)
 
+    def vips_below(self, name: str) -> list[bytes]:
+        return [claim.vip for claim in self._claims if (claim.name or "").endswith(f".{name}")]
+
     def claims(self, vip: bytes) -> list[Claim]:
         return [claim for claim in self._claims if claim.vip == vip]
 

@@ -54,7 +54,7 @@ def test_a_private_loopback_gets_no_connection_of_another_program(private):
 def test_ports_linger_in_limited_numbers_and_for_a_limited_time(monkeypatch):
     monkeypatch.setattr(lingering, "Timer", lambda *_: SimpleNamespace(start=lambda _: None))
     table, closed = SimpleNamespace(lookup=lambda *_: ([NEW], True), version=lambda: 1), []
-    ports = lingering.LingeringPorts(table, None)
+    ports = lingering.LingeringPorts(table, MagicMock())
     for number in range(lingering.MAX_PORTS + 1):
         ports.add(OLD, number, lambda number=number: closed.append(number))
     ports.close_unneeded()

@@ -13,6 +13,8 @@ from appswitch.features.apps.worker.opened_targets import OpenedTargets
 from appswitch.linux.process import epoll, namespace_processes, procfs
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import LOOPBACK4
+from appswitch.model.apps.focus import FocusState
+from appswitch.model.apps.url_names import NameOwner
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.table.connections import end_index
 from appswitch.table.connections.end_index import ENTRIES, EndIndex
@@ -123,6 +125,7 @@ def test_opened_ports_are_read_again_only_for_programs_that_have_one(tmp_path, m
     assert not targets.urls(8000, int)
     assert len(reads) == 1
     table.put_program(2, record | {"options": {"open": [[8000, 80]]}})
+    table.set_focus(FocusState(running=[NameOwner("web", 0)]).document())
     assert targets.urls(8000, int)
     table.delete_program(2)
     assert not targets.urls(8000, int)

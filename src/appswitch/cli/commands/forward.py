@@ -25,10 +25,10 @@ from appswitch.model.identity import Refusal, check_name, check_tags
 from appswitch.model.options import run_arguments
 from appswitch.text.number import whole
 
-_NAME = Option("--name", "NAME", "serve under this name, instead of on this machine's localhost")
+_NAME = Option("--name", "NAME", "serve under this name, and not on localhost")
 _VIA = Option("--via", "[USER@]HOST", "connect from this host, through ssh")
 _TAG = Option("--tag", "KEY=VALUE", "connect as a program with this tag", many=True)
-_ANY_USER = Option("--any-user", "", "admit every user of this machine, and not only your own")
+_ANY_USER = Option("--any-user", "", "admit every user of this machine")
 _STDIO = Option("--stdio", "", "be the far end of --via, which ssh runs")
 #: The options of `run` that apply to a forwarder with a name, and to one that connects from this host.
 _SERVER_OPTIONS = "--ip --balance --weight --health --health-interval --health-cut"

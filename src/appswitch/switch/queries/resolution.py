@@ -13,6 +13,7 @@ from functools import partial
 from random import Random
 from typing import TypedDict
 
+from appswitch.cluster.member_list import is_switch
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
 from appswitch.linux.sockets.sockopt import DNS_PORT
@@ -28,6 +29,7 @@ from appswitch.model.routing.route import Caller
 from appswitch.model.secure.reservation import NOWHERE, Reservation, refusal_reason
 from appswitch.model.service import TCP, Service
 from appswitch.model.telemetry.flow import ALL_DRAINING, ENDED, NO_LISTENER, NO_OWNER
+from appswitch.model.unreachable_hosts import unreachable_hosts
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.switch import short_names
 from appswitch.switch.api import documents
@@ -93,6 +95,7 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
             "name": target[0],
             "reserved_for": None,
             "expires_in": None,
+            "unreachable_hosts": _unreachable(table),
             "vip": None,
             "client": _client_row(client, entry),
             "ports": rows,
@@ -123,10 +126,15 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
         "name": name or ", ".join(table.names_of(vip_behind(vip)) or ()) or _name_of(reservation),
         "reserved_for": reservation.host if isinstance(reservation, Reservation) else None,
         "expires_in": seconds_left(reservation) if isinstance(reservation, Hold) else None,
+        "unreachable_hosts": _unreachable(table),
         "vip": unpack(vip),
         "client": _client_row(client, entry),
         "ports": rows,
     }
+
+
+def _unreachable(table: Table) -> list[str]:
+    return unreachable_hosts({"name": name, **record} for name, record in table.members().items() if is_switch(record))
 
 
 def _name_of(reservation: Reservation | Hold | None) -> str | None:

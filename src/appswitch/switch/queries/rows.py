@@ -20,6 +20,7 @@ class MemberRow(documents.Member):
 class ResolutionRow(documents.Resolution):
     reserved_for: str | None
     expires_in: int | None
+    unreachable_hosts: list[str]
 
 
 class ProgramRow(documents.ProgramBase):
