@@ -61,7 +61,7 @@ def _host_problems(view: View, table: Table, status: StatusRow) -> Iterator[str]
 
 def _cluster_problems(table: Table, others: dict[str, Row]) -> Iterator[str]:
     alive = [name for name, member in others.items() if member["state"] == "alive"]
-    silent = unreachable_hosts(others.values())
+    silent = unreachable_hosts({"name": name, **member} for name, member in others.items())
     policy = policy_heads.head_of(table).current
     other_policy = [name for name in alive if policy_heads.head_of(table, name).current != policy]
     yield from _summarize("hosts that do not answer", silent, "members")
