@@ -44,17 +44,49 @@ Object caller_process(const struct call *call)
     return known ? known : METHOD(call->program, group, thread);
 }
 
-/* Python opens the pidfd at a thread's first call, and raises any error. `cookie` is set only for some sockets. */
-static int copy_descriptor(const struct call *call, int number, bool may_be_closed, uint64_t *cookie)
+/* Duplicate any descriptor. Python opens the pidfd at a thread's first call, and raises any error. */
+static int copy_unchecked(const struct call *call, int number, bool may_be_closed)
 {
     Object pidfd = lookup(GET(call->program, _pidfds), caller_thread(call));
     long copy = pidfd ? syscall(SYS_pidfd_getfd, as_int(pidfd), number, 0) : -1;
     if (pidfd && copy < 0 && errno == EBADF && may_be_closed)
         return -1;
-    if (copy >= 0 && getsockopt((int)copy, SOL_SOCKET, SO_COOKIE, cookie, &(socklen_t){sizeof *cookie}) &&
-        errno == ENOTSOCK)
-        return own(as_int(PYTHON(harmless_copy, integer(copy)))); /* closing a file may block */
-    return own(copy >= 0 ? copy : as_int(METHOD(call->program, copy, call_object(call), integer(number))));
+    return (int)(copy >= 0 ? copy : as_int(METHOD(call->program, copy, call_object(call), integer(number))));
+}
+
+/* Own a copy of unknown kind, or a harmless file in its place, because closing it may block. */
+static int own_harmless(int copy) { return own(as_int(PYTHON(harmless_copy, integer(copy)))); }
+
+/* Duplicate a descriptor that is usually a socket. `cookie` is set only if it is one. */
+static int copy_descriptor(const struct call *call, int number, bool may_be_closed, uint64_t *cookie)
+{
+    int copy = copy_unchecked(call, number, may_be_closed);
+    if (copy < 0)
+        return -1;
+    return getsockopt(copy, SOL_SOCKET, SO_COOKIE, cookie, &(socklen_t){sizeof *cookie}) ? own_harmless(copy)
+                                                                                         : own(copy);
+}
+
+/* Return whether a link in /proc, relative to `directory`, is that of an epoll. */
+bool is_epoll(int directory, const char *name)
+{
+    static const char LINK[] = "anon_inode:[eventpoll]";
+    char link[sizeof LINK];
+    return readlinkat(directory, name, link, sizeof link) == sizeof LINK - 1 && !memcmp(link, LINK, sizeof LINK - 1);
+}
+
+/* Duplicate the caller's descriptor `number` if that is an epoll. Return -1 otherwise. */
+int caller_copy_epoll(const struct call *call, int number)
+{
+    int copy = copy_unchecked(call, number, true);
+    if (copy < 0)
+        return -1;
+    char path[32];
+    snprintf(path, sizeof path, "/proc/self/fd/%d", copy);
+    if (is_epoll(AT_FDCWD, path))
+        return own(copy);
+    close_now(own_harmless(copy));
+    return -1;
 }
 
 /* Duplicate one of the caller's descriptors. Raises if it is not open. */

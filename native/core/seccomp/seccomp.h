@@ -30,6 +30,8 @@ Object caller_thread(const struct call *);
 Object caller_process(const struct call *);
 int caller_copy(const struct call *, int number);
 int caller_copy_socket(const struct call *, Object *cookie);
+bool is_epoll(int directory, const char *name);
+int caller_copy_epoll(const struct call *, int number);
 int caller_copy_if_open(const struct call *, int number);
 size_t caller_describe(const struct call *, int number, char *text, size_t capacity);
 bool caller_read(const struct call *, uint64_t address, void *to, size_t size);

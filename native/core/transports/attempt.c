@@ -72,6 +72,13 @@ Object attempt_add_end(const struct attempt *attempt, Object cookie, Object opti
 /* Close our copy of the caller's old socket, and return whether it was the last one (see linux.epoll.LastReference). */
 bool attempt_close_last(struct attempt *attempt)
 {
+    if (reference_count(attempt->sock) == 1) {
+        if (attempt->is_placeholder) /* one reset is cheaper than an orderly end */
+            reset_at_close(attempt->sock, true);
+        close_now(attempt->sock);
+        attempt->sock = -1;
+        return true;
+    }
     Object last_reference = FINAL(GET(core.worker, last_reference));
     int epoll = (int)GET_INT(last_reference, fd);
     struct epoll_event event = {.events = EPOLLOUT | EPOLLHUP};

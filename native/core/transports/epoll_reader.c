@@ -38,26 +38,10 @@ long reference_count(int fd)
     return reading.count == UNRELIABLE ? 0 : (long)reading.references;
 }
 
-/* Return whether a link in /proc, relative to `directory`, is that of an epoll. */
-bool is_epoll(int directory, const char *name)
-{
-    static const char LINK[] = "anon_inode:[eventpoll]";
-    char link[sizeof LINK];
-    return readlinkat(directory, name, link, sizeof link) == sizeof LINK - 1 && !memcmp(link, LINK, sizeof LINK - 1);
-}
-
-/* Return a copy of the caller's descriptor `number` if that is an epoll, and otherwise -1. */
-int epoll_copy(const struct attempt *attempt, long number)
-{
-    char path[48];
-    snprintf(path, sizeof path, "/proc/%u/fd/%ld", attempt->call->raw.pid, number);
-    return is_epoll(AT_FDCWD, path) ? caller_copy_if_open(attempt->call, (int)number) : -1;
-}
-
 /* Return a copy of the caller's descriptor `number` if that is the epoll with this identity, and otherwise -1. */
 static int copy_if_epoll(const struct attempt *attempt, long number, uint64_t identity)
 {
-    int copy = epoll_copy(attempt, number);
+    int copy = caller_copy_epoll(attempt->call, (int)number);
     if (copy < 0 || read_file(copy).identity == identity)
         return copy;
     close_now(copy);

@@ -61,7 +61,7 @@ static bool move_recorded(const struct attempt *attempt, Object entry, int ours)
     struct record record;
     copy_bytes(&record, sizeof record, entry);
     struct attempt recorded = *attempt;
-    if ((recorded.epoll = epoll_copy(attempt, record.epoll)) < 0)
+    if ((recorded.epoll = caller_copy_epoll(attempt->call, record.epoll)) < 0)
         return false;
     if (recorded.epoll == attempt->number)
         recorded.epoll = own(fcntl(recorded.epoll, F_DUPFD_CLOEXEC, 0));

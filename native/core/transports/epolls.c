@@ -230,7 +230,8 @@ static enum registered search(struct attempt *attempt, Object epolls, Object can
     int epoll = (int)as_int(item(holder, 1));
     if (contains(SUPPORT(never_lent), integer(attempt->number)) || !read_registration(attempt, epoll))
         return UNKNOWN;
-    attempt->epoll = caller_copy(attempt->call, epoll);
+    if ((attempt->epoll = caller_copy_epoll(attempt->call, epoll)) < 0)
+        return UNKNOWN;
     if (attempt->epoll == attempt->number)
         attempt->epoll = own(fcntl(attempt->epoll, F_DUPFD_CLOEXEC, 0));
     return MOVABLE;
@@ -294,7 +295,7 @@ static void probe(void *argument)
 {
     struct attempt trial = *(const struct attempt *)argument;
     for (Py_ssize_t at = 0; at < length(trial.epolls_to_probe); at++) {
-        int copy = checked(epoll_copy(&trial, as_int(item(item(trial.epolls_to_probe, at), 1))));
+        int copy = checked(caller_copy_epoll(trial.call, (int)as_int(item(item(trial.epolls_to_probe, at), 1))));
         trial.epoll = copy == trial.number ? own(fcntl(copy, F_DUPFD_CLOEXEC, 0)) : copy;
         epoll_change(&trial, EPOLL_CTL_ADD, trial.sock);
         epoll_change(&trial, EPOLL_CTL_DEL, trial.sock);

@@ -179,6 +179,7 @@ static bool prepare(struct hand_over *step, const struct call *call, int sock)
         .touched = lookup(GET(call->program, touched), cookie),
         .note = {.kind = REMOTE, .client = name_in(GET(old, local)), .server = name_in(GET(old, peer))},
         .epoll = -1,
+        .is_placeholder = true,
     };
     if (!is_unused(&step->attempt, step->record))
         return false;
@@ -264,18 +265,12 @@ static int copy_placeholder(Object record, Object cookie)
     Object call = GET(record, call);
     Object pidfd = lookup(GET(GET(record, program), _pidfds), item(call, Call_tid));
     int number = (int)as_unsigned(item(call, Call_a0));
-    /* The number may refer to any file by now, and closing some kinds blocks, so check before copying. */
-    char path[48], link[48], expected[48];
-    snprintf(path, sizeof path, "/proc/%ld/fd/%d", GET_INT(record, process), number);
-    int size = snprintf(expected, sizeof expected, "socket:[%lu]", (unsigned long)as_unsigned(GET(record, inode)));
-    if (!pidfd || readlink(path, link, sizeof link) != size || memcmp(link, expected, (size_t)size))
-        return -1;
-    long copy = syscall(SYS_pidfd_getfd, as_int(pidfd), number, 0);
+    long copy = pidfd ? syscall(SYS_pidfd_getfd, as_int(pidfd), number, 0) : -1;
     uint64_t found;
     if (copy < 0)
         return -1;
     if (getsockopt((int)copy, SOL_SOCKET, SO_COOKIE, &found, &(socklen_t){sizeof found})) {
-        own(as_int(PYTHON(harmless_copy, integer(copy))));
+        own(as_int(PYTHON(harmless_copy, integer(copy)))); /* the number may refer to any file by now */
         return -1;
     }
     own(copy);

@@ -9,6 +9,7 @@ struct attempt {
     int sock, number, family;
     /* For an outside address, `reach` is an EgressPlan, and there are no rows. */
     Object cookie, touched, reach, rotation, rows, row;
+    bool is_placeholder;  /* the caller's socket is connected to one of ours */
     bool is_order_cached; /* the rotation supplied the rows */
     long table_version;   /* at which `reach` was decided */
     uint64_t started_at;
@@ -86,8 +87,6 @@ void epoll_follow_record(const struct attempt *, int ours);
 
 /* epoll_reader.c */
 long reference_count(int fd);
-bool is_epoll(int directory, const char *name);
-int epoll_copy(const struct attempt *, long number);
 enum registered epoll_find_by_reader(struct attempt *, Object epolls, bool is_required);
 void epoll_correct_by_reader(const struct attempt *, int ours);
 
