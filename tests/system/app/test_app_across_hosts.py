@@ -6,7 +6,6 @@ import pytest
 
 from appswitch.control.requests import GetPartHosts
 from support import released
-from support.hosts import PATIENCE
 from support.program import wait_until
 from system.app.fixtures import folder_on
 from system.hosts.conftest import hosts
@@ -98,7 +97,7 @@ def test_a_spare_host_runs_commands_and_names_an_unreachable_host(hosts, folder_
 
     wait_until(lambda: lab[1].request(GetPartHosts(names=["shop"]))["singletons"], lambda: "the assignment")
     lab[0].cut()
-    wait_until(lambda: not lab[1].table(), lambda: "the failure of a", PATIENCE)
+    wait_until(lambda: not lab[1].table(), lambda: "the failure of a")
     details = [row["detail"] for row in b.ps("--all-hosts").values()]
     assert details == [f"a is unreachable, and may still run it{more}" for more in ("; a had it last", "")]
     resolved = lab[1].control("resolve", "shop:5432", status=1)

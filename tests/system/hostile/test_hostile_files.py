@@ -74,7 +74,7 @@ class SharedSwitch:
 
     def assert_other_is_served(self, restarts: int = 0) -> None:
         """Use the supervisor, the keeper, the worker, the relay and a forked query as the other user."""
-        assert self._other("hear('web', 80)") == "hello"
+        assert self._other("outcome('web', 80)") == "hello"
         self.switch.check(["true"], user=OTHER, status=0)
         assert "web" in [row["name"] for row in self.switch.cli("ps", "-o", "json", user=OTHER)]
         assert self.status()["restarts"] == restarts
