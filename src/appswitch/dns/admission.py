@@ -42,8 +42,9 @@ class _Job(NamedTuple):
 class FairQueue:
     """Starts or rejects each job, in the order in which its owner has submitted them."""
 
-    def __init__(self, timers: Timers, max_running: int, max_queued: int) -> None:
+    def __init__(self, timers: Timers, max_running: int, max_queued: int, max_wait: float | None = None) -> None:
         self._now = timers.now
+        self._max_wait = MAX_WAIT if max_wait is None else max_wait
         self._running = FairShare(max_running)
         self._queued = FairShare(max_queued)
         self._max_units = max_running
@@ -61,7 +62,8 @@ class FairQueue:
         """Like `submit`, but always let the job wait for its owner's turn."""
         units = min(units, self._max_units)
         if self._queued.take(owner, units):
-            self._queues.setdefault(owner, deque()).append(_Job(start, reject, units, self._now() + MAX_WAIT))
+            job = _Job(start, reject, units, self._now() + self._max_wait)
+            self._queues.setdefault(owner, deque()).append(job)
             self._schedule()
         else:
             reject()

@@ -23,6 +23,7 @@ _RESOLVED_ADDRESS, _RESOLVED_SOCKET = b"127.0.0.53", b": 3500007F:0035 "
 #: Seconds for which the choice between the two files is kept.
 _CHOICE_LIFETIME = 2.0
 MAX_SERVERS = 3  # MAXNS of <resolv.h>
+MAX_TIMEOUT = 30  # RES_MAXRETRANS
 
 Server = tuple[int, tuple[Any, ...]]
 """An address family and a socket address of that family."""
@@ -85,7 +86,7 @@ def parse(text: str) -> ResolvConf:
         tuple(servers) or (parse_server("127.0.0.1"),),
         search,
         tuple(options),
-        timeout=_number("timeout", settings, 5, 30),
+        timeout=_number("timeout", settings, 5, MAX_TIMEOUT),
         attempts=_number("attempts", settings, 2, 5),
         rotate="rotate" in settings,
         over_tcp="use-vc" in settings,

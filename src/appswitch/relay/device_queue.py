@@ -38,6 +38,8 @@ class DeviceQueue:
         self._size = 0
         #: Whether its DNS queries are discarded, because nobody is left to read the answers.
         self.skips_queries = False
+        #: How many DNS queries have been read since the relay last caught up with the program.
+        self.query_burst = 0
         self._counted_drops = 0
         self._serve_timer = Timer(timers, serve)
         self._count_timer = Timer(timers, self._count_drops)

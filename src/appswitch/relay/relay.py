@@ -351,6 +351,8 @@ class Relay:
                 budget -= max(0, len(packet.payloads) - 1)  # a packet may be a batch of several datagrams
         if fast_path is not None:
             fast_path.flush()
+        if drained or not is_full_turn:
+            queue.query_burst = 0
         if is_full_turn and frame and program.fd >= 0:
             queue.on_burst(len(frame), is_drained=drained)
         # Conversations move into the kernel once the queue is empty, so that later datagrams overtake none.
@@ -365,7 +367,9 @@ class Relay:
             self._stats.add("spoofed")
             return 0
         if packet.port == DNS_PORT and packet.protocol == packets.UDP and self._intercepts(program, packet):
-            if self._queues[program].skips_queries:
+            queue = self._queues[program]
+            queue.query_burst += 1
+            if queue.skips_queries or self._dns.backlog.postpone(program, packet, queue.query_burst):
                 return 0
             self._dns.on_packet(program, packet)
             if packet.payloads:

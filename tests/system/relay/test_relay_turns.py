@@ -2,17 +2,20 @@
 
 import select
 import socket
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from types import MappingProxyType
+from types import MappingProxyType, SimpleNamespace
 
 import dnslib
 import pytest
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
+from appswitch.dns import resolv_conf
 from appswitch.linux.network import device
+from appswitch.relay.dns import backlog, resolver_file
 from appswitch.relay.packets import packets
 from appswitch.relay.relay import PACKET_BUDGET, Relay
 from appswitch.table import store
@@ -165,6 +168,82 @@ def test_the_flood_of_a_program_that_has_ended_is_not_resolved(bench: Bench, mon
         while not select.select([flooding], [], [], 0)[0]:
             bench.turn()
         assert bench.stats["dns_forwarded"] < PACKET_BUDGET
+
+
+def busy_turn(bench: Bench) -> None:
+    """Run a turn that directly follows the last one, as in `Relay.serve`."""
+    bench.relay._iteration += 1
+    bench.turn()
+
+
+def send_burst(bench: Bench, program: socket.socket, count: int) -> None:
+    """Send queries for outside names, and give the relay a turn only when the device is full."""
+    program.setblocking(False)
+    for number in range(count):
+        while not select.select([], [program], [], 0)[1]:
+            busy_turn(bench)
+        program.send(asking(f"n{number}.test", number))
+
+
+@pytest.fixture
+def short_bursts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backlog, "LONG_BURST", 8)
+
+
+@pytest.mark.usefixtures("short_bursts")
+def test_a_long_burst_of_queries_leaves_the_device_and_is_resolved_whole(bench: Bench) -> None:
+    with bench.attach(1) as program:
+        send_burst(bench, program, PACKET_BUDGET)
+        program.send(OTHER)
+        for _ in range(5):
+            busy_turn(bench)
+        assert bench.stats["datagrams_refused"] == 1
+        assert bench.stats["dns_forwarded"] < PACKET_BUDGET / 2
+
+        program.send(QUERY)
+        busy_turn(bench)
+        assert bench.stats["dns_answered"] == 1
+
+        for _ in range(PACKET_BUDGET):
+            busy_turn(bench)
+        assert (bench.stats["dns_forwarded"], bench.stats["dns_dropped"]) == (PACKET_BUDGET, 0)
+
+
+@pytest.mark.usefixtures("short_bursts")
+def test_new_lookups_wait_longer_only_during_a_backlog(bench: Bench, tmp_path: Path, monkeypatch) -> None:
+    def timeout() -> float:
+        return resolv_conf.parse((tmp_path / resolver_file.FILE_NAME).read_text()).timeout
+
+    monkeypatch.setattr(backlog, "_SLOW_BACKLOG", 16)
+    with bench.attach(1) as program:
+        usual = timeout()
+        send_burst(bench, program, PACKET_BUDGET)
+        for _ in range(PACKET_BUDGET):
+            busy_turn(bench)
+        assert timeout() == resolv_conf.MAX_TIMEOUT > usual
+
+        later = time.monotonic() + resolver_file.EXTENSION_TIME
+        monkeypatch.setattr(resolver_file, "time", SimpleNamespace(monotonic=lambda: later))
+        program.send(QUERY)
+        busy_turn(bench)
+        assert timeout() == usual
+
+
+@pytest.mark.security
+@pytest.mark.usefixtures("short_bursts")
+def test_a_backlog_of_queries_is_bounded_and_ends_with_its_program(request, monkeypatch) -> None:
+    monkeypatch.setattr(backlog, "MAX_QUERIES", 32)
+    bench = request.getfixturevalue("bench")
+    with bench.attach(1) as flooding:
+        send_burst(bench, flooding, PACKET_BUDGET)
+        for _ in range(4):
+            busy_turn(bench)
+        assert bench.stats["dns_dropped"] > 0
+        bench.tell(messages.DetachDevice(1))
+        forwarded = bench.stats["dns_forwarded"]
+        assert forwarded + bench.stats["dns_dropped"] < PACKET_BUDGET
+        busy_turn(bench)
+        assert bench.stats["dns_forwarded"] == forwarded
 
 
 def test_a_second_attach_replaces_the_first(bench: Bench) -> None:

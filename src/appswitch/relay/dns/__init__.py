@@ -22,7 +22,8 @@ engine may be asked first. `recording.py` records failed lookups, and the names 
 3. `appswitch.dns.upstream.Cache` saves asking a server. It comes after the steps, and keeps servers' answers for their
    TTL, for all programs that use the same servers. It also serves queries over TCP.
 
-A retransmission of a query that is still open skips the steps too (`retransmissions.py`).
+A retransmission of a query that is still open skips the steps too (`retransmissions.py`). The queries of a long
+burst wait for their turn in `backlog.py`.
 
 `streams.py` serves DNS over TCP, and `resolver_file.py` writes the resolv.conf that programs see. `hosts_cache.py`
 chooses the names for a program's /etc/hosts, if it has asked for that.

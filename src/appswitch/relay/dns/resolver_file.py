@@ -6,11 +6,14 @@ import ipaddress
 import logging
 import os
 import socket
+import time
 
 from appswitch.dns import resolv_conf
 from appswitch.model.virtual_ip import resolver_address
 
 FILE_NAME = "resolv.conf"
+#: Seconds for which the longer timeout stays in the file after the last query that had to wait for long.
+EXTENSION_TIME = 10.0
 
 log = logging.getLogger("appswitch.relay")
 
@@ -23,6 +26,8 @@ class ResolverFile:
         self._nameserver = resolver_address(ipaddress.IPv4Network(virtual_range))
         self._host = resolv_conf.ResolvConfWatcher(host)
         self._written: resolv_conf.ResolvConf | None = None
+        #: Until when the file has the longer timeout, or 0.
+        self._extended_until = 0.0
         #: The host's search domains, as of the last refresh.
         self.search: list[str] = []
 
@@ -36,13 +41,29 @@ class ResolverFile:
         self.refresh()
         return self.search
 
+    def extend_timeout(self) -> None:
+        """Let the lookups that start now wait as long as the C library allows, because the relay has a backlog.
+
+        Those for a silent server still fail in time, since the relay itself applies the host's timeout.
+        """
+        was_extended = self._extended_until
+        self._extended_until = time.monotonic() + EXTENSION_TIME
+        if not was_extended:
+            self._written = None
+            self.refresh()
+
     def refresh(self) -> resolv_conf.ResolvConf:
         """Return the host's current configuration, and rewrite the programs' file if that has changed."""
         current = self._host.current()
+        if self._extended_until and self._extended_until <= time.monotonic():
+            self._extended_until = 0.0
+            self._written = None
         if current is not self._written:
             self._written, self.search = current, resolv_conf.search_domains(current, socket.gethostname())
             try:
                 text = resolv_conf.compose(current, self._nameserver, self._domain, socket.gethostname())
+                if self._extended_until:
+                    text += f"options timeout:{resolv_conf.MAX_TIMEOUT}\n"
                 resolv_conf.overwrite(self._path, text)
             except OSError as error:
                 log.error("programs do not see what the host's %s says now: %s", resolv_conf.HOST_PATH, error)

@@ -17,6 +17,7 @@ from appswitch.dns.forward import PortClosed, Stats
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.address import is_link_local6, pack
 from appswitch.relay.dns import streams
+from appswitch.relay.dns.backlog import QueryBacklog
 from appswitch.relay.dns.queries import DnsQueries
 from appswitch.relay.dns.query import Deliver
 from appswitch.relay.dns.repeats import DnsRepeats
@@ -42,6 +43,7 @@ class DnsServer:
         self.repeats = DnsRepeats(loop, table, stats, queries)
         self.open_queries = OpenQueries(run_dir)
         self._retransmissions = Retransmissions()
+        self.backlog = QueryBacklog(loop, stats, self.on_packet, queries.resolver_file.extend_timeout)
 
     def attach(self, program: RelayProgram) -> None:
         for sock in program.dns_sockets:
@@ -55,6 +57,7 @@ class DnsServer:
     def detach(self, program: RelayProgram) -> None:
         self.forget_answers()
         self.repeats.detach(program)
+        self.backlog.forget(program)
         for sock in program.dns_sockets:
             self._loop.forget(sock.fileno())
 
