@@ -7,12 +7,14 @@ import fcntl
 import os
 import socket
 import struct
-from contextlib import suppress
+from contextlib import closing, suppress
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
+from appswitch.channel import codec, messages
 from appswitch.features.sandbox.supervisor.replaced_files import ReplacedFiles
 from appswitch.linux.events import inotify, nonblocking
 from appswitch.linux.libc import closing_fd
@@ -22,6 +24,7 @@ from appswitch.switch import fd_store
 from appswitch.switch.supervisor.control import ControlServer
 from appswitch.trap.loop import WorkerLoop
 from system.hostile.hanging import lingering_socket
+from system.relay.bench import A, Bench
 
 pytestmark = pytest.mark.same_without_core
 TUNSETIFF, IFF_TUN = 0x400454CA, 1
@@ -90,3 +93,16 @@ def test_receiving_a_call_is_its_programs_work() -> None:
     program.generator.receive = lambda: loop._worker.pending.begin.assert_called_once_with(0, 5)
     WorkerLoop._trap(loop, program)
     loop._worker.pending.end.assert_called_once()
+
+
+@pytest.mark.parametrize("field", ["report", "hosts_writer"])
+def test_the_relay_drops_a_lingering_socket(tmp_path: Path, field: str) -> None:
+    with (
+        closing(Bench(tmp_path)) as bench,
+        lingering_socket() as sock,
+        bench.attach(A, **{field: sock.fileno()}) as device_end,
+    ):
+        sock.close()
+        codec.send(bench.control, messages.DetachDevice(1))
+        bench.turn()
+        assert device_end.recv(1) == b""
