@@ -29,8 +29,9 @@ def test_the_core_does_not_wait_for_a_device_that_its_user_makes_blocking(tmp_pa
         bench.attach(A),
     ):
         program = bench.relay._programs.get(1)
+        program.sends_to_hosts = True
         os.set_blocking(program.fd, True)
-        assert bench.relay._core.send(bench.relay._queues[program], 1) in (0, 1)
+        assert bench.relay._core.send(bench.relay._queues[program], 1) == 0
 
 
 def owner_in_call(
@@ -74,7 +75,7 @@ def test_the_work_of_the_core_has_an_owner(appswitch_command, actor_file: Path, 
         def is_reading_a_queue(call: procfs.BlockedSyscall) -> bool:
             return call.call == NUMBERS["accept4"]
 
-        server.begin("take(l)")
+        server.begin("accepted = l.accept()")
         wait_until(switch.parked, switch.describe)
         assert owner_in_call(switch, lambda: client.begin("s = call('web', 80)"), is_reading_a_queue) == number
         client.end()
