@@ -229,6 +229,21 @@ def test_new_lookups_wait_longer_only_during_a_backlog(bench: Bench, tmp_path: P
         assert timeout() == usual
 
 
+@pytest.mark.usefixtures("short_bursts")
+def test_a_backlog_waits_for_a_slow_resolver(request, monkeypatch) -> None:
+    monkeypatch.setattr(backlog, "MAX_IN_FLIGHT", 16)
+    bench = request.getfixturevalue("bench")
+    with bench.attach(1) as program:
+        send_burst(bench, program, PACKET_BUDGET)
+        for _ in range(PACKET_BUDGET):
+            busy_turn(bench)
+        assert bench.stats["dns_forwarded"] <= backlog.LONG_BURST + 16
+        for _ in range(PACKET_BUDGET):
+            bench.answer_upstream("192.0.2.1")
+            busy_turn(bench)
+        assert bench.stats["dns_forwarded"] == PACKET_BUDGET
+
+
 @pytest.mark.security
 @pytest.mark.usefixtures("short_bursts")
 def test_a_backlog_of_queries_is_bounded_and_ends_with_its_program(request, monkeypatch) -> None:

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
-from appswitch.dns.admission import QUERIES_PER_TURN, FairQueue, units_of
+from appswitch.dns.admission import MAX_IN_FLIGHT, QUERIES_PER_TURN, FairQueue, units_of
 from appswitch.dns.forward import Stats
 from appswitch.linux.events.timers import Callback, Timers
 from appswitch.linux.network.vnet import Unfinished
@@ -30,19 +30,22 @@ _SLOW_BACKLOG = 1024
 
 
 class QueryBacklog:
-    """Calls `resolve` for each query in its turn, and `on_slow` for each one that will wait for long."""
+    """Calls `resolve` for each query in its turn, and `on_slow` for each one that will wait for long.
+
+    `resolve` also gets a function to call once the query is answered. While many are not, the others stay here.
+    """
 
     def __init__(
         self,
         timers: Timers,
         stats: Stats,
-        resolve: Callable[[RelayProgram, packets.Packet], None],
+        resolve: Callable[[RelayProgram, packets.Packet, Callback], None],
         on_slow: Callback,
     ) -> None:
         self._stats = stats
         self._resolve = resolve
         self._on_slow = on_slow
-        self._queue = FairQueue(timers, MAX_QUERIES, MAX_QUERIES, MAX_WAIT)
+        self._queue = FairQueue(timers, MAX_IN_FLIGHT, MAX_QUERIES, MAX_WAIT)
         self._waiting = Counter[RelayProgram]()
 
     def postpone(self, program: RelayProgram, packet: packets.Packet, burst: int) -> bool:
@@ -59,14 +62,14 @@ class QueryBacklog:
 
     def forget(self, program: RelayProgram) -> None:
         """Drop the queries of a program that is no longer served."""
-        if self._waiting.pop(program, 0):
-            self._queue.forget(program)
+        self._waiting.pop(program, None)
+        self._queue.forget(program)
 
     def _start(self, program: RelayProgram, raw: bytes, offload: Unfinished, on_done: Callback) -> None:
         self._waiting[program] -= 1
-        on_done()
-        if (packet := packets.parse(raw, offload)) is not None:
-            self._resolve(program, packet)
+        packet = packets.parse(raw, offload)
+        assert packet is not None, "it has been parsed before"
+        self._resolve(program, packet, on_done)
 
     def _drop(self, program: RelayProgram) -> None:
         self._waiting[program] -= 1

@@ -10,6 +10,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
+from appswitch.linux.events.timers import Callback
 from appswitch.relay.dns.query import Deliver
 
 #: Each copy of a query gets the answer. Further ones are handled as new queries, so that they count against the limits.
@@ -22,12 +23,15 @@ class _OpenQuery:
 
     deliver: Deliver
     copies: int = 1
+    on_answered: tuple[Callback, ...] = ()
 
     def __call__(self, answer: bytes | None) -> None:
         copies = self.copies
         self.copies = 0
         for _ in range(copies):
             self.deliver(answer)
+        for callback in self.on_answered:
+            callback()
 
 
 class Retransmissions:
@@ -49,3 +53,10 @@ class Retransmissions:
         """Return the function that answers a new query and its retransmissions."""
         query = self._open[origin] = _OpenQuery(deliver)
         return query
+
+    def when_answered(self, origin: Hashable, callback: Callback) -> None:
+        """Call `callback` once a query has its answer, or now if it is not open."""
+        if (query := self._open.get(origin)) is not None and query.copies:
+            query.on_answered += (callback,)
+        else:
+            callback()

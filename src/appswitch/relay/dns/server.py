@@ -15,6 +15,7 @@ from appswitch.dns import message as dns
 from appswitch.dns.admission import QUERIES_PER_TURN
 from appswitch.dns.forward import PortClosed, Stats
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.events.timers import Callback
 from appswitch.model.address import is_link_local6, pack
 from appswitch.relay.dns import streams
 from appswitch.relay.dns.backlog import QueryBacklog
@@ -43,7 +44,7 @@ class DnsServer:
         self.repeats = DnsRepeats(loop, table, stats, queries)
         self.open_queries = OpenQueries(run_dir)
         self._retransmissions = Retransmissions()
-        self.backlog = QueryBacklog(loop, stats, self.on_packet, queries.resolver_file.extend_timeout)
+        self.backlog = QueryBacklog(loop, stats, self._resolve_postponed, queries.resolver_file.extend_timeout)
 
     def attach(self, program: RelayProgram) -> None:
         for sock in program.dns_sockets:
@@ -77,13 +78,18 @@ class DnsServer:
             if self.resolve_packet(program, packet, query):
                 self.repeats.remember(program, packet)
 
+    def _resolve_postponed(self, program: RelayProgram, packet: packets.Packet, on_done: Callback) -> None:
+        [query] = packet.payloads
+        self.on_packet(program, packet)
+        self._retransmissions.when_answered(_origin(program, packet, query), on_done)
+
     def resolve_packet(self, program: RelayProgram, packet: packets.Packet, query: bytes) -> bytes | None:
         """Answer a query that came by the device, now or later. Return the answer if it may be cached."""
         server = packets.table_form(packet.destination)
         if (answer := self._queries.reuse(query, program, server)) is not None:
             _deliver_to_device(program, packet, answer)
             return answer
-        origin = program.id, query, None, packet.four_tuple
+        origin = _origin(program, packet, query)
         return self._resolve_datagram(program, query, server, origin, partial(_deliver_to_device, program, packet))
 
     def _resolve_datagram(
@@ -128,6 +134,10 @@ def is_own_server(program: RelayProgram, packet: packets.Packet) -> bool:
     ):  # it may be a neighbour's
         return False
     return program.engine_first and program.may_send_from(packet.destination)
+
+
+def _origin(program: RelayProgram, packet: packets.Packet, query: bytes) -> tuple[Any, ...]:
+    return program.id, query, None, packet.four_tuple
 
 
 def _deliver_to_device(program: RelayProgram, query: packets.Packet, answer: bytes | None) -> None:
