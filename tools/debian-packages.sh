@@ -37,6 +37,8 @@ libc6-dev       -
 python3-dev     -
 musl-tools      musl-gcc
 strace          strace
+tcpdump         tcpdump
+nmap            nmap
 lsof            lsof
 psmisc          fuser
 gdb             gdb

@@ -30,6 +30,8 @@ PACKAGES = {
     "go": "golang-go",
     "dig": "bind9-dnsutils",
     "dnsmasq": "dnsmasq-base",
+    "tcpdump": "tcpdump",
+    "nmap": "nmap",
     "node": "nodejs",
     "npm": "npm",
     "git": "git",

@@ -69,6 +69,8 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "transport": str,
         "peer_host": type(None),
         "peer_part": type(None),
+        "capture_pid": (int, type(None)),
+        "capture_filter": (str, type(None)),
     },
     ("denials",): {
         "time": str,

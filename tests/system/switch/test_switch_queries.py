@@ -4,7 +4,7 @@ from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.options.exposure import LISTEN_WARNING_DELAY, Exposure
 from appswitch.switch.published_ports import problem
-from appswitch.switch.queries.connections import live_connections
+from appswitch.switch.queries.connections import RealSockets, live_connections
 from appswitch.switch.queries.queries import summed
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.connections.ends import EGRESS, TCP, UNIX, End
@@ -18,7 +18,7 @@ def end(cookie: int, program: int, kind: int, *, server: bool = False) -> End:
 def test_only_existing_sockets_of_live_programs_are_listed() -> None:
     ends = [end(1, 1, UNIX), end(2, 1, UNIX), end(3, 2, TCP, server=True), end(4, 9, UNIX), end(5, 1, EGRESS)]
     live = {UNIX: {1, 4, 3}, TCP: {3}, EGRESS: {5}}
-    rows = live_connections(ends, {1: "a", 2: "b"}, lambda kind: live[kind], {})
+    rows = live_connections(ends, {1: "a", 2: "b"}, lambda kind: live[kind], RealSockets())
     assert [(row["program"], row["name"], row["side"], row["transport"]) for row in rows] == [
         (1, "a", "client", "unix"),
         (1, "a", "client", "egress"),
@@ -30,7 +30,7 @@ def test_only_existing_sockets_of_live_programs_are_listed() -> None:
 
 def test_only_transports_in_use_are_queried() -> None:
     asked = []
-    live_connections([end(1, 1, UNIX)], {1: "a"}, lambda kind: asked.append(kind) or set(), {})  # type: ignore[func-returns-value]
+    live_connections([end(1, 1, UNIX)], {1: "a"}, lambda kind: asked.append(kind) or set(), RealSockets())  # type: ignore[func-returns-value]
     assert asked == [UNIX]
 
 

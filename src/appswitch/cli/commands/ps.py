@@ -97,6 +97,12 @@ def _list_connections(values: Values) -> int:
 
     header = "PROGRAM NAME LOCAL PEER SIDE TRANSPORT PEER_NAME PEER_HOST"
     computed = PART_CELLS | {"PEER_NAME": peer_name, "PEER_HOST": lambda end: end.get("peer_host")}
+    if values.flag("--wide"):
+        header += " CAPTURE_PID CAPTURE_FILTER"
+        computed |= {
+            "CAPTURE_PID": lambda end: end.get("capture_pid"),
+            "CAPTURE_FILTER": lambda end: end.get("capture_filter"),
+        }
     columns = Columns(header, "TRANSPORT PROGRAM LOCAL", computed, defaults=(("PEER_HOST", None),))
     return listing.show(values, columns, fetch)
 
@@ -137,8 +143,10 @@ has outlived its switch must be restarted: it has a `problem`, and its id is nul
 A program whose allow list is enforced also has `allow_list`: [text], and ALLOW shows the first entries.
 With --all-hosts, each program also has its `host`.
 With --connections: [{program (id), name, part, local, peer, peer_part (as shop/api, or null), side: client | server,
-transport: unix | tcp | remote | egress | ingress | kernel | fallback, peer_host (another host, or null)}]; local
-and peer have virtual IPs, as "ip:port". The table's PEER_NAME names programs of this host, and services of all hosts.
+transport: unix | tcp | remote | egress | ingress | kernel | fallback, peer_host (another host, or null), capture_pid,
+capture_filter}]; local and peer have virtual IPs, as "ip:port". The table's PEER_NAME names programs of this host, and
+services of all hosts. tcpdump sees the packets with capture_filter, in the network namespace of capture_pid, or in the
+host's if that is null. --wide adds both to the table.
 --port shows what the host's `lsof -i`, `fuser` and `ss -p` cannot, because a program's listener is not a TCP socket of
 the host: [{port (of the program), protocol: tcp | udp, pid, command, program (id), uid, name, part, vip, bound,
 published: ["ip:port"], user}], a line for each process that has the listener open.""",

@@ -127,6 +127,12 @@ def tcp_peers(netlink: socket.socket) -> dict[int, tuple[bytes, int]]:
     return {_number(body, _COOKIE): _peer(body) for body in _open_tcp_sockets(netlink, _ALL_STATES & ~LISTEN)}
 
 
+def tcp_ports_and_peers(netlink: socket.socket) -> dict[int, tuple[int, tuple[bytes, int]]]:
+    """Return the local port and the peer of each TCP socket that is not listening, by cookie."""
+    bodies = _open_tcp_sockets(netlink, _ALL_STATES & ~LISTEN)
+    return {_number(body, _COOKIE): (int.from_bytes(body[_PORT]), _peer(body)) for body in bodies}
+
+
 def tcp_connecting(netlink: socket.socket) -> set[int]:
     """Return the cookies of the sockets in SYN_SENT."""
     return tcp_cookies(netlink, _SYN_SENT)

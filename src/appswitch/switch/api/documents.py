@@ -154,6 +154,8 @@ class ConnectionBase(TypedDict):
     side: Annotated[str, "client or server."]
     transport: str
     peer_host: Annotated[str | None, "The other host that the connection leads to or comes from, if there is one."]
+    capture_pid: Annotated[int | None, "A process whose network namespace has the packets, unless the host's has them."]
+    capture_filter: Annotated[str | None, "A filter for tcpdump that selects the packets, if there are any."]
 
 
 class Connection(ConnectionBase):

@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from functools import cache
 from socket import IPPROTO_TCP
+from typing import NamedTuple
 
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.sockets import sock_diag
@@ -20,40 +21,49 @@ from appswitch.model.apps import app_tags
 from appswitch.model.identity import Identity
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.switch.api import documents
+from appswitch.switch.queries.captures import Capture, captures
 from appswitch.switch.queries.view import View, for_each_diag_socket
 from appswitch.table import redirects
 from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, KINDS, UNIX, End, read_ends
 from appswitch.table.store import Table
 
 
+class RealSockets(NamedTuple):
+    """What the kernel tells about the real TCP sockets, by their cookies: the other host, and where the packets are."""
+
+    hosts: Mapping[int, str] = {}
+    captures: Mapping[int, Capture] = {}
+
+
 def connections(view: View, table: Table | None = None) -> list[documents.ConnectionBase]:
-    """Return the open connections. Their `peer_host` is looked up only with `table`."""
+    """Return the open connections. Their `peer_host` and captures are looked up only with `table`."""
     files = sorted(name for name in os.listdir(view.run_dir.state) if name.startswith("ends-"))
     ends = [end for name in files for end in read_ends(f"{view.run_dir.state}/{name}")]
     kernel_ends = view.sockets.connections(view.run_dir.table)
     if not (ends or kernel_ends):
         return []
     labels = {entry.number: entry.identity.label for entry in view.entries}
-    hosts = {} if table is None else _peer_hosts(table)
-    rows = live_connections(ends, labels, lambda kind: _live_cookies(view, kind), hosts)
-    rows += [_row(end, labels[end.program], way, hosts) for end, way, _ in kernel_ends if end.program in labels]
+    real = RealSockets() if table is None else RealSockets(_peer_hosts(table), captures(view))
+    rows = live_connections(ends, labels, lambda kind: _live_cookies(view, kind), real)
+    rows += [_row(end, labels[end.program], way, real) for end, way, _ in kernel_ends if end.program in labels]
     return sorted(rows, key=lambda row: row["program"])
 
 
 def live_connections(
-    ends: list[End], labels: dict[int, str], live_cookies: Callable[[int], set[int]], hosts: Mapping[int, str]
+    ends: list[End], labels: dict[int, str], live_cookies: Callable[[int], set[int]], real: RealSockets
 ) -> list[documents.ConnectionBase]:
     """Return rows for the ends whose sockets still exist. `live_cookies` returns the existing sockets of a kind."""
     cookies = {kind: live_cookies(kind) for kind in {end.kind for end in ends}}
     return [
-        _row(end, labels[end.program], KINDS[end.kind], hosts)
+        _row(end, labels[end.program], KINDS[end.kind], real)
         for end in sorted(ends, key=lambda end: (end.program, end.local, end.peer))
         if not end.closed and end.program in labels and end.cookie in cookies[end.kind]
     ]
 
 
-def _row(end: End, label: str, transport: str, hosts: Mapping[int, str]) -> documents.ConnectionBase:
+def _row(end: End, label: str, transport: str, real: RealSockets) -> documents.ConnectionBase:
     name, part = app_tags.split(label)
+    capture = real.captures.get(end.cookie)
     return {
         "program": end.program,
         "name": name,
@@ -62,7 +72,9 @@ def _row(end: End, label: str, transport: str, hosts: Mapping[int, str]) -> docu
         "peer": show(*end.peer),
         "side": "server" if end.server else "client",
         "transport": transport,
-        "peer_host": None if end.kind == EGRESS else hosts.get(end.cookie),
+        "peer_host": None if end.kind == EGRESS else real.hosts.get(end.cookie),
+        "capture_pid": capture.pid if capture else None,
+        "capture_filter": capture.filter if capture else None,
     }
 
 
