@@ -68,9 +68,9 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "side": str,
         "transport": str,
         "peer_host": type(None),
-        "peer_part": type(None),
         "capture_pid": (int, type(None)),
         "capture_filter": (str, type(None)),
+        "peer_part": type(None),
     },
     ("denials",): {
         "time": str,
